@@ -2,12 +2,12 @@
 //! neither the plan nor the process.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ETCD_PEER_PORT, NodeName};
+use super::{ETCD_PEER_PORT, NodeId, NodeName};
 
 /// Counts the etcd members that a node has been. A member that lost its data or was removed never
 /// comes back: its node becomes a new member with the next generation. Encoded as the bare number.
@@ -84,6 +84,18 @@ pub struct EtcdPeer {
     pub url: String,
 }
 
+impl EtcdPeer {
+    /// The peer of this generation of a node's member.
+    pub fn new(name: NodeName, node: &NodeId, generation: EtcdGeneration) -> Self {
+        Self { name, url: peer_url(node, generation) }
+    }
+
+    /// Host and port of the URL. `None` for a URL that Muster has not made.
+    pub fn host(&self) -> Option<SocketAddr> {
+        self.url.strip_prefix(SCHEME)?.parse().ok()
+    }
+}
+
 impl fmt::Display for EtcdPeer {
     /// `name=url`, as `--initial-cluster` takes it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,14 +109,24 @@ pub fn initial_cluster(peers: &[EtcdPeer]) -> String {
     peers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
+const SCHEME: &str = "https://";
+
 /// The URL of an etcd client or peer address.
 pub fn url(address: SocketAddr) -> String {
-    format!("https://{address}")
+    format!("{SCHEME}{address}")
 }
 
-/// The etcd peer URL of a node with this address.
-pub fn peer_url(node: SocketAddr) -> String {
-    url(SocketAddr::new(node.ip(), ETCD_PEER_PORT))
+/// The peer URL of this generation of a node's member, wherever the node is.
+///
+/// Its host is a name in the form of an address, because etcd would ask DNS for any other name. No
+/// machine has an address in `100::/64`, which is reserved for discarding traffic (RFC 6666). 48
+/// bits of the node id distinguish the few control-plane nodes that a cluster ever has.
+fn peer_url(node: &NodeId, generation: EtcdGeneration) -> String {
+    let mut host = [0; 16];
+    host[0] = 1;
+    host[8..14].copy_from_slice(&node.as_bytes()[..6]);
+    host[14..].copy_from_slice(&generation.0.to_be_bytes()[2..]);
+    url(SocketAddr::new(Ipv6Addr::from(host).into(), ETCD_PEER_PORT))
 }
 
 #[cfg(test)]
@@ -121,13 +143,15 @@ mod tests {
 
     #[test]
     fn peers_are_listed_as_etcd_takes_them() {
-        let peer = |name: &str, node: &str| EtcdPeer {
-            name: name.parse().unwrap(),
-            url: peer_url(node.parse().unwrap()),
+        let peer = |name: &str, node: u8, generation| {
+            let node = NodeId::from_bytes([node; 32]);
+            EtcdPeer::new(name.parse().unwrap(), &node, EtcdGeneration(generation))
         };
-        let peers = [peer("cp-1", "192.0.2.1:50000"), peer("cp-2", "[2001:db8::2]:50000")];
-        let listed = "cp-1=https://192.0.2.1:2380,cp-2=https://[2001:db8::2]:2380";
+        let peers = [peer("cp-1", 0x11, 0), peer("cp-2", 0xab, 0x1_0002)];
+        let listed = "cp-1=https://[100::1111:1111:1111:0]:2380,\
+                      cp-2=https://[100::abab:abab:abab:2]:2380";
         assert_eq!(initial_cluster(&peers), listed);
+        assert_eq!(peers[1].host(), Some("[100::abab:abab:abab:2]:2380".parse().unwrap()));
     }
 
     #[test]

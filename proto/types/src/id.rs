@@ -13,6 +13,8 @@ pub enum IdError {
     Text { what: &'static str, expected: &'static str, found: String },
     #[error("a {what} has 32 bytes, not {found}")]
     Length { what: &'static str, found: usize },
+    #[error("the bytes are not a compressed point of the curve P-256")]
+    Point,
 }
 
 macro_rules! id {

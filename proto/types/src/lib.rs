@@ -6,10 +6,14 @@ pub mod error;
 pub mod etcd;
 pub mod format;
 pub mod id;
+pub mod kubernetes;
 pub mod limits;
 pub mod name;
+mod node_selector;
 pub mod number;
+mod operator_key;
 pub mod role;
+mod subnet;
 pub mod text;
 pub mod time;
 pub mod version;
@@ -17,12 +21,19 @@ pub mod wire;
 
 pub use id::{ClusterId, NodeId, PublicKey};
 pub use name::NodeName;
+pub use node_selector::{NodeSelector, NodeSelectorError};
+pub use operator_key::{OperatorKey, P256Point};
 pub use role::{OperatorRole, Role};
+pub use subnet::Subnet;
 pub use time::{DurationMillis, UnixMillis};
-pub use version::{ConfigVersion, LogIndex};
+pub use version::{ConfigVersion, FeatureLevel, LogIndex};
 
 /// The version of this build, as every node and `musterctl` report it.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = if cfg!(feature = "next") {
+    concat!(env!("CARGO_PKG_VERSION"), "+next")
+} else {
+    env!("CARGO_PKG_VERSION")
+};
 
 /// UDP (QUIC) and TCP (operator API) port of every node, unless the config says otherwise.
 pub const DEFAULT_PORT: u16 = 50_000;

@@ -59,12 +59,13 @@ pub const MAX_PROPOSAL: usize = 16 << 10;
 /// Bytes of the encoded birth certificate.
 pub const MAX_BIRTH_CERTIFICATE: usize = 64 << 10;
 
-/// Bytes of an etcd URL.
-pub const MAX_URL: usize = 128;
-
 /// Bytes of a message that either side of a QUIC session decodes. Snapshots are streamed in smaller
 /// pieces.
 pub const MAX_MESSAGE: usize = 4 << 20;
+
+/// Bytes of the cluster view, the one larger message: 10,000 members, each with the longest name and
+/// [`MAX_ADDRESSES`].
+pub const MAX_VIEW: usize = 16 << 20;
 
 /// Bytes of a message from a peer without a certificate.
 pub const MAX_HELLO_MESSAGE: usize = 64 << 10;

@@ -17,6 +17,12 @@ pub fn sanitize(text: &str) -> String {
     line
 }
 
+/// The text as shown in a message: quoted and truncated.
+pub fn quoted(text: &str) -> String {
+    let cut: String = text.chars().take(60).collect();
+    if cut.len() < text.len() { format!("{cut:?}…") } else { format!("{cut:?}") }
+}
+
 /// Like [`sanitize`], for text of any length that may have several lines.
 pub fn sanitize_lines(text: &str) -> String {
     text.chars().map(|c| if is_safe(c) || c == '\n' { c } else { ' ' }).collect()

@@ -5,6 +5,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
+/// The begin of 2026, in seconds since 1970. There was no Muster before.
+const FIRST_BUILD: i64 = 20_454 * 24 * 3_600;
+
+/// Date of this build, in seconds since 1970, if its environment has `SOURCE_DATE_EPOCH`, as those of
+/// packagers do (<https://reproducible-builds.org/specs/source-date-epoch/>).
+const BUILD_DATE: i64 = build_date(option_env!("SOURCE_DATE_EPOCH"));
+
+const fn build_date(source_date_epoch: Option<&str>) -> i64 {
+    let Some(seconds) = source_date_epoch else { return FIRST_BUILD };
+    match i64::from_str_radix(seconds, 10) {
+        Ok(date) if date > FIRST_BUILD => date,
+        Ok(_) | Err(_) => FIRST_BUILD,
+    }
+}
+
 /// A wall-clock time in milliseconds since 1970 (UTC). Encoded as the bare number.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
@@ -22,6 +37,12 @@ impl UnixMillis {
         self.0
     }
 
+    /// Returns false for a time before this program was built. A machine without a battery for its clock
+    /// begins in 1970, and has the time only once the network is up.
+    pub const fn is_plausible(self) -> bool {
+        self.0 >= BUILD_DATE * 1_000
+    }
+
     /// The time between `earlier` and `self`; zero if `earlier` is later.
     #[must_use]
     pub const fn saturating_duration_since(self, earlier: Self) -> Duration {
@@ -29,6 +50,12 @@ impl UnixMillis {
             return Duration::ZERO;
         }
         Duration::from_millis(self.0.abs_diff(earlier.0))
+    }
+
+    /// The time between two times, whichever is later.
+    #[must_use]
+    pub const fn abs_diff(self, other: Self) -> Duration {
+        Duration::from_millis(self.0.abs_diff(other.0))
     }
 
     /// The time `duration` later; the last representable one if that is out of range.
@@ -45,6 +72,13 @@ impl From<SystemTime> for UnixMillis {
     fn from(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::default().saturating_add(since)
+    }
+}
+
+impl From<UnixMillis> for SystemTime {
+    /// A time before 1970 becomes 1970.
+    fn from(time: UnixMillis) -> Self {
+        UNIX_EPOCH + time.saturating_duration_since(UnixMillis::default())
     }
 }
 
@@ -82,17 +116,33 @@ mod tests {
         assert_eq!(millis(UNIX_EPOCH - Duration::from_secs(1)), 0);
         let last = UNIX_EPOCH.checked_add(Duration::from_secs(u64::MAX / 4));
         assert_eq!(last.map(millis), Some(i64::MAX));
+        let time = UNIX_EPOCH + Duration::from_millis(7);
+        assert_eq!(SystemTime::from(UnixMillis::from(time)), time);
+        assert_eq!(SystemTime::from(UnixMillis(-7)), UNIX_EPOCH);
+    }
+
+    #[test]
+    fn a_clock_that_was_never_set_is_not_plausible() {
+        assert!(!UnixMillis(300_000).is_plausible());
+        assert!(UnixMillis(BUILD_DATE * 1_000).is_plausible());
+        assert_eq!(build_date(None), FIRST_BUILD);
+        assert_eq!(build_date(Some("2000000000")), 2_000_000_000);
+        for odd in ["0", "315532800", "", "yesterday"] {
+            assert_eq!(build_date(Some(odd)), FIRST_BUILD, "{odd}");
+        }
     }
 
     #[test]
     fn differences_and_sums_stay_within_their_range() {
+        const TWO: Duration = Duration::from_millis(2);
         let (low, high) = (UnixMillis(i64::MIN), UnixMillis(i64::MAX));
         assert_eq!(low.saturating_duration_since(high), Duration::ZERO);
         assert_eq!(high.saturating_duration_since(low), Duration::from_millis(u64::MAX));
         let (one, three) = (UnixMillis(1), UnixMillis(3));
-        assert_eq!(three.saturating_duration_since(one), Duration::from_millis(2));
-        assert_eq!(one.saturating_add(Duration::from_millis(2)), three);
+        assert_eq!(three.saturating_duration_since(one), TWO);
+        assert_eq!(one.saturating_add(TWO), three);
         assert_eq!(three.saturating_add(Duration::MAX), high);
+        assert_eq!((one.abs_diff(three), three.abs_diff(one)), (TWO, TWO));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Numbers that only increase: versions of the configuration and indices of the Raft log.
+//! Numbers that only increase: versions of the configuration, indices of the Raft log, and feature
+//! levels.
 
 use std::fmt;
 
@@ -39,6 +40,38 @@ impl fmt::Display for LogIndex {
     }
 }
 
+/// A feature level: the commands, fields and rules of the replicated state that a cluster may use. Each
+/// level includes those before it. Encoded as the bare number.
+///
+/// It is also the format number of log entries and snapshots, which have one byte for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(pub u8);
+
+impl FeatureLevel {
+    /// The level of the first release. Every version supports it.
+    pub const FIRST: Self = Self(1);
+}
+
+impl From<FeatureLevel> for u32 {
+    fn from(level: FeatureLevel) -> Self {
+        level.0.into()
+    }
+}
+
+/// Converts the field of a message. 0 is the first level: the sender is older than the field.
+impl From<u32> for FeatureLevel {
+    fn from(number: u32) -> Self {
+        Self(u8::try_from(number).unwrap_or(u8::MAX)).max(Self::FIRST)
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,5 +80,13 @@ mod tests {
     fn versions_and_indices_are_encoded_as_bare_numbers() {
         assert_eq!(serde_json::to_string(&ConfigVersion::FIRST).unwrap(), "1");
         assert_eq!(serde_json::from_str::<LogIndex>("42").unwrap(), LogIndex(42));
+    }
+
+    /// A level beyond the largest one that fits is certainly not supported.
+    #[test]
+    fn a_level_in_a_message_is_never_lower_than_its_number() {
+        for (number, level) in [(0, 1), (1, 1), (2, 2), (255, 255), (256, 255), (u32::MAX, 255)] {
+            assert_eq!(FeatureLevel::from(number), FeatureLevel(level), "{number}");
+        }
     }
 }

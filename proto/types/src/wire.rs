@@ -11,5 +11,8 @@ pub const ALPN_NODE: &[u8] = b"muster-node/1";
 /// gRPC metadata key that names the target node of a call.
 pub const NODE_METADATA: &str = "muster-node";
 
+/// gRPC metadata key of an error: the node that the call is about did not answer the node that took it.
+pub const SILENT_NODE_METADATA: &str = "muster-silent-node";
+
 /// gRPC metadata key of an error: the call has certainly not begun, so it may be repeated.
 pub const NOT_BEGUN_METADATA: &str = "muster-not-begun";

@@ -1,0 +1,39 @@
+//! Names, ports and networks of Kubernetes that several parts of Muster use.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::subnet::Subnet;
+
+/// Port of the API server on every control-plane node.
+pub const API_SERVER_PORT: u16 = 6443;
+
+/// Names of the units, which are those of their programs.
+pub const CONTAINERD: &str = "containerd";
+pub const KUBELET: &str = "kubelet";
+pub const PROXY: &str = "kube-proxy";
+pub const API_SERVER: &str = "kube-apiserver";
+pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
+pub const SCHEDULER: &str = "kube-scheduler";
+
+/// Units that workers run too.
+pub const WORKER_UNITS: [&str; 3] = [CONTAINERD, KUBELET, PROXY];
+
+/// Values of command-line flags, by their names without `--`.
+pub type Flags = BTreeMap<String, String>;
+
+/// Networks of a cluster, and the parts of them that Muster runs. Fixed when Kubernetes is enabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterNetwork {
+    pub pods: Subnet,
+    pub services: Subnet,
+    /// Zone of the names of services, without a final dot.
+    pub dns_domain: String,
+    /// Muster runs the pod network. Otherwise the operator installs one.
+    pub has_bridge: bool,
+    /// Muster answers the DNS queries of pods.
+    pub has_dns: bool,
+    /// Muster runs kube-proxy.
+    pub has_proxy: bool,
+}
