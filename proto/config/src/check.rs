@@ -1,35 +1,45 @@
-//! Compares a tree with the table of fields, reports every difference, and parses the values.
+//! Compares a tree with the fields of its schema, reports every difference, and parses the values.
 //!
 //! Rules that concern several fields are in `rules`.
 
 use std::collections::BTreeSet;
 
 use super::field::{Content, Entry, Patchable};
-use super::fields::fields;
+use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
 use super::problem::Problems;
-use super::shape::{DOCUMENT_SHAPE, Map, Shape, child_path};
+use super::schema::Schema;
+use super::shape::{Map, Shape};
+use super::tree::child_path;
 use super::tree::{Pair, Value, YamlNode};
-use super::value::{nearest, quoted};
+use super::value::nearest;
 use muster_types::number::parse_digits;
+use muster_types::text::quoted;
 
 /// Checks a token's form. The error text it returns must not contain the secret.
 pub(super) type CheckToken<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 
-/// Reports every field of `root` that the table does not have, and every invalid value. Replaces
+/// Reports every field of `root` that the schema does not have, and every invalid value. Replaces
 /// each valid scalar by its parsed value.
-pub(super) fn document(root: &mut YamlNode, check_token: CheckToken<'_>, problems: &mut Problems) {
-    let mut checker = Checker { check_token, problems };
+pub(super) fn document(
+    root: &mut YamlNode,
+    schema: &'static Schema,
+    check_token: CheckToken<'_>,
+    problems: &mut Problems,
+) {
+    let mut checker = Checker { schema, check_token, problems };
     match &mut root.value {
-        Value::Map(pairs) => checker.map(pairs, &DOCUMENT_SHAPE, ""),
-        Value::Null => checker.problems.add(1, "", "is empty; create one with `musterctl init`"),
+        Value::Map(pairs) => checker.map(pairs, schema.shape(), ""),
+        Value::Null => {}
         Value::Scalar { .. } | Value::Leaf(_) | Value::List(_) => {
-            checker.problems.add(root.line, "", "is not a mapping with `machine` and `cluster`");
+            let message = format!("is not {}", describe_map(schema.shape()));
+            checker.problems.add(root.line, "", message);
         }
     }
 }
 
 struct Checker<'a> {
+    schema: &'static Schema,
     check_token: CheckToken<'a>,
     problems: &'a mut Problems,
 }
@@ -42,7 +52,7 @@ impl Checker<'_> {
             if let Some(shape) = map.get(&pair.key) {
                 self.node(&mut pair.node, shape, &here);
             } else {
-                let hint = suggestion(&pair.key, map, path);
+                let hint = self.suggestion(&pair.key, map, path);
                 self.problems.add(pair.line, &here, format!("unknown field{hint}"));
             }
         }
@@ -94,12 +104,37 @@ impl Checker<'_> {
                     seen.insert(text);
                 });
             }
+            (Content::Table { key, value, max }, Value::Map(pairs)) => {
+                if pairs.len() > max {
+                    let message = format!("has {} keys, at most {max} are allowed", pairs.len());
+                    self.problems.add(node.line, path, message);
+                }
+                self.table(pairs, key, value, path);
+            }
+            (Content::Table { .. }, _) => self.wrong_type(node, "a mapping", path),
             (Content::Many { or_one, .. }, _) => {
                 let wanted = if or_one { "text or a list" } else { "a list" };
                 self.wrong_type(node, wanted, path);
             }
             (Content::MappingList { .. } | Content::PatchMapping, _) => {
                 unreachable!("the shape of {path} is not a value")
+            }
+        }
+    }
+
+    fn table(&mut self, pairs: &mut [Pair], key: &dyn AnyKind, value: &dyn AnyKind, path: &str) {
+        let mut seen = BTreeSet::new();
+        for pair in pairs {
+            let here = child_path(path, &pair.key);
+            match key.parse(&pair.key).map(|key| key.get::<String>().cloned().unwrap_or_default()) {
+                Err(message) => self.problems.add(pair.line, path, message),
+                Ok(key) => pair.key = key,
+            }
+            if !seen.insert(pair.key.clone()) {
+                self.problems.add(pair.line, &here, "is set twice");
+            }
+            if !matches!(pair.node.value, Value::Null) {
+                self.scalar(&mut pair.node, value, &here);
             }
         }
     }
@@ -139,8 +174,13 @@ impl Checker<'_> {
             return;
         };
         let secret = |text: &str| match kind.form() {
-            Form::Secret => (self.check_token)(text),
-            Form::Text { .. } | Form::Word(_) | Form::Integer { .. } | Form::Boolean => Ok(()),
+            Form::Secret { is_token: true } => (self.check_token)(text),
+            Form::Secret { is_token: false }
+            | Form::Text { .. }
+            | Form::Word(_)
+            | Form::Integer { .. }
+            | Form::Boolean
+            | Form::Scalar => Ok(()),
         };
         let parsed = check_form(text, *quoted, kind.form())
             .and_then(|()| secret(text))
@@ -156,15 +196,16 @@ impl Checker<'_> {
 fn check_form(text: &str, quote: bool, form: Form) -> Result<(), String> {
     let wrong = || format!("must be {}, not {}", describe_form(form), describe_scalar(text, quote));
     match (form, scalar_type(text, quote)) {
-        (Form::Text { .. } | Form::Word(_) | Form::Secret, ScalarType::Text)
-        | (Form::Boolean, ScalarType::Boolean) => Ok(()),
+        (Form::Text { .. } | Form::Word(_) | Form::Secret { .. }, ScalarType::Text)
+        | (Form::Boolean, ScalarType::Boolean)
+        | (Form::Scalar, _) => Ok(()),
         (Form::Integer { min, max, .. }, ScalarType::Number) => match parse_digits::<u64>(text) {
             Some(number) if (min..=max).contains(&number) => Ok(()),
             _ => {
                 Err(format!("must be a whole number from {min} to {max}, not {}", truncated(text)))
             }
         },
-        (Form::Secret, _) => Err("must be text: put it in quotes".to_owned()),
+        (Form::Secret { .. }, _) => Err("must be text: put it in quotes".to_owned()),
         (Form::Text { .. } | Form::Word(_), _) => Err(format!("{}: put it in quotes", wrong())),
         (Form::Integer { .. } | Form::Boolean, _) => Err(wrong()),
     }
@@ -205,7 +246,7 @@ fn truncated(text: &str) -> String {
 
 fn describe_form(form: Form) -> String {
     match form {
-        Form::Text { .. } | Form::Word(_) | Form::Secret => "text".to_owned(),
+        Form::Text { .. } | Form::Word(_) | Form::Secret { .. } | Form::Scalar => "text".to_owned(),
         Form::Integer { min, max, .. } => format!("a whole number from {min} to {max}"),
         Form::Boolean => "true or false".to_owned(),
     }
@@ -228,33 +269,77 @@ fn describe_value(value: &Value) -> &'static str {
     }
 }
 
-/// Suggestion for an unknown field: the reason if no patch can have it, the nearest field of the
-/// same mapping, else a field of that name elsewhere, else the known fields.
-fn suggestion(key: &str, map: &Map, path: &str) -> String {
-    if let Some(reason) = not_patchable(key, path) {
-        return format!(": {reason}");
+impl Checker<'_> {
+    /// Suggestion for an unknown field: the reason if this document, or a patch, cannot have it, the
+    /// nearest field of the same mapping, else a field of that name elsewhere, else the known fields.
+    fn suggestion(&self, key: &str, map: &Map, path: &str) -> String {
+        if let Some(reason) = self.elsewhere(key, path).or_else(|| self.not_patchable(key, path)) {
+            return format!(": {reason}");
+        }
+        if let Some(name) = nearest(key, map.names()) {
+            return format!(", did you mean {}?", child_path(path, name));
+        }
+        let paths = self.schema.shape().paths("");
+        let last = |path: &'_ str| path.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
+        if let Some(elsewhere) = paths.iter().find(|path| last(path) == key.to_ascii_lowercase()) {
+            return format!(", did you mean {elsewhere}?");
+        }
+        format!("; known fields: {}", known_names(map))
     }
-    if let Some(name) = nearest(key, map.names()) {
-        return format!(", did you mean {}?", child_path(path, name));
+
+    /// The place of a field that another kind of document has, or that the host manages.
+    fn elsewhere(&self, key: &str, path: &str) -> Option<&'static str> {
+        let path = child_path(in_patch(path).unwrap_or(path), key);
+        let is_node_file = std::ptr::eq(self.schema, &raw const NODE_FILE);
+        // Both have a section `cluster`, with other fields.
+        let has_both = NODE_FILE.has(&path) && CLUSTER_CONFIG.has(&path);
+        if is_node_file && CLUSTER_CONFIG.has(&path) && !has_both {
+            return Some(
+                "is part of the configuration that all nodes agree on; once the cluster exists, set it \
+                 with `musterctl config apply`",
+            );
+        }
+        if !is_node_file && NODE_FILE.has(&path) && !has_both {
+            return Some(
+                "belongs in node.yaml: a machine needs it before it can reach the cluster",
+            );
+        }
+        let managed = MANAGED_ELSEWHERE.iter().find(|(managed, _)| *managed == path);
+        managed.map(|(_, reason)| *reason)
     }
-    let paths = DOCUMENT_SHAPE.paths("");
-    let last = |path: &'_ str| path.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
-    if let Some(elsewhere) = paths.iter().find(|path| last(path) == key.to_ascii_lowercase()) {
-        return format!(", did you mean {elsewhere}?");
+
+    /// The reason against a key inside a patch (`patches[0].patch.machine`), if the schema has the field.
+    fn not_patchable(&self, key: &str, path: &str) -> Option<&'static str> {
+        let wanted = child_path(in_patch(path)?, key);
+        self.schema.fields().find_map(|entry| {
+            let below = entry.path().strip_prefix(&wanted)?;
+            match entry.patchable() {
+                Patchable::Never(reason) if below.is_empty() || below.starts_with('.') => {
+                    Some(reason)
+                }
+                Patchable::Never(_)
+                | Patchable::ByName(_)
+                | Patchable::NotByLabel(_)
+                | Patchable::Always => None,
+            }
+        })
     }
-    format!("; known fields: {}", known_names(map))
 }
 
-/// The reason against a key inside a patch (`patches[0].patch.machine`), if the table has the field.
-fn not_patchable(key: &str, path: &str) -> Option<&'static str> {
+/// The path below the patch (`machine` of `patches[0].patch.machine`). None outside of patches.
+fn in_patch(path: &str) -> Option<&str> {
     let (list, within) = path.split_once('.')?;
     let within = within.strip_prefix("patch").filter(|_| list.starts_with("patches["))?;
-    let wanted = child_path(within.trim_start_matches('.'), key);
-    fields().find_map(|entry| {
-        let below = entry.path().strip_prefix(&wanted)?;
-        match entry.patchable() {
-            Patchable::Never(reason) if below.is_empty() || below.starts_with('.') => Some(reason),
-            Patchable::Never(_) | Patchable::ByName(_) | Patchable::Always => None,
-        }
-    })
+    Some(within.trim_start_matches('.'))
 }
+
+/// Fields of Talos that Muster does not have, each with the place where the setting is made.
+const MANAGED_ELSEWHERE: [(&str, &str); 7] = [
+    ("machine.install", "the host's own image or installer manages this"),
+    ("machine.network.interfaces", "the host manages its interfaces (systemd-networkd, ifupdown)"),
+    ("machine.network.nameservers", "the host manages its resolver"),
+    ("machine.time", "the host manages its clock (chrony, systemd-timesyncd)"),
+    ("machine.kernel", "the host manages its kernel modules (/etc/modules-load.d)"),
+    ("machine.ca", "the cluster creates its authorities at its birth"),
+    ("cluster.controlPlane", "there is no shared endpoint: any node answers `musterctl`"),
+];

@@ -3,16 +3,16 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{Disturbs, Entry, Patchable, Unit, fields};
+use super::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, Schema, Unit};
 
 const GUIDE: &str = "../../docs/guide/config.md";
 const REGENERATE: &str = "MUSTER_BLESS=1 cargo test -p muster-config docs";
 
-fn table() -> String {
+fn table(schema: &Schema) -> String {
     let mut text = "| field | type | default | patch | a change | meaning |\n\
                     |---|---|---|---|---|---|\n"
         .to_owned();
-    for entry in fields() {
+    for entry in schema.fields() {
         let row = [
             format!("`{}`", entry.path()),
             entry.type_name(),
@@ -24,7 +24,7 @@ fn table() -> String {
         writeln!(text, "| {} |", row.join(" | ")).unwrap();
     }
     text.push('\n');
-    for entry in fields().filter(|entry| !entry.note().is_empty()) {
+    for entry in schema.fields().filter(|entry| !entry.note().is_empty()) {
         writeln!(text, "- `{}`: {}", entry.path(), entry.note()).unwrap();
     }
     text
@@ -32,7 +32,7 @@ fn table() -> String {
 
 fn patch(patchable: Patchable) -> &'static str {
     match patchable {
-        Patchable::Always => "yes",
+        Patchable::Always | Patchable::NotByLabel(_) => "yes",
         Patchable::ByName(_) => "by name",
         Patchable::Never(_) => "no",
     }
@@ -44,13 +44,14 @@ fn change(disturbs: Disturbs) -> &'static str {
         Disturbs::Live => "live",
         Disturbs::Restart(Unit::Musterd) => "restarts musterd",
         Disturbs::Restart(Unit::Etcd) => "restarts etcd",
+        Disturbs::Restart(Unit::Kubernetes) => "at the next start",
         Disturbs::Reboot => "reboots",
         Disturbs::BirthOnly => "fixed",
     }
 }
 
 fn birth_fields() -> String {
-    let birth = fields().filter(|entry| entry.is_birth_field()).map(Entry::path);
+    let birth = NODE_FILE.fields().filter(|entry| entry.is_birth_field()).map(Entry::path);
     birth.fold(String::new(), |text, path| text + "- `" + path + "`\n")
 }
 
@@ -67,7 +68,13 @@ fn with_part(text: &str, name: &str, part: &str) -> String {
 fn the_guide_has_every_field_as_the_table_has_it() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(GUIDE);
     let found = std::fs::read_to_string(&path).unwrap();
-    let wanted = with_part(&with_part(&found, "fields", &table()), "birth fields", &birth_fields());
+    let parts = [
+        ("fields", table(&NODE_FILE)),
+        ("birth fields", birth_fields()),
+        ("settings", table(&CLUSTER_CONFIG)),
+    ];
+    let wanted =
+        parts.iter().fold(found.clone(), |text, (name, part)| with_part(&text, name, part));
     if found != wanted && std::env::var_os("MUSTER_BLESS").is_some() {
         std::fs::write(&path, &wanted).unwrap();
         return;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::check::{self, CheckToken};
 use super::effective::Config;
+use super::fields::NODE_FILE;
 use super::fields::cluster::FOUNDERS;
 use super::fields::machine::{HOSTNAME, ROLE, TOKEN};
 use super::fields::patches::{PATCH, PATCHES};
@@ -59,11 +60,14 @@ impl Document {
         }
         let mut root = tree::load(text, problems)?;
         prepare(&mut root);
-        check::document(&mut root, check_token, problems);
+        if matches!(root.value, tree::Value::Null) {
+            problems.add(1, "", "is empty; create one with `musterctl init`");
+        }
+        check::document(&mut root, &NODE_FILE, check_token, problems);
         if !root.is_map() {
             return None;
         }
-        let patches = Patches::read(&root, problems);
+        let patches = Patches::read(&root, &NODE_FILE, problems);
         rules::check(&root, problems);
         root.remove(PATCHES.path());
         let document = Self { base: root, patches };

@@ -16,8 +16,9 @@ use std::path::PathBuf;
 use super::SecretText;
 use super::checked::CheckedDocument;
 use super::fields::{cluster, machine};
-use super::value::{Peer, Subnet};
-use muster_types::{NodeName, OperatorRole, PublicKey, Role};
+use super::kubernetes::KubernetesConfig;
+use super::value::Peer;
+use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
 
 /// Effective configuration of one node: checked, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +31,11 @@ pub struct Config {
     pub network: Network,
     pub discovery: Discovery,
     pub etcd: Etcd,
+    /// `None` for a node without Kubernetes.
+    pub kubernetes: Option<KubernetesConfig>,
+    pub audit: Audit,
+    /// Port for the machine's updater; `None` for no server.
+    pub fleet_lock_port: Option<u16>,
     /// Directory for everything that must survive a restart. `--state-dir` overrides it.
     pub state_dir: PathBuf,
 }
@@ -50,7 +56,7 @@ pub struct Cluster {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operator {
     pub name: String,
-    pub key: PublicKey,
+    pub key: OperatorKey,
     pub role: OperatorRole,
 }
 
@@ -90,6 +96,13 @@ pub struct Etcd {
     pub binary: Option<PathBuf>,
 }
 
+/// Copies of the audit log outside of the cluster's state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Audit {
+    /// File to which a control-plane node appends every entry; `None` for no file.
+    pub file: Option<PathBuf>,
+}
+
 impl Config {
     /// Reads the (patched) document of the node with that name.
     pub(super) fn read(document: CheckedDocument<'_>, name: NodeName) -> Self {
@@ -106,6 +119,9 @@ impl Config {
             },
             discovery: Discovery::read(document, port),
             etcd: Etcd { binary: document.get(&machine::ETCD_BINARY) },
+            kubernetes: KubernetesConfig::read(document),
+            audit: Audit { file: document.get(&machine::AUDIT_FILE) },
+            fleet_lock_port: document.get(&machine::FLEET_LOCK_PORT),
             state_dir: document.get(&machine::STATE_DIR),
         }
     }

@@ -3,9 +3,10 @@
 //! The table itself is in `fields`. This module knows no particular field.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 
 use super::kind::{AnyKind, Form, Kind};
-use super::tree::YamlNode;
+use super::tree::{Value, YamlNode};
 
 /// A field with a value of type `V`: `T` if the field is required or has a default, `Option<T>` if
 /// it can be absent, `Vec<T>` for a list.
@@ -54,6 +55,12 @@ pub(super) enum Content {
     },
     /// See [`PatchMapping`].
     PatchMapping,
+    /// A mapping whose keys are not known beforehand.
+    Table {
+        key: &'static dyn AnyKind,
+        value: &'static dyn AnyKind,
+        max: usize,
+    },
 }
 
 /// Meaning of a field's absence.
@@ -75,6 +82,8 @@ pub enum Patchable {
     Always,
     /// Only by patches that do not select by role. The text is the message for others.
     ByName(&'static str),
+    /// Only by patches that do not select by label. The text is the message for others.
+    NotByLabel(&'static str),
     /// Never, with the reason for messages.
     Never(&'static str),
 }
@@ -100,6 +109,8 @@ pub enum Disturbs {
 pub enum Unit {
     Musterd,
     Etcd,
+    /// The component of Kubernetes that the field is about. An operator starts the rollout.
+    Kubernetes,
 }
 
 impl Entry {
@@ -156,6 +167,10 @@ impl Entry {
             }
             Content::MappingList { max } => format!("list of mappings, at most {max}"),
             Content::PatchMapping => "mapping of fields".to_owned(),
+            Content::Table { key, value, max } => {
+                let [keys, values] = [key, value].map(|kind| kind.names()[1]);
+                format!("mapping of {keys} to {values}, at most {max}")
+            }
         }
     }
 
@@ -192,8 +207,8 @@ impl Entry {
         self.note
     }
 
-    /// YAML value that the template shows in a comment; empty for none.
-    pub(super) const fn example(&self) -> &'static str {
+    /// YAML value as an example, which the template shows in a comment; empty for none.
+    pub const fn example(&self) -> &'static str {
         self.example
     }
 }
@@ -345,6 +360,21 @@ impl<T: Any + Send + Sync + Clone> Field<Vec<T>> {
     }
 }
 
+impl<T: Any + Send + Sync + Clone> Field<BTreeMap<String, T>> {
+    /// A mapping of at most `max` keys.
+    pub(super) const fn table(
+        path: &'static str,
+        key: &'static Kind<String>,
+        value: &'static Kind<T>,
+        max: usize,
+    ) -> Self {
+        Self {
+            entry: Entry::new(path, Content::Table { key, value, max }, Presence::Optional("")),
+            read: |_, node| Some(read_table(node)),
+        }
+    }
+}
+
 impl Field<MappingList> {
     /// A list of mappings, at most `max`.
     pub(super) const fn items(path: &'static str, max: usize) -> Self {
@@ -385,4 +415,10 @@ fn read_list<T: Any + Clone>(node: Option<&YamlNode>) -> Vec<T> {
     // A single item without a list is a leaf itself.
     let items = node.leaf::<T>().into_iter().chain(node.items().iter().filter_map(YamlNode::leaf));
     items.cloned().collect()
+}
+
+fn read_table<T: Any + Clone>(node: Option<&YamlNode>) -> BTreeMap<String, T> {
+    let Some(Value::Map(pairs)) = node.map(|node| &node.value) else { return BTreeMap::new() };
+    let values = pairs.iter().filter_map(|pair| Some((&pair.key, pair.node.leaf::<T>()?)));
+    values.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

@@ -1,16 +1,20 @@
-//! The table of fields of `node.yaml`, one entry per field.
+//! The tables of fields, one entry per field: those of `node.yaml`, and those of the cluster's
+//! configuration.
 //!
 //! The reader, the effective config, the rules for patches, the JSON Schema, the template and the
-//! table in `docs/guide/config.md` all follow from it. It has no rules that concern several fields:
+//! tables in `docs/guide/config.md` all follow from them. They have no rules that concern several fields:
 //! these are in `rules`.
 //!
 //! Names are those of Talos where Talos has the setting.
 
 pub(super) mod cluster;
+pub(super) mod kubernetes;
+pub(super) mod kubernetes_settings;
 pub(super) mod machine;
 pub(super) mod patches;
+pub(super) mod settings;
 
-use super::field::Entry;
+use super::schema::Schema;
 
 /// Declares the fields of a section, and lists their entries as `ALL` in this order.
 macro_rules! table {
@@ -22,7 +26,12 @@ macro_rules! table {
 }
 use table;
 
-/// Returns every field of `node.yaml`, in the order of the guide.
-pub fn fields() -> impl Iterator<Item = &'static Entry> {
-    [machine::ALL, cluster::ALL, patches::ALL].into_iter().flatten().copied()
-}
+/// `node.yaml`: what a machine must know before it can reach its cluster.
+pub static NODE_FILE: Schema =
+    Schema::new("node.yaml", &[machine::ALL, cluster::ALL, kubernetes::ALL, patches::ALL]);
+
+/// The configuration that all nodes of a cluster agree on.
+pub static CLUSTER_CONFIG: Schema = Schema::new(
+    "the cluster's configuration",
+    &[settings::ALL, kubernetes_settings::ALL, patches::ALL, patches::BY_LABEL],
+);

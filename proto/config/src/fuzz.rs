@@ -6,8 +6,9 @@ use std::str::FromStr;
 
 use muster_fuzz::{Verdict, refused, target};
 
-use crate::{Config, ConfigError, Document, MAX_OPERATORS, Subnet, Template};
-use muster_types::{ClusterId, NodeId, NodeName, OperatorRole, PublicKey, Role};
+use crate::{Config, ConfigError, Document, MAX_OPERATORS, Template};
+use muster_types::Subnet;
+use muster_types::{ClusterId, NodeId, NodeName, OperatorKey, OperatorRole, PublicKey, Role};
 
 /// Checks that a parsed value prints exactly as it was written.
 fn round_trip<T>(text: &str) -> Verdict
@@ -32,7 +33,7 @@ fn identifiers() {
             let verdicts = [
                 round_trip::<NodeId>(text),
                 round_trip::<ClusterId>(text),
-                round_trip::<PublicKey>(text),
+                round_trip::<OperatorKey>(text),
             ];
             assert_eq!(verdicts[0], verdicts[1]);
             if verdicts.contains(&Verdict::Accepted) { Verdict::Accepted } else { verdicts[0] }
@@ -110,10 +111,12 @@ fn check_config(config: &Config) {
     let template = Template {
         cluster_name: cluster.name.clone(),
         expect: cluster.expect,
+        founders: cluster.founders.clone(),
         token: config.token.clone(),
         operators: cluster.operators.clone(),
         mdns: config.discovery.mdns,
         static_peers: config.discovery.static_peers.clone(),
+        kubernetes: None,
         etcd_binary: config.etcd.binary.clone(),
     };
     let text = template.render();
@@ -123,6 +126,7 @@ fn check_config(config: &Config) {
         printed.effective(&"cp-1".parse().expect("a node name")).expect("it applies to any name");
     assert_eq!(again.cluster.operators, cluster.operators);
     assert_eq!((&again.cluster.name, again.cluster.expect), (&cluster.name, cluster.expect));
+    assert_eq!(again.cluster.founders, cluster.founders);
     assert_eq!(again.token, config.token);
     assert_eq!(again.etcd, config.etcd);
     assert_eq!(again.discovery.static_peers, config.discovery.static_peers);

@@ -1,19 +1,20 @@
-//! JSON Schema of `node.yaml`, for editors and other tools.
+//! JSON Schemas of `node.yaml` and of the cluster's configuration, for editors and other tools.
 //!
-//! It accepts every document that [`Document::parse`](crate::Document::parse) accepts. It does not
+//! A schema accepts every document that the reader accepts. It does not
 //! have the rules between fields, and it checks the form of a text less strictly.
 
 use serde_json::{Map as Object, Value, json};
 
 use super::field::{Content, Entry, Presence};
 use super::kind::{AnyKind, Form};
-use super::shape::{DOCUMENT_SHAPE, Map, Shape};
+use super::schema::Schema;
+use super::shape::{Map, Shape};
 
-/// Returns the JSON Schema (draft 2020-12) of `node.yaml`.
-pub fn json_schema() -> Value {
-    let mut schema = mapping(&DOCUMENT_SHAPE, Place::Document);
+/// Returns the JSON Schema (draft 2020-12) of a kind of document.
+pub fn json_schema(of: &'static Schema) -> Value {
+    let mut schema = mapping(of.shape(), Place::Document);
     schema.insert("$schema".to_owned(), json!("https://json-schema.org/draft/2020-12/schema"));
-    schema.insert("title".to_owned(), json!("Muster node.yaml"));
+    schema.insert("title".to_owned(), json!(format!("Muster: {}", of.name())));
     Value::Object(schema)
 }
 
@@ -90,6 +91,13 @@ fn value(entry: &Entry) -> Object<String, Value> {
             }
             if or_one { object(json!({ "anyOf": [scalar(of), list] })) } else { list }
         }
+        Content::Table { value, max, .. } => {
+            let mut values = scalar(value);
+            allow_null(&mut values);
+            object(json!({
+                "type": "object", "additionalProperties": values, "maxProperties": max,
+            }))
+        }
         Content::MappingList { .. } | Content::PatchMapping => {
             unreachable!("the shape of {} is not a value", entry.path())
         }
@@ -99,7 +107,7 @@ fn value(entry: &Entry) -> Object<String, Value> {
 fn scalar(kind: &dyn AnyKind) -> Object<String, Value> {
     object(match kind.form() {
         Form::Text { pattern } => json!({ "type": "string", "pattern": pattern }),
-        Form::Secret => json!({ "type": "string" }),
+        Form::Secret { .. } => json!({ "type": "string" }),
         Form::Word(words) => json!({ "type": "string", "enum": words }),
         Form::Integer { min, max, except: [] } => {
             json!({ "type": "integer", "minimum": min, "maximum": max })
@@ -108,6 +116,7 @@ fn scalar(kind: &dyn AnyKind) -> Object<String, Value> {
             "type": "integer", "minimum": min, "maximum": max, "not": { "enum": except },
         }),
         Form::Boolean => json!({ "type": "boolean" }),
+        Form::Scalar => json!({ "type": ["string", "number", "boolean"] }),
     })
 }
 
@@ -124,8 +133,10 @@ fn described(mut schema: Object<String, Value>, entry: &Entry) -> Object<String,
 
 /// Accepts null too: it means that the field is absent.
 fn allow_null(schema: &mut Object<String, Value>) {
-    if let Some(one) = schema.get_mut("type") {
-        *one = json!([one, "null"]);
+    match schema.get_mut("type") {
+        Some(Value::Array(types)) => types.push(json!("null")),
+        Some(one) => *one = json!([one, "null"]),
+        None => {}
     }
     if let Some(words) = schema.get_mut("enum").and_then(Value::as_array_mut) {
         words.push(Value::Null);

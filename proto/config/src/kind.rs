@@ -8,10 +8,12 @@ use std::path::PathBuf;
 
 use super::SecretText;
 use super::leaf::Leaf;
-use super::limits::MAX_FOUNDERS;
+use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS};
 use super::pattern::Pattern;
-use super::value::{self, Peer, Subnet};
-use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorRole, PublicKey, Role};
+use super::value::{self, Peer};
+use muster_types::{
+    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
+};
 
 /// The kind of a value with the Rust type `T`.
 pub(super) struct Kind<T> {
@@ -28,8 +30,11 @@ pub(super) enum Form {
     Text {
         pattern: &'static str,
     },
-    /// Text that no message may repeat. Also checked by the function given to `Document::parse`.
-    Secret,
+    /// Text that no message may repeat.
+    Secret {
+        /// The function given to `Document::parse` checks it too.
+        is_token: bool,
+    },
     /// One of a few words.
     Word(&'static [&'static str]),
     /// A whole number.
@@ -40,6 +45,8 @@ pub(super) enum Form {
         except: &'static [u64],
     },
     Boolean,
+    /// Any scalar, as written: `1` and `"1"` are the same text.
+    Scalar,
 }
 
 impl<T> Kind<T> {
@@ -49,6 +56,10 @@ impl<T> Kind<T> {
         parse: fn(&str) -> Result<T, String>,
     ) -> Self {
         Self { names, form: Form::Text { pattern }, parse }
+    }
+
+    const fn scalar(names: [&'static str; 2], parse: fn(&str) -> Result<T, String>) -> Self {
+        Self { names, form: Form::Scalar, parse }
     }
 
     const fn word(words: &'static [&'static str], parse: fn(&str) -> Result<T, String>) -> Self {
@@ -104,7 +115,7 @@ pub(super) static BOOLEAN: Kind<bool> = Kind {
 
 pub(super) static SECRET: Kind<SecretText> = Kind {
     names: ["text", "texts"],
-    form: Form::Secret,
+    form: Form::Secret { is_token: true },
     parse: |text| Ok(SecretText::new(text.to_owned())),
 };
 
@@ -125,8 +136,11 @@ pub(super) static OPERATOR_NAME: Kind<String> = Kind::text(
     value::operator_name,
 );
 
-pub(super) static PUBLIC_KEY: Kind<PublicKey> =
-    Kind::text(["public key", "public keys"], "^ed25519:[A-Za-z0-9+/]{43}=$", value::public_key);
+pub(super) static PUBLIC_KEY: Kind<OperatorKey> = Kind::text(
+    ["public key", "public keys"],
+    "^(ecdsa-p256:A[g-z0-9+/][A-Za-z0-9+/]{42}|ed25519:[A-Za-z0-9+/]{43}=)$",
+    value::public_key,
+);
 
 pub(super) static NAME_PATTERN: Kind<Pattern> =
     Kind::text(["pattern", "patterns"], "^[a-z0-9*?-]{1,63}$", Pattern::parse);
@@ -160,3 +174,61 @@ pub(super) static PORT: Kind<u16> = Kind::integer(
 /// Number of founders.
 pub(super) static EXPECT: Kind<u8> =
     Kind::integer("1, 3, 5 or 7", (1, MAX_FOUNDERS as u64), &[2, 4, 6], value::expect);
+
+pub(super) static LABEL_KEY: Kind<String> =
+    Kind::text(["label", "labels"], "^[A-Za-z0-9._/-]{1,128}$", value::label_key);
+
+pub(super) static LABEL_VALUE: Kind<String> = Kind::scalar(["value", "values"], value::label_value);
+
+pub(super) static SYSCTL: Kind<String> =
+    Kind::text(["kernel parameter", "kernel parameters"], "^[a-z0-9._/-]+$", value::sysctl);
+
+pub(super) static SYSCTL_VALUE: Kind<String> =
+    Kind::scalar(["value", "values"], value::sysctl_value);
+
+/// A public key of minisign: `Ed`, its id and the key are 42 bytes, 56 characters of base64.
+pub(super) static RELEASE_KEY: Kind<String> =
+    Kind::text(["release key", "release keys"], "^RW[QRST][A-Za-z0-9+/]{53}$", value::release_key);
+
+pub(super) static RELEASE_THRESHOLD: Kind<u8> =
+    Kind::integer("number", (1, MAX_RELEASE_KEYS as u64), &[], value::release_threshold);
+
+/// Path of a file that Muster writes.
+pub(super) static FILE_PATH: Kind<PathBuf> =
+    Kind::text(["absolute path", "absolute paths"], "^/", value::file_path);
+
+pub(super) static FILE_CONTENT: Kind<String> = Kind::scalar(["text", "texts"], value::file_content);
+
+pub(super) static FILE_MODE: Kind<u32> = Kind::scalar(["octal mode", "octal modes"], value::mode);
+
+pub(super) static ENCRYPTION_KEY: Kind<SecretText> = Kind {
+    names: ["32 bytes in base64", "keys"],
+    form: Form::Secret { is_token: false },
+    parse: |text| value::encryption_key(text).map(SecretText::new),
+};
+
+/// Each node gets a /24 of it.
+pub(super) static POD_SUBNET: Kind<Subnet> =
+    Kind::text(["IPv4 subnet", "IPv4 subnets"], "^[0-9.]+/[0-9]+$", |text| {
+        value::ipv4_subnet(text, 8, 24)
+    });
+
+/// The API server refuses a larger one.
+pub(super) static SERVICE_SUBNET: Kind<Subnet> =
+    Kind::text(["IPv4 subnet", "IPv4 subnets"], "^[0-9.]+/[0-9]+$", |text| {
+        value::ipv4_subnet(text, 12, 28)
+    });
+
+/// True for the built-in pod network.
+pub(super) static CNI: Kind<bool> = Kind::word(value::CNIS, value::cni);
+
+pub(super) static HOST: Kind<String> = Kind::text(
+    ["DNS name or IP address", "DNS names or IP addresses"],
+    "^[A-Za-z0-9_.:-]{1,254}$",
+    value::host_name,
+);
+
+pub(super) static FLAG: Kind<String> =
+    Kind::text(["flag", "flags"], "^[a-z][a-z0-9-]{0,99}$", value::flag);
+
+pub(super) static FLAG_VALUE: Kind<String> = Kind::scalar(["value", "values"], value::flag_value);

@@ -1,16 +1,18 @@
-//! `node.yaml`: the document shared by all nodes of a cluster, and the effective configuration of
-//! one node.
+//! `node.yaml`, which a machine starts with, and the configuration that all nodes of a cluster agree on.
+//! Both are documents with patches for some nodes; this module also computes what they mean for one node.
 //!
 //! Text in, plain data out: this module opens no file, reads no clock and resolves no name. All
 //! problems of a document are reported at once, each with its dotted path and line.
 //!
-//! The table in `fields` has one entry per field. Everything else follows from it.
+//! The tables in `fields` have one entry per field. Everything else follows from it.
 
 mod check;
 mod checked;
+mod cluster_config;
 #[cfg(test)]
 mod docs;
 mod document;
+mod edit;
 mod effective;
 mod field;
 mod fields;
@@ -18,12 +20,15 @@ mod fields;
 mod fuzz;
 mod json_schema;
 mod kind;
+mod kubernetes;
 mod leaf;
 mod limits;
 mod patches;
 mod pattern;
 mod problem;
+mod redact;
 mod rules;
+mod schema;
 mod secret;
 mod shape;
 mod template;
@@ -31,17 +36,24 @@ mod template;
 mod tests;
 mod tree;
 mod value;
+mod write;
 
+pub use cluster_config::{
+    ClusterConfig, ConfigFiles, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust,
+};
 pub use document::Document;
-pub use effective::{Cluster, Config, Discovery, Dns, Etcd, Network, Operator};
+pub use edit::merge_patch;
+pub use effective::{Audit, Cluster, Config, Discovery, Dns, Etcd, Network, Operator};
 pub use field::{Disturbs, Entry, Patchable, Unit};
-pub use fields::fields;
+pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
+pub use kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use limits::{MAX_BYTES, MAX_OPERATORS};
 pub use problem::{ConfigError, Problem};
+pub use redact::redact;
+pub use schema::Schema;
 pub use secret::SecretText;
 pub use template::Template;
-pub use value::Subnet;
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

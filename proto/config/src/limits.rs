@@ -16,6 +16,27 @@ pub(super) const MAX_DNS_SERVERS: usize = 8;
 /// Most static peers. Each is dialled until the node is formed.
 pub(super) const MAX_STATIC_PEERS: usize = 64;
 
+/// Most files of the cluster's configuration.
+pub(super) const MAX_CONFIG_FILES: usize = 64;
+
+/// Most labels of a node, and of a selection.
+pub(super) const MAX_LABELS: usize = 64;
+
+/// Most kernel parameters. Each is read back at intervals.
+pub(super) const MAX_SYSCTLS: usize = 256;
+
+/// Most files. Each is read back at intervals.
+pub(super) const MAX_FILES: usize = 256;
+
+/// Most keys that sign releases. A release has no more signatures.
+pub(super) const MAX_RELEASE_KEYS: usize = 8;
+
 /// Most patches, and most patterns of one patch. Every pattern with a wildcard is matched with every
 /// named node.
 pub(super) const MAX_PATCHES: usize = 256;
+
+/// Most additional flags of one program.
+pub(super) const MAX_FLAGS: usize = 64;
+
+/// Most additional names in the API server's certificate.
+pub(super) const MAX_CERT_SANS: usize = 32;

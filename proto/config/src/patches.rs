@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::field::Patchable;
-use super::fields::fields;
-use super::fields::patches::{MATCH_NAME, MATCH_ROLE, PATCH, PATCHES};
+use super::fields::patches::{MATCH_LABELS, MATCH_NAME, MATCH_ROLE, PATCH, PATCHES};
 use super::pattern::Pattern;
 use super::problem::Problems;
+use super::rules;
+use super::schema::Schema;
 use super::tree::YamlNode;
 use muster_types::{NodeName, Role};
 
@@ -30,12 +31,23 @@ pub(super) struct Patch {
     patterns: Vec<Pattern>,
     is_for_every_name: bool,
     pub(super) role: Option<Role>,
+    /// Labels that a node must have; empty for any.
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) change: YamlNode,
+}
+
+impl Patch {
+    /// Returns whether the patch selects nodes with this role and these labels. The name is compared by
+    /// [`Patches::of_name`].
+    pub(super) fn selects(&self, role: Role, labels: &BTreeMap<String, String>) -> bool {
+        self.role.is_none_or(|wanted| wanted == role)
+            && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
+    }
 }
 
 impl Patches {
     /// Reads the patches of a document. Invalid ones are reported and skipped.
-    pub(super) fn read(root: &YamlNode, problems: &mut Problems) -> Self {
+    pub(super) fn read(root: &YamlNode, schema: &Schema, problems: &mut Problems) -> Self {
         let mut found = Self::default();
         let items = root.at(PATCHES.path()).map_or(&[][..], YamlNode::items);
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.is_map()) {
@@ -43,23 +55,45 @@ impl Patches {
             let is_set = |field: &str| item.at(field).is_some();
             let has_role = is_set(MATCH_ROLE.entry().local_path());
             let has_name = is_set(MATCH_NAME.entry().local_path());
-            if !has_role && !has_name {
-                let message = "needs `name` or `role` to select nodes";
+            let labels = MATCH_LABELS.find(item).unwrap_or_default();
+            if !has_role && !has_name && labels.is_empty() {
+                let known = if schema.has(MATCH_LABELS.path()) {
+                    "`name`, `role` or `labels`"
+                } else {
+                    "`name` or `role`"
+                };
+                let message = format!("needs {known} to select nodes");
                 problems.add(item.line, &format!("{path}.match"), message);
             }
             let Some(change) = item.at(PATCH.entry().local_path()) else { continue };
-            if has_role {
-                by_name_only(change, &path, problems);
+            for entry in schema.fields() {
+                let message = match entry.patchable() {
+                    Patchable::ByName(message) if has_role => message,
+                    Patchable::NotByLabel(message) if !labels.is_empty() => message,
+                    _ => continue,
+                };
+                if let Some(node) = change.at(entry.path()) {
+                    problems.add(node.line, &format!("{path}.patch.{}", entry.path()), message);
+                }
             }
+            let below = format!("{path}.patch");
+            rules::missing_in_items(schema, change, "", &below, problems);
+            rules::files(change, &below, problems);
             let names = has_name.then(|| MATCH_NAME.find(item).unwrap_or_default());
             let role = MATCH_ROLE.find(item).flatten();
-            found.add(names, role, change.clone());
+            found.add(names, role, labels, change.clone());
         }
         found
     }
 
     /// Adds a patch for these names; `None` for every name.
-    fn add(&mut self, names: Option<Vec<Pattern>>, role: Option<Role>, change: YamlNode) {
+    fn add(
+        &mut self,
+        names: Option<Vec<Pattern>>,
+        role: Option<Role>,
+        labels: BTreeMap<String, String>,
+        change: YamlNode,
+    ) {
         let index = self.all.len();
         let is_for_every_name = names.is_none();
         let mut patterns = Vec::new();
@@ -72,7 +106,7 @@ impl Patches {
         if is_for_every_name || !patterns.is_empty() {
             self.by_pattern.push(index);
         }
-        self.all.push(Patch { patterns, is_for_every_name, role, change });
+        self.all.push(Patch { patterns, is_for_every_name, role, labels, change });
     }
 
     /// The names and patterns of the patches that change the field at this path, as written.
@@ -84,6 +118,11 @@ impl Patches {
         });
         let shown = patterns.map(|pattern| pattern.as_str().to_owned());
         shown.chain(names.map(|(name, _)| name.to_string())).take(MAX_SHOWN).collect()
+    }
+
+    /// Every patch, in file order.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Patch> {
+        self.all.iter()
     }
 
     /// Number of patches.
@@ -106,17 +145,6 @@ impl Patches {
         let matched = self.by_pattern.iter().copied().filter(matching);
         let selected: BTreeSet<usize> = listed.chain(matched).collect();
         selected.into_iter().map(|index| &self.all[index])
-    }
-}
-
-/// Reports the fields of a patch for a role that only patches by name can change.
-fn by_name_only(change: &YamlNode, path: &str, problems: &mut Problems) {
-    for entry in fields() {
-        if let (Patchable::ByName(message), Some(node)) =
-            (entry.patchable(), change.at(entry.path()))
-        {
-            problems.add(node.line, &format!("{path}.patch.{}", entry.path()), message);
-        }
     }
 }
 
@@ -146,7 +174,7 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            patches.add(names, None, YamlNode::null(line));
+            patches.add(names, None, BTreeMap::new(), YamlNode::null(line));
         }
         assert_eq!(selecting(&patches, "a"), [0, 1, 2]);
         assert_eq!(selecting(&patches, "b"), [0, 1, 2, 3]);
@@ -161,7 +189,7 @@ mod tests {
         for patch in 0..256 {
             let names: Vec<_> = (0..256).map(|node| format!("n{patch}-{node}")).collect();
             let names: Vec<_> = names.iter().map(String::as_str).collect();
-            patches.add(Some(patterns(&names)), None, YamlNode::null(patch));
+            patches.add(Some(patterns(&names)), None, BTreeMap::new(), YamlNode::null(patch));
         }
         assert_eq!(patches.names().count(), 1 << 16);
         assert!(patches.by_pattern.is_empty(), "a name without a wildcard is compared");

@@ -18,7 +18,7 @@ impl Pattern {
             Err(format!(
                 "{} is not a pattern for node names: 1 to 63 lower-case letters, digits, '-', '*' \
                  or '?'",
-                super::value::quoted(text)
+                muster_types::text::quoted(text)
             ))
         }
     }

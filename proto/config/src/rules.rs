@@ -2,41 +2,67 @@
 //!
 //! A rule skips every value that the check has rejected, so that each problem is reported once.
 
+use std::collections::BTreeSet;
+
 use super::checked::CheckedDocument;
 use super::field::{Content, Entry, Presence};
+use super::fields::NODE_FILE;
 use super::fields::cluster::{
     EXPECT, FOUNDERS, OPERATOR_KEY, OPERATOR_NAME, OPERATOR_ROLE, OPERATORS,
 };
-use super::fields::fields;
+use super::fields::kubernetes::{POD_SUBNET, SERVICE_SUBNET};
 use super::fields::machine::HOSTNAME;
+use super::fields::settings::{FILE_PATH, FILES, RELEASE_KEYS, RELEASE_THRESHOLD};
 use super::problem::Problems;
-use super::shape::child_path;
+use super::schema::Schema;
 use super::tree::YamlNode;
-use muster_types::{NodeName, OperatorRole, PublicKey};
+use super::tree::child_path;
+use muster_types::{NodeName, OperatorKey, OperatorRole};
 
 /// Reports every violation. Returns typed access to the document if it has no problem at all.
 pub(super) fn check<'a>(
     root: &'a YamlNode,
     problems: &mut Problems,
 ) -> Option<CheckedDocument<'a>> {
-    missing(root, "", "", problems);
+    missing(&NODE_FILE, root, "", "", problems);
     founders(root, problems);
     operators(root, problems);
+    subnets(root, problems);
     problems.is_empty().then(|| CheckedDocument::new(root))
 }
 
 /// Reports the required fields that are missing in the document, or in an item of a list. `path` is
 /// the item's own path.
-fn missing(scope: &YamlNode, list_path: &str, path: &str, problems: &mut Problems) {
-    for entry in fields().filter(|entry| entry.list_path() == list_path) {
-        let here = || child_path(path, entry.local_path());
+fn missing(
+    schema: &Schema,
+    scope: &YamlNode,
+    list_path: &str,
+    path: &str,
+    problems: &mut Problems,
+) {
+    for entry in schema.fields().filter(|entry| entry.list_path() == list_path) {
         if let Some(message) = missing_message(scope, entry) {
-            problems.add(scope.line_of(entry.local_path()), &here(), message);
+            let here = child_path(path, entry.local_path());
+            problems.add(scope.line_of(entry.local_path()), &here, message);
         }
+    }
+    missing_in_items(schema, scope, list_path, path, problems);
+}
+
+/// Reports the required fields that are missing in the items of lists. In a patch, only these are
+/// required.
+pub(super) fn missing_in_items(
+    schema: &Schema,
+    scope: &YamlNode,
+    list_path: &str,
+    path: &str,
+    problems: &mut Problems,
+) {
+    for entry in schema.fields().filter(|entry| entry.list_path() == list_path) {
         let Some(list) = scope.at(entry.local_path()) else { continue };
-        let list_path = format!("{}[]", entry.path());
+        let (here, of) = (child_path(path, entry.local_path()), format!("{}[]", entry.path()));
         for (index, item) in list.items().iter().enumerate().filter(|(_, item)| item.is_map()) {
-            missing(item, &list_path, &format!("{}[{index}]", here()), problems);
+            missing(schema, item, &of, &format!("{here}[{index}]"), problems);
         }
     }
 }
@@ -79,10 +105,19 @@ fn founders(root: &YamlNode, problems: &mut Problems) {
     }
 }
 
+fn subnets(root: &YamlNode, problems: &mut Problems) {
+    if let (Some(pods), Some(services)) = (POD_SUBNET.find(root), SERVICE_SUBNET.find(root))
+        && pods.overlaps(&services)
+    {
+        let message = format!("{pods} overlaps {}, {services}", SERVICE_SUBNET.path());
+        problems.add(root.line_of(POD_SUBNET.path()), POD_SUBNET.path(), message);
+    }
+}
+
 fn operators(root: &YamlNode, problems: &mut Problems) {
     let path = OPERATORS.path();
     let items = root.at(path).map_or(&[][..], YamlNode::items);
-    let mut found: Vec<(String, PublicKey, OperatorRole)> = Vec::new();
+    let mut found: Vec<(String, OperatorKey, OperatorRole)> = Vec::new();
     for (index, item) in items.iter().enumerate() {
         let fields = (OPERATOR_NAME.find(item), OPERATOR_KEY.find(item), OPERATOR_ROLE.find(item));
         let (Some(name), Some(key), Some(role)) = fields else { continue };
@@ -98,6 +133,29 @@ fn operators(root: &YamlNode, problems: &mut Problems) {
     let is_complete = !items.is_empty() && found.len() == items.len();
     if is_complete && found.iter().all(|(_, _, role)| *role != OperatorRole::Admin) {
         let message = "has no admin: no operator could change the cluster";
+        problems.add(root.line_of(path), path, message);
+    }
+}
+
+/// Reports files of one list that have the same path.
+pub(super) fn files(scope: &YamlNode, path: &str, problems: &mut Problems) {
+    let items = scope.at(FILES.path()).map_or(&[][..], YamlNode::items);
+    let mut seen = BTreeSet::new();
+    for (index, item) in items.iter().enumerate() {
+        if let Some(file) = FILE_PATH.find(item).filter(|file| !seen.insert(file.clone())) {
+            let here = format!("{}[{index}]", child_path(path, FILES.path()));
+            problems.add(item.line, &here, format!("lists {} twice", file.display()));
+        }
+    }
+}
+
+/// Reports a threshold that no release could reach.
+pub(super) fn release_threshold(root: &YamlNode, problems: &mut Problems) {
+    let path = RELEASE_THRESHOLD.path();
+    let keys = RELEASE_KEYS.find(root).unwrap_or_default().len();
+    let needed = RELEASE_THRESHOLD.find(root).map_or(0, usize::from);
+    if root.at(path).is_some() && needed > keys {
+        let message = format!("is {needed}, but {} has {keys} keys", RELEASE_KEYS.path());
         problems.add(root.line_of(path), path, message);
     }
 }

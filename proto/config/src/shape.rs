@@ -1,9 +1,7 @@
 //! The nesting of the document's mappings and lists, derived from the paths of the table of fields.
 
-use std::sync::LazyLock;
-
 use super::field::{Content, Entry, Patchable};
-use super::fields::fields;
+use super::tree::child_path;
 
 /// Shape of a value in the document.
 #[derive(Debug)]
@@ -20,7 +18,7 @@ pub(super) enum Shape {
         entry: &'static Entry,
         map: Map,
     },
-    /// A scalar, or a list of scalars.
+    /// A scalar, or a list or table of scalars.
     Value(&'static Entry),
 }
 
@@ -28,22 +26,26 @@ pub(super) enum Shape {
 #[derive(Debug, Default)]
 pub(super) struct Map(Vec<(&'static str, Shape)>);
 
-/// The whole document.
-pub(super) static DOCUMENT_SHAPE: LazyLock<Map> = LazyLock::new(|| Map::of(fields()));
-
 impl Map {
-    fn of(entries: impl Iterator<Item = &'static Entry>) -> Self {
+    /// The nesting of a document's fields.
+    pub(super) fn of(fields: &[&'static Entry]) -> Self {
+        let is_patchable = |entry: &&&Entry| !matches!(entry.patchable(), Patchable::Never(_));
+        let patchable: Vec<_> = fields.iter().filter(is_patchable).copied().collect();
+        Self::with_patches(fields, &patchable)
+    }
+
+    fn with_patches(fields: &[&'static Entry], patchable: &[&'static Entry]) -> Self {
         let mut map = Self::default();
-        for entry in entries {
-            map.insert(entry.path(), entry);
+        for entry in fields {
+            map.insert(entry.path(), entry, patchable);
         }
         map
     }
 
-    fn insert(&mut self, path: &'static str, entry: &'static Entry) {
+    fn insert(&mut self, path: &'static str, entry: &'static Entry, patchable: &[&'static Entry]) {
         match path.split_once('.') {
-            Some((name, below)) => self.below(name).insert(below, entry),
-            None => self.0.push((path, Shape::of(entry))),
+            Some((name, below)) => self.below(name).insert(below, entry, patchable),
+            None => self.0.push((path, Shape::of(entry, patchable))),
         }
     }
 
@@ -89,20 +91,13 @@ impl Map {
 }
 
 impl Shape {
-    fn of(entry: &'static Entry) -> Self {
+    fn of(entry: &'static Entry, patchable: &[&'static Entry]) -> Self {
         match entry.content() {
-            Content::One(_) | Content::Many { .. } => Self::Value(entry),
+            Content::One(_) | Content::Many { .. } | Content::Table { .. } => Self::Value(entry),
             Content::MappingList { max } => Self::MappingList { entry, max, of: Map::default() },
-            Content::PatchMapping => Self::PatchMapping { entry, map: Map::of(patchable()) },
+            Content::PatchMapping => {
+                Self::PatchMapping { entry, map: Map::with_patches(patchable, &[]) }
+            }
         }
     }
-}
-
-fn patchable() -> impl Iterator<Item = &'static Entry> {
-    fields().filter(|entry| !matches!(entry.patchable(), Patchable::Never(_)))
-}
-
-/// The dotted path of a child.
-pub(super) fn child_path(above: &str, name: &str) -> String {
-    if above.is_empty() { name.to_owned() } else { format!("{above}.{name}") }
 }

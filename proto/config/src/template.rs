@@ -6,11 +6,13 @@
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use muster_types::NodeName;
 use zeroize::Zeroizing;
 
 use super::field::Entry;
-use super::fields::{cluster, machine, patches};
-use super::shape::{DOCUMENT_SHAPE, Map, Shape};
+use super::fields::NODE_FILE;
+use super::fields::{cluster, kubernetes, machine, patches};
+use super::shape::{Map, Shape};
 use super::{Operator, SecretText};
 
 /// Contents of a new document. [`render`](Self::render) returns text that `Document::parse`
@@ -20,12 +22,16 @@ pub struct Template {
     pub cluster_name: String,
     /// 1, 3, 5 or 7.
     pub expect: u8,
+    /// Names of the founders; if empty, an example is written as a comment.
+    pub founders: Vec<NodeName>,
     pub token: SecretText,
     pub operators: Vec<Operator>,
     pub mdns: bool,
     /// Static peers as `host:port`; if empty, an example is written as a comment.
     pub static_peers: Vec<String>,
     pub etcd_binary: Option<PathBuf>,
+    /// Directory of Kubernetes' programs, and the key for its Secrets.
+    pub kubernetes: Option<(PathBuf, SecretText)>,
 }
 
 impl Template {
@@ -47,7 +53,7 @@ impl Template {
              # It contains the shared token: keep it readable by root only (mode 0600).",
             self.cluster_name
         )?;
-        for (name, shape) in DOCUMENT_SHAPE.iter() {
+        for (name, shape) in NODE_FILE.shape().iter() {
             writeln!(out)?;
             self.write_field(out, "", name, shape)?;
         }
@@ -112,10 +118,16 @@ impl Template {
             Some(Given::Texts(&self.static_peers))
         } else if is(machine::ETCD_BINARY.path()) {
             self.etcd_binary.as_deref().map(Given::Path)
+        } else if is(kubernetes::BINARIES.path()) {
+            self.kubernetes.as_ref().map(|(binaries, _)| Given::Path(binaries))
+        } else if is(kubernetes::ENCRYPTION_KEY.path()) {
+            self.kubernetes.as_ref().map(|(_, key)| Given::Text(key.expose()))
         } else if is(cluster::CLUSTER_NAME.path()) {
             Some(Given::Text(&self.cluster_name))
         } else if is(cluster::EXPECT.path()) {
             Some(Given::Number(self.expect))
+        } else if is(cluster::FOUNDERS.path()) && !self.founders.is_empty() {
+            Some(Given::Names(&self.founders))
         } else if is(cluster::OPERATORS.path()) {
             Some(Given::Operators(&self.operators))
         } else if is(patches::PATCHES.path()) {
@@ -133,6 +145,7 @@ enum Given<'a> {
     Text(&'a str),
     Path(&'a Path),
     Texts(&'a [String]),
+    Names(&'a [NodeName]),
     Operators(&'a [Operator]),
     /// The patch that turns nodes called `worker-…` into workers.
     WorkersByName,
@@ -149,6 +162,10 @@ impl Given<'_> {
             Self::Texts(texts) => {
                 writeln!(out)?;
                 texts.iter().try_for_each(|text| writeln!(out, "{indent}  - \"{text}\""))
+            }
+            Self::Names(names) => {
+                writeln!(out)?;
+                names.iter().try_for_each(|name| writeln!(out, "{indent}  - \"{name}\""))
             }
             Self::Operators(operators) => {
                 writeln!(out)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use muster_types::{NodeName, OperatorRole, PublicKey, Role};
+use muster_types::{NodeName, OperatorKey, OperatorRole, Role};
 
 pub(super) const SECRET: &str = "abcdef.0123456789abcdefghijklmnop";
 
@@ -25,14 +25,15 @@ fn name(text: &str) -> NodeName {
     text.parse().unwrap()
 }
 
-pub(super) fn key(byte: u8) -> PublicKey {
-    PublicKey::from_bytes([byte; 32])
+pub(super) fn key(byte: u8) -> OperatorKey {
+    muster_types::PublicKey::from_bytes([byte; 32]).into()
 }
 
 pub(super) fn template() -> Template {
     Template {
         cluster_name: "demo".to_owned(),
         expect: 3,
+        founders: Vec::new(),
         token: SecretText::new(SECRET.to_owned()),
         operators: vec![Operator {
             name: "alice".to_owned(),
@@ -41,6 +42,7 @@ pub(super) fn template() -> Template {
         }],
         mdns: true,
         static_peers: Vec::new(),
+        kubernetes: None,
         etcd_binary: None,
     }
 }
@@ -282,18 +284,16 @@ fn birth_fields_are_those_that_the_table_marks() {
         .into_keys()
         .map(|path| path.strip_suffix(".alice").unwrap_or(&path).to_owned())
         .collect();
-    let marked = fields().filter(|entry| entry.is_birth_field());
+    let marked = NODE_FILE.fields().filter(|entry| entry.is_birth_field());
     assert_eq!(found, marked.map(|entry| entry.path().to_owned()).collect());
 }
 
 #[test]
 fn every_field_is_documented() {
     let manual = include_str!("../../../docs/guide/config.md");
-    for path in shape::DOCUMENT_SHAPE.paths("") {
-        let is_leaf = !shape::DOCUMENT_SHAPE
-            .paths("")
-            .iter()
-            .any(|other| other.starts_with(&format!("{path}.")));
+    for path in NODE_FILE.shape().paths("") {
+        let is_leaf =
+            !NODE_FILE.shape().paths("").iter().any(|other| other.starts_with(&format!("{path}.")));
         assert!(
             !is_leaf || manual.contains(&format!("| `{path}` |")),
             "{path} is not in the manual"
@@ -322,11 +322,11 @@ fn every_example_is_accepted() {
 
 #[test]
 fn subnets_contain_their_addresses_only() {
-    let subnet: Subnet = "10.1.0.0/16".parse().unwrap();
+    let subnet: muster_types::Subnet = "10.1.0.0/16".parse().unwrap();
     assert!(subnet.contains("10.1.255.1".parse().unwrap()));
     assert!(!subnet.contains("10.2.0.1".parse().unwrap()));
     assert!(!subnet.contains("::1".parse().unwrap()));
-    let all: Subnet = "::/0".parse().unwrap();
+    let all: muster_types::Subnet = "::/0".parse().unwrap();
     assert!(all.contains("fe80::1".parse().unwrap()));
     assert!(!all.contains("1.2.3.4".parse().unwrap()));
 }

@@ -18,14 +18,15 @@ const MAX_DEPTH: usize = 24;
 const MAX_ENTRIES: usize = 1024;
 
 /// A value and the line it starts at.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct YamlNode {
     pub(super) line: usize,
     pub(super) value: Value,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) enum Value {
+    #[default]
     Null,
     /// Any scalar, as written. Wiped when dropped, because it may be the token.
     Scalar {
@@ -157,6 +158,29 @@ impl YamlNode {
         }
     }
 
+    /// Adds the values of another file. Reports the path and line of each value that both have.
+    pub(super) fn merge_disjoint(
+        &mut self,
+        other: &Self,
+        path: &str,
+        conflict: &mut dyn FnMut(&str, usize),
+    ) {
+        match (&mut self.value, &other.value) {
+            (_, Value::Null) => {}
+            (Value::Null, _) => *self = other.clone(),
+            (Value::Map(pairs), Value::Map(others)) => {
+                for other in others {
+                    let path = child_path(path, &other.key);
+                    match pairs.iter_mut().find(|pair| pair.key == other.key) {
+                        Some(pair) => pair.node.merge_disjoint(&other.node, &path, conflict),
+                        None => pairs.push(other.clone()),
+                    }
+                }
+            }
+            _ => conflict(path, other.line),
+        }
+    }
+
     /// Applies a JSON merge patch (RFC 7396): mappings are merged key by key, null removes,
     /// anything else replaces. Values from the patch keep the patch's line.
     pub(super) fn merge(&mut self, patch: &Self) {
@@ -182,6 +206,11 @@ impl YamlNode {
             }
         }
     }
+}
+
+/// The dotted path of a child.
+pub(super) fn child_path(above: &str, name: &str) -> String {
+    if above.is_empty() { name.to_owned() } else { format!("{above}.{name}") }
 }
 
 /// Reads one YAML document. Returns `None`, with the reason in `problems`, if reading stops early.

@@ -1,72 +1,15 @@
 //! Parsers of field values: one function per type; text in, value or error text out.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use muster_types::name::is_operator_name;
 use muster_types::number::parse_digits;
-use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorRole, PublicKey, Role};
-
-/// A network in CIDR notation (RFC 4632): address and prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Subnet {
-    address: IpAddr,
-    bits: u8,
-}
-
-impl Subnet {
-    /// Returns whether the address is in this network. An IPv4 address never is in an IPv6 one.
-    pub fn contains(&self, address: IpAddr) -> bool {
-        masked(address, self.bits) == Some(self.address)
-    }
-}
-
-/// The address with all but its first `bits` bits cleared; `None` if it is shorter than that.
-fn masked(address: IpAddr, bits: u8) -> Option<IpAddr> {
-    match address {
-        IpAddr::V4(v4) => {
-            let cut = 32u32.checked_sub(u32::from(bits))?;
-            Some(IpAddr::V4((v4.to_bits() & u32::MAX.checked_shl(cut).unwrap_or(0)).into()))
-        }
-        IpAddr::V6(v6) => {
-            let cut = 128u32.checked_sub(u32::from(bits))?;
-            Some(IpAddr::V6((v6.to_bits() & u128::MAX.checked_shl(cut).unwrap_or(0)).into()))
-        }
-    }
-}
-
-impl fmt::Display for Subnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.bits)
-    }
-}
-
-impl FromStr for Subnet {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{} is not a subnet such as 10.0.0.0/24", quoted(text));
-        let (address, bits) = text.split_once('/').ok_or_else(wrong)?;
-        let address: IpAddr = address.parse().map_err(|_| wrong())?;
-        let bits = parse_digits(bits).ok_or_else(wrong)?;
-        let network = masked(address, bits).ok_or_else(wrong)?;
-        if network != address {
-            return Err(format!(
-                "{} has host bits set, did you mean {network}/{bits}?",
-                quoted(text)
-            ));
-        }
-        Ok(Self { address, bits })
-    }
-}
-
-/// The text as shown in a message: quoted and truncated.
-pub(super) fn quoted(text: &str) -> String {
-    let cut: String = text.chars().take(60).collect();
-    if cut.len() < text.len() { format!("{cut:?}…") } else { format!("{cut:?}") }
-}
+use muster_types::text::quoted;
+use muster_types::{
+    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
+};
 
 /// Parses one of the known words; the error suggests the nearest one.
 fn parse_one_of<T: FromStr>(text: &str, words: &[&str]) -> Result<T, String> {
@@ -125,7 +68,7 @@ pub(super) fn operator_name(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn public_key(text: &str) -> Result<PublicKey, String> {
+pub(super) fn public_key(text: &str) -> Result<OperatorKey, String> {
     text.parse().map_err(|error: muster_types::id::IdError| error.to_string())
 }
 
@@ -236,4 +179,225 @@ fn host(address: &IpAddr) -> String {
         IpAddr::V4(v4) => v4.to_string(),
         IpAddr::V6(v6) => format!("[{v6}]"),
     }
+}
+
+/// Key of a label: an optional DNS prefix and `/`, then letters, digits, `-`, `_` and `.` (as in
+/// Kubernetes).
+pub(super) fn label_key(text: &str) -> Result<String, String> {
+    let (prefix, name) = match text.split_once('/') {
+        Some((prefix, name)) => (Some(prefix), name),
+        None => (None, text),
+    };
+    if prefix.is_none_or(|prefix| domain(prefix).is_ok()) && is_label_text(name) && !name.is_empty()
+    {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("{} is not a label such as zone or example.com/rack", quoted(text)))
+    }
+}
+
+pub(super) fn label_value(text: &str) -> Result<String, String> {
+    if is_label_text(text) {
+        return Ok(text.to_owned());
+    }
+    let rule = "at most 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
+    Err(format!("{} is not the value of a label: {rule}", quoted(text)))
+}
+
+fn is_label_text(text: &str) -> bool {
+    let is_inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+    let is_end = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
+    let bytes = text.as_bytes();
+    bytes.len() <= 63
+        && bytes.iter().copied().all(is_inner)
+        && is_end(bytes.first())
+        && is_end(bytes.last())
+}
+
+/// Name of a kernel parameter, as `sysctl` has it. With a `/` in it, its parts are separated by `/`
+/// (sysctl.d(5)). Returns it in that form, which is its path below `/proc/sys`.
+pub(super) fn sysctl(text: &str) -> Result<String, String> {
+    let first_separator = text.find(['.', '/']);
+    let path = match first_separator {
+        Some(at) if text.as_bytes()[at] == b'.' => {
+            let swap = |c| match c {
+                '.' => '/',
+                '/' => '.',
+                other => other,
+            };
+            text.chars().map(swap).collect()
+        }
+        _ => text.to_owned(),
+    };
+    let is_part = |part: &str| {
+        !matches!(part, "" | "." | "..")
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.' | b':'))
+    };
+    if first_separator.is_some() && path.len() <= 200 && path.split('/').all(is_part) {
+        Ok(path)
+    } else {
+        Err(format!("{} is not a kernel parameter such as net.ipv4.ip_forward", quoted(text)))
+    }
+}
+
+/// Stands for a value that may be a secret, in a configuration that not every operator may read.
+pub(super) const REDACTED: &str = "REDACTED";
+
+/// Rejects the text that stands for a secret. Else a configuration that was read without its secrets and
+/// applied again would replace them.
+fn not_redacted(text: &str) -> Result<(), String> {
+    if text.trim_end() == REDACTED {
+        return Err("is redacted; `musterctl config get --show-secrets` has the value".to_owned());
+    }
+    Ok(())
+}
+
+/// Content of a file that a node writes.
+pub(super) fn file_content(text: &str) -> Result<String, String> {
+    not_redacted(text).map(|()| text.to_owned())
+}
+
+/// Value of a kernel parameter: one line, its words separated by one space.
+pub(super) fn sysctl_value(text: &str) -> Result<String, String> {
+    not_redacted(text)?;
+    let words: Vec<_> = text.split([' ', '\t']).filter(|word| !word.is_empty()).collect();
+    if words.is_empty() || text.len() > 1024 || text.chars().any(|c| c.is_control() && c != '\t') {
+        return Err(format!("{} is not one line with a value", quoted(text)));
+    }
+    Ok(words.join(" "))
+}
+
+/// 32 bytes in canonical base64: the last digit has two bits of padding.
+pub(super) fn encryption_key(text: &str) -> Result<String, String> {
+    let is_digit = |b: &u8| b.is_ascii_alphanumeric() || b"+/".contains(b);
+    match text.as_bytes() {
+        [digits @ .., last, b'=']
+            if digits.len() == 42
+                && digits.iter().all(is_digit)
+                && b"AEIMQUYcgkosw048".contains(last) =>
+        {
+            Ok(text.to_owned())
+        }
+        _ => Err("is not 32 bytes in base64; make a key with `head -c 32 /dev/urandom | base64`"
+            .to_owned()),
+    }
+}
+
+/// An IPv4 subnet with a prefix of `shortest` to `longest` bits.
+pub(super) fn ipv4_subnet(text: &str, shortest: u8, longest: u8) -> Result<Subnet, String> {
+    let subnet: Subnet = text.parse()?;
+    if subnet.host(0).is_ipv4() && (shortest..=longest).contains(&subnet.prefix_length()) {
+        return Ok(subnet);
+    }
+    Err(format!("{subnet} is not an IPv4 subnet of /{shortest} to /{longest}"))
+}
+
+pub(super) const CNIS: &[&str] = &["bridge", "none"];
+
+pub(super) fn cni(text: &str) -> Result<bool, String> {
+    if CNIS.contains(&text) {
+        return Ok(text == "bridge");
+    }
+    Err(format!("{} is not one of {}", quoted(text), CNIS.join(", ")))
+}
+
+pub(super) fn host_name(text: &str) -> Result<String, String> {
+    text.parse::<IpAddr>().map_or_else(|_| domain(text), |address| Ok(address.to_string()))
+}
+
+/// Flags that connect the components of Kubernetes with each other and with `musterd`, or protect them.
+const RESERVED_FLAGS: &[&str] = &[
+    "advertise-address",
+    "anonymous-auth",
+    "authorization-mode",
+    "client-ca-file",
+    "cluster-cidr",
+    "config",
+    "container-runtime-endpoint",
+    "encryption-provider-config",
+    "etcd-cafile",
+    "etcd-certfile",
+    "etcd-keyfile",
+    "etcd-prefix",
+    "etcd-servers",
+    "healthz-bind-address",
+    "healthz-port",
+    "hostname-override",
+    "kubeconfig",
+    "node-ip",
+    "rotate-certificates",
+    "rotate-server-certificates",
+    "secure-port",
+    "service-account-key-file",
+    "service-account-signing-key-file",
+    "service-cluster-ip-range",
+    "tls-cert-file",
+    "tls-private-key-file",
+];
+
+pub(super) fn flag(text: &str) -> Result<String, String> {
+    let is_inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    if !text.starts_with(|c: char| c.is_ascii_lowercase())
+        || text.len() > 100
+        || !text.bytes().all(is_inner)
+    {
+        return Err(format!(
+            "{} is not the name of a flag without `--`, such as max-pods",
+            quoted(text)
+        ));
+    }
+    if RESERVED_FLAGS.contains(&text) {
+        return Err(format!("{text} is managed by Muster and cannot be changed"));
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) fn flag_value(text: &str) -> Result<String, String> {
+    if text.len() > 4096 || text.chars().any(char::is_control) {
+        return Err(format!("{} is not one line of at most 4,096 bytes", quoted(text)));
+    }
+    Ok(text.to_owned())
+}
+
+/// Directories whose files are no files of a disk, or are another program's own.
+const NO_FILES: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
+
+/// Path of a file that a node writes. Has no `.` and `..`, so that two spellings are one path.
+pub(super) fn file_path(text: &str) -> Result<PathBuf, String> {
+    let found = path(text)?;
+    let is_plain = text.split('/').skip(1).all(|part| !matches!(part, "" | "." | ".."));
+    if !is_plain {
+        return Err(format!("{} is not the plain path of a file", quoted(text)));
+    }
+    match NO_FILES.iter().find(|directory| found.starts_with(directory)) {
+        Some(directory) => Err(format!("{} is in {directory}, which has no files", quoted(text))),
+        None => Ok(found),
+    }
+}
+
+/// Permissions of a file, in octal: `0644` or `0o644`. Without set-user-ID and the like.
+pub(super) fn mode(text: &str) -> Result<u32, String> {
+    let digits = text.strip_prefix("0o").or_else(|| text.strip_prefix('0'));
+    let mode = digits.and_then(|digits| u32::from_str_radix(digits, 8).ok());
+    mode.filter(|mode| (0o400..=0o777).contains(mode) && digits.is_some_and(|d| d.len() == 3))
+        .ok_or_else(|| format!("{} is not an octal mode such as 0644", quoted(text)))
+}
+/// The form is the kind's: a key of minisign has no shorter description.
+pub(super) fn release_key(text: &str) -> Result<String, String> {
+    let is_key = text.len() == 56
+        && text.strip_prefix("RW").is_some_and(|rest| rest.starts_with(['Q', 'R', 'S', 'T']))
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/'));
+    if is_key {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "{} is not a release key: 56 characters that begin with RW, as `musterctl release keygen` prints them",
+        quoted(text)
+    ))
+}
+
+pub(super) fn release_threshold(text: &str) -> Result<u8, String> {
+    parse_digits(text).ok_or_else(|| format!("{} is not a number", quoted(text)))
 }

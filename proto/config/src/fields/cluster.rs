@@ -6,9 +6,9 @@ use super::super::field::{Disturbs, Entry, Field, MappingList, Patchable};
 use super::super::kind;
 use super::super::limits::{MAX_FOUNDERS, MAX_OPERATORS};
 use super::table;
-use muster_types::{NodeName, OperatorRole, PublicKey};
+use muster_types::{NodeName, OperatorKey, OperatorRole};
 
-const SAME_FOR_ALL: Patchable =
+pub(super) const SAME_FOR_ALL: Patchable =
     Never("the cluster's settings are the same for every node and cannot be patched");
 
 table! {
@@ -32,6 +32,7 @@ table! {
         .disturbs(Disturbs::BirthOnly)
         .birth_field()
         .doc("Names of the founders, exactly `expect` control-plane nodes.")
+        .note("Required if 2 x `expect` or more control-plane machines start before the cluster exists: they wait otherwise.")
         .example("[cp-1, cp-2, cp-3]");
 
     OPERATORS: MappingList = Field::items("cluster.operators", MAX_OPERATORS)
@@ -39,17 +40,18 @@ table! {
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)
         .birth_field()
-        .doc("Users of `musterctl`: public keys, as in SSH. At least one is an admin.");
+        .doc("Users of `musterctl` at the birth: public keys, as in SSH. At least one is an admin.")
+        .note("Later they are added and removed with `musterctl operator`; this list does not count any more.");
 
     OPERATOR_NAME: String = Field::required("cluster.operators[].name", &kind::OPERATOR_NAME)
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)
         .doc("Name in the audit log; no two operators have the same.");
 
-    OPERATOR_KEY: PublicKey = Field::required("cluster.operators[].publicKey", &kind::PUBLIC_KEY)
+    OPERATOR_KEY: OperatorKey = Field::required("cluster.operators[].publicKey", &kind::PUBLIC_KEY)
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)
-        .doc("Public key: `ed25519:` and 44 characters of base64.");
+        .doc("Public key: `ecdsa-p256:` or `ed25519:`, and 44 characters of base64.");
 
     OPERATOR_ROLE: OperatorRole =
         Field::required("cluster.operators[].role", &kind::OPERATOR_ROLE)

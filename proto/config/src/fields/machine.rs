@@ -7,10 +7,10 @@ use super::super::field::Patchable::{Always, ByName, Never};
 use super::super::field::Unit::{Etcd, Musterd};
 use super::super::field::{Disturbs, Entry, Field};
 use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};
-use super::super::value::{Peer, Subnet};
+use super::super::value::Peer;
 use super::super::{DEFAULT_STATE_DIR, SecretText, kind};
 use super::table;
-use muster_types::{NodeName, Role};
+use muster_types::{NodeName, Role, Subnet};
 
 table! {
     ROLE: Role = Field::required("machine.type", &kind::ROLE)
@@ -38,7 +38,9 @@ table! {
         Field::list("machine.network.addresses", &kind::ADDRESS, MAX_ADDRESSES, "detected")
         .patchable(Always)
         .disturbs(Disturbs::Restart(Musterd))
-        .doc("Addresses at which other nodes reach this one.");
+        .doc("Addresses at which other nodes reach this one.")
+        .note("An address that the machine does not have is one that a router translates: the node \
+               announces it and listens on its own.");
 
     SUBNETS: Vec<Subnet> =
         Field::list("machine.network.subnets", &kind::SUBNET, MAX_SUBNETS, "all")
@@ -77,7 +79,11 @@ table! {
         .patchable(Always)
         .disturbs(Disturbs::Restart(Musterd))
         .doc("Nodes at fixed addresses.")
-        .note("The default port is the node's own. An IPv6 address with a port is in brackets.")
+        .note(
+            "The default port is the node's own. An IPv6 address with a port is in brackets. Host \
+             names are resolved as by other programs of the machine (`/etc/hosts`, DNS), or by \
+             `machine.discovery.dns.servers` if there are some.",
+        )
         .example("[10.0.0.11, 10.0.0.12]");
 
     ETCD_BINARY: Option<PathBuf> =
@@ -86,6 +92,22 @@ table! {
         .disturbs(Disturbs::Restart(Etcd))
         .doc("etcd 3.4 or newer, for control-plane nodes.")
         .example("/usr/bin/etcd");
+
+    AUDIT_FILE: Option<PathBuf> =
+        Field::optional("machine.audit.file", &kind::PATH, "none")
+        .patchable(Always)
+        .disturbs(Disturbs::Restart(Musterd))
+        .doc("File to which a control-plane node appends every entry of the audit log, as lines of JSON.")
+        .note("The cluster itself keeps a bounded number of entries. The directory must exist. The file has \
+               mode 0600; at 16 MiB it is rotated, and five older ones are kept (`.1` to `.5`).")
+        .example("/var/log/muster/audit.jsonl");
+
+    FLEET_LOCK_PORT: Option<u16> =
+        Field::optional("machine.fleetLock.port", &kind::PORT, "none")
+        .patchable(Always)
+        .disturbs(Disturbs::Restart(Musterd))
+        .doc("Port on 127.0.0.1 at which an updater of the machine asks if it may restart it (FleetLock).")
+        .example("3333");
 
     STATE_DIR: PathBuf =
         Field::with_default("machine.stateDir", &kind::PATH, DEFAULT_STATE_DIR)

@@ -4,10 +4,11 @@
 use super::super::field::Patchable::Never;
 use super::super::field::{Disturbs, Entry, Field, MappingList, PatchMapping, Patchable};
 use super::super::kind;
-use super::super::limits::MAX_PATCHES;
+use super::super::limits::{MAX_LABELS, MAX_PATCHES};
 use super::super::pattern::Pattern;
 use super::table;
 use muster_types::Role;
+use std::collections::BTreeMap;
 
 const NO_PATCH_IN_PATCH: Patchable = Never("a patch cannot contain patches");
 
@@ -37,3 +38,13 @@ table! {
         .doc("New values of fields.")
         .note("A JSON merge patch (RFC 7396). A change disturbs what the patched fields disturb.");
 }
+
+/// Selection by label, which only the configuration of the cluster has.
+pub(super) static BY_LABEL: &[&Entry] = &[MATCH_LABELS.entry()];
+
+pub(in super::super) static MATCH_LABELS: Field<BTreeMap<String, String>> =
+    Field::table("patches[].match.labels", &kind::LABEL_KEY, &kind::LABEL_VALUE, MAX_LABELS)
+        .patchable(NO_PATCH_IN_PATCH)
+        .disturbs(Disturbs::Nothing)
+        .doc("Labels that the nodes must have, all of them.")
+        .declared();

@@ -3,14 +3,16 @@
 use std::path::Path;
 
 use boon::{Compiler, Draft, SchemaIndex, Schemas};
+use muster_types::OperatorKey;
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 use super::super::check::{ScalarType, scalar_type};
+use super::super::fields::NODE_FILE;
+use super::super::kind;
 use super::super::problem::Problems;
 use super::super::tests::{SECRET, key, parse, template, template_with};
 use super::super::tree::{Value, YamlNode, load};
-use super::super::{fields, kind};
 use super::*;
 
 struct Validator {
@@ -57,7 +59,7 @@ fn as_json(text: &str) -> Json {
 
 #[test]
 fn examples_and_the_template_are_valid() {
-    let validator = Validator::new(json_schema());
+    let validator = Validator::new(json_schema(&NODE_FILE));
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
     let mut found = 0;
     for entry in std::fs::read_dir(examples).unwrap() {
@@ -82,7 +84,7 @@ fn examples_and_the_template_are_valid() {
 
 #[test]
 fn invalid_documents_are_rejected_at_the_place_of_the_problem() {
-    let validator = Validator::new(json_schema());
+    let validator = Validator::new(json_schema(&NODE_FILE));
     for (from, to, place) in [
         ("  type: control-plane", "  type: controlplane", "/machine/type"),
         ("  type: control-plane", "  type: null", "/machine/type"),
@@ -129,8 +131,8 @@ fn invalid_documents_are_rejected_at_the_place_of_the_problem() {
 /// Every entry is at its place, with its description.
 #[test]
 fn every_field_has_a_schema() {
-    let schema = json_schema();
-    for entry in fields() {
+    let schema = json_schema(&NODE_FILE);
+    for entry in NODE_FILE.fields() {
         let mut place = &schema;
         for name in entry.path().split('.') {
             place = &place["properties"][name.trim_end_matches("[]")];
@@ -143,6 +145,12 @@ fn every_field_has_a_schema() {
     }
 }
 
+/// The text of a P-256 key whose coordinate x has this byte everywhere.
+fn p256(sign: u8, byte: u8) -> String {
+    let point = [&[sign], &[byte; 32][..]].concat();
+    OperatorKey::try_from(point.as_slice()).unwrap().to_string()
+}
+
 /// The parser of a kind is never more lenient than its form.
 #[test]
 fn every_accepted_text_has_the_form_of_its_kind() {
@@ -152,7 +160,10 @@ fn every_accepted_text_has_the_form_of_its_kind() {
         (&kind::NODE_NAME, &["a", "0", "cp-1", &"x".repeat(63)]),
         (&kind::CLUSTER_NAME, &["a", "prod-1"]),
         (&kind::OPERATOR_NAME, &["A", "alice@example.com", "a_b-c.d"]),
-        (&kind::PUBLIC_KEY, &[&key(1).to_string(), &key(0xff).to_string()]),
+        (
+            &kind::PUBLIC_KEY,
+            &[&key(1).to_string(), &key(0xff).to_string(), &p256(2, 0), &p256(3, 0xff)],
+        ),
         (&kind::NAME_PATTERN, &["*", "-", "a?b*", "cp-1"]),
         (&kind::ADDRESS, &["10.0.0.1", "::1", "FE80::1", "::ffff:1.2.3.4"]),
         (&kind::SUBNET, &["10.0.0.0/8", "::/0", "fd00::/8", "0.0.0.0/00"]),
@@ -176,7 +187,7 @@ fn every_accepted_text_has_the_form_of_its_kind() {
 /// A default is a value like any other.
 #[test]
 fn every_default_is_accepted_by_its_own_kind() {
-    for entry in fields() {
+    for entry in NODE_FILE.fields() {
         if let (Presence::Default(text), Content::One(kind)) = (entry.presence(), entry.content()) {
             kind.parse(text).unwrap_or_else(|error| panic!("{}: {error}", entry.path()));
         }
@@ -194,7 +205,7 @@ proptest! {
         let end = (0..=(at + length).min(text.len())).rev().find(|i| text.is_char_boundary(*i));
         let changed = format!("{}{put}{}", &text[..at], &text[end.unwrap().max(at)..]);
         if parse(&changed).is_ok() {
-            let validator = Validator::new(json_schema());
+            let validator = Validator::new(json_schema(&NODE_FILE));
             prop_assert_eq!(validator.problems(&as_json(&changed)), "", "{}", changed);
         }
     }

@@ -1,0 +1,250 @@
+//! The configuration that all nodes of a cluster agree on, and what it means for one node.
+//!
+//! It is a set of files that count as one document: their mappings are merged, and no value may be in
+//! two of them. Their patches follow, in the order of the files' names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write as _};
+use std::path::PathBuf;
+
+use super::check;
+use super::fields::CLUSTER_CONFIG;
+use super::fields::patches::PATCHES;
+use super::fields::settings::{
+    FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, LABELS, RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
+};
+use super::kubernetes::{KubernetesSettings, check_bind_addresses};
+use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
+use super::patches::Patches;
+use super::problem::{ConfigError, Problems};
+use super::rules;
+use super::tree::child_path;
+use super::tree::{self, Value, YamlNode};
+use muster_types::{NodeName, Role};
+
+/// Text of each file by its name.
+pub type ConfigFiles = BTreeMap<String, String>;
+
+/// The checked configuration of a cluster.
+#[derive(Clone, Default)]
+pub struct ClusterConfig {
+    base: YamlNode,
+    /// The name of each file with its patches, in the order of the names.
+    patches: Vec<(String, Patches)>,
+}
+
+/// The settings of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeSettings {
+    pub labels: BTreeMap<String, String>,
+    /// Values of kernel parameters, by their path below `/proc/sys`.
+    pub sysctls: BTreeMap<String, String>,
+    pub files: BTreeMap<PathBuf, ManagedFile>,
+    pub releases: ReleaseTrust,
+    pub kubernetes: KubernetesSettings,
+}
+
+/// The keys that sign releases; the same for all nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReleaseTrust {
+    /// Public keys of minisign. Without one, no release is trusted.
+    pub keys: Vec<String>,
+    /// Number of them that must have signed a release.
+    pub threshold: usize,
+}
+
+/// A file that a node writes. Its owner is root.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ManagedFile {
+    pub content: String,
+    /// Permission bits.
+    pub mode: u32,
+}
+
+/// The problems of each file, in the order of their names.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.lines())]
+pub struct ConfigFilesError(pub Vec<(String, ConfigError)>);
+
+impl ConfigFilesError {
+    fn lines(&self) -> String {
+        let files = self.0.iter().map(|(file, error)| error.in_file(file));
+        files.collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl ClusterConfig {
+    /// Reads the files and reports every problem in them.
+    pub fn parse(files: &ConfigFiles) -> Result<Self, ConfigFilesError> {
+        let mut found = Self::default();
+        let mut errors = Vec::new();
+        let mut origins = BTreeMap::new();
+        let mut bytes = 0;
+        for (name, text) in files {
+            bytes += text.len();
+            let mut problems = Problems::default();
+            check_bounds(name, files.len(), bytes, &mut problems);
+            let file = if problems.is_empty() { read(text, &mut problems) } else { None };
+            if let Some((base, patches)) = file {
+                found.base.merge_disjoint(&base, "", &mut |path, line| {
+                    let first = origins.get(path).cloned().unwrap_or_default();
+                    problems.add(line, path, format!("is set in {first} too"));
+                });
+                remember(&base, "", name, &mut origins);
+                found.patches.push((name.clone(), patches));
+            }
+            if let Err(error) = problems.finish(Some(())) {
+                errors.push((name.clone(), error));
+            }
+        }
+        // The keys and the threshold may be in different files.
+        let mut problems = Problems::default();
+        rules::release_threshold(&found.base, &mut problems);
+        if let (Err(error), Some(file)) =
+            (problems.finish(Some(())), origins.get(RELEASE_THRESHOLD.path()))
+        {
+            errors.push((file.clone(), error));
+        }
+        if errors.is_empty() { Ok(found) } else { Err(ConfigFilesError(errors)) }
+    }
+
+    /// Returns the settings of a node.
+    pub fn settings(&self, name: &NodeName, role: Role) -> NodeSettings {
+        let patches = || self.patches.iter().flat_map(|(_, patches)| patches.of_name(name));
+        let merged = |labels: &BTreeMap<String, String>| {
+            let mut tree = self.base.clone();
+            for patch in patches().filter(|patch| patch.selects(role, labels)) {
+                tree.merge(&patch.change);
+            }
+            tree
+        };
+        // A patch that selects by label sets none.
+        let labels = LABELS.find(&merged(&BTreeMap::new())).unwrap_or_default();
+        let tree = merged(&labels);
+        let items = tree.at(FILES.path()).map_or(&[][..], YamlNode::items);
+        let file = |item: &YamlNode| {
+            let file =
+                ManagedFile { content: FILE_CONTENT.find(item)?, mode: FILE_MODE.find(item)? };
+            Some((FILE_PATH.find(item)?, file))
+        };
+        NodeSettings {
+            releases: self.releases(),
+            kubernetes: KubernetesSettings::read(&tree),
+            sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
+            files: items.iter().filter_map(file).collect(),
+            labels,
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// Returns the keys that sign releases. No patch changes them.
+    pub fn releases(&self) -> ReleaseTrust {
+        ReleaseTrust {
+            keys: RELEASE_KEYS.find(&self.base).unwrap_or_default(),
+            threshold: RELEASE_THRESHOLD.find(&self.base).unwrap_or(1).into(),
+        }
+    }
+
+    /// Returns the additional names of the API servers. No patch changes them.
+    pub fn cert_sans(&self) -> Vec<String> {
+        KubernetesSettings::read(&self.base).cert_sans
+    }
+
+    /// Returns the place, `FILE:LINE`, of each patch that selects none of these nodes.
+    pub fn unused_patches(&self, nodes: &[(NodeName, Role)]) -> Vec<String> {
+        let mut used = BTreeSet::new();
+        for (name, role) in nodes {
+            let labels = self.settings(name, *role).labels;
+            for (file, patches) in &self.patches {
+                let selecting = patches.of_name(name).filter(|patch| patch.selects(*role, &labels));
+                used.extend(selecting.map(|patch| (file, patch.change.line)));
+            }
+        }
+        let all = self.patches.iter();
+        let all = all.flat_map(|(file, patches)| patches.all().map(move |p| (file, p.change.line)));
+        let unused = all.filter(|place| !used.contains(place));
+        unused.map(|(file, line)| format!("{file}:{line}")).collect()
+    }
+}
+
+/// Omits the values: a file may hold a secret.
+impl fmt::Debug for ClusterConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterConfig").field("files", &self.patches.len()).finish_non_exhaustive()
+    }
+}
+
+impl NodeSettings {
+    /// Every setting as text, by its path in the document.
+    pub fn values(&self) -> BTreeMap<String, String> {
+        let below = |field: &str, key: &str| child_path(field, key);
+        let labels =
+            self.labels.iter().map(|(key, value)| (below(LABELS.path(), key), value.clone()));
+        let sysctls = self
+            .sysctls
+            .iter()
+            .map(|(key, value)| (below(SYSCTLS.path(), &key.replace('/', ".")), value.clone()));
+        let files = self.files.iter().map(|(path, file)| {
+            let mut text = format!("permissions {:04o}", file.mode);
+            write!(text, "\n{}", file.content).expect("writing to memory does not fail");
+            (below(FILES.path(), &path.display().to_string()), text)
+        });
+        let ReleaseTrust { keys, threshold } = &self.releases;
+        let releases = [
+            (RELEASE_KEYS.path().to_owned(), keys.join("\n")),
+            (RELEASE_THRESHOLD.path().to_owned(), threshold.to_string()),
+        ];
+        let releases = releases.into_iter().filter(|_| !keys.is_empty());
+        labels.chain(sysctls).chain(files).chain(releases).chain(self.kubernetes.values()).collect()
+    }
+}
+
+fn check_bounds(name: &str, files: usize, bytes: usize, problems: &mut Problems) {
+    let is_name = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+    if !(1..=128).contains(&name.len()) || !name.bytes().all(is_name) || name.starts_with('.') {
+        problems.add(1, "", "its name must have only letters, digits, `-`, `_` and `.`");
+    }
+    if files > MAX_CONFIG_FILES {
+        problems.add(
+            1,
+            "",
+            format!("is one of {files} files, at most {MAX_CONFIG_FILES} are allowed"),
+        );
+    }
+    if bytes > MAX_BYTES {
+        let message =
+            format!("ends after {bytes} bytes of all files, at most {MAX_BYTES} are allowed");
+        problems.add(1, "", message);
+    }
+}
+
+/// Reads one file: the document without its patches, and the patches.
+fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
+    let mut root = tree::load(text, problems)?;
+    check::document(&mut root, &CLUSTER_CONFIG, &|_| Ok(()), problems);
+    let patches = Patches::read(&root, &CLUSTER_CONFIG, problems);
+    rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
+    rules::files(&root, "", problems);
+    check_bind_addresses(&root, problems);
+    root.remove(PATCHES.path());
+    Some((root, patches))
+}
+
+/// Records the file that has each value.
+fn remember(node: &YamlNode, path: &str, file: &str, origins: &mut BTreeMap<String, String>) {
+    match &node.value {
+        Value::Null => {}
+        Value::Map(pairs) => {
+            for pair in pairs {
+                remember(&pair.node, &child_path(path, &pair.key), file, origins);
+            }
+        }
+        Value::Scalar { .. } | Value::Leaf(_) | Value::List(_) => {
+            origins.entry(path.to_owned()).or_insert_with(|| file.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

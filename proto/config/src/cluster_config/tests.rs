@@ -1,0 +1,138 @@
+use super::*;
+
+fn files(texts: &[(&str, &str)]) -> ConfigFiles {
+    texts.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
+}
+
+fn values(config: &ClusterConfig, name: &str, role: Role) -> Vec<String> {
+    let settings = config.settings(&name.parse().unwrap(), role);
+    settings.values().iter().map(|(path, value)| format!("{path}={value}")).collect()
+}
+
+fn problems(texts: &[(&str, &str)]) -> String {
+    ClusterConfig::parse(&files(texts)).err().map(|error| error.to_string()).unwrap_or_default()
+}
+
+#[test]
+fn patches_select_by_name_role_and_label_in_the_order_of_the_files() {
+    let config = ClusterConfig::parse(&files(&[
+        ("10-base.yaml", "machine: {sysctls: {vm.swappiness: 10, net/core/somaxconn: '4096'}}"),
+        (
+            "20-zones.yaml",
+            "machine: {nodeLabels: {zone: b}}
+patches:
+  - match: {name: 'w-*'}
+    patch: {machine: {nodeLabels: {zone: a}}}
+  - match: {labels: {zone: a}, role: worker}
+    patch: {machine: {sysctls: {vm.swappiness: 1, vm.max_map_count: 262144}}}",
+        ),
+        (
+            "30-later.yaml",
+            "patches:
+  - match: {name: w-2}
+    patch: {machine: {sysctls: {vm.swappiness: null}}}",
+        ),
+    ]))
+    .unwrap();
+    let common = "machine.sysctls.net.core.somaxconn=4096";
+    assert_eq!(
+        values(&config, "cp-1", Role::ControlPlane),
+        ["machine.nodeLabels.zone=b", common, "machine.sysctls.vm.swappiness=10"]
+    );
+    let count = "machine.sysctls.vm.max_map_count=262144";
+    assert_eq!(
+        values(&config, "w-1", Role::Worker),
+        ["machine.nodeLabels.zone=a", common, count, "machine.sysctls.vm.swappiness=1"]
+    );
+    assert_eq!(values(&config, "w-2", Role::Worker), ["machine.nodeLabels.zone=a", common, count]);
+    let nodes = [("cp-1".parse().unwrap(), Role::ControlPlane)];
+    let unused = ["20-zones.yaml:4", "20-zones.yaml:6", "30-later.yaml:3"];
+    assert_eq!(config.unused_patches(&nodes), unused);
+}
+
+#[test]
+fn files_are_written_with_their_mode_and_a_patch_replaces_the_list() {
+    let config = ClusterConfig::parse(&files(&[(
+        "a.yaml",
+        "machine:
+  files:
+    - {path: /etc/motd, content: \"hello\\n\", permissions: 0o600}
+patches:
+  - match: {role: worker}
+    patch: {machine: {files: [{path: /etc/issue, content: x}]}}",
+    )]))
+    .unwrap();
+    let of = |name: &str, role| config.settings(&name.parse().unwrap(), role).files;
+    let motd = ManagedFile { content: "hello\n".to_owned(), mode: 0o600 };
+    assert_eq!(of("cp-1", Role::ControlPlane), [("/etc/motd".into(), motd)].into());
+    let issue = ManagedFile { content: "x".to_owned(), mode: 0o644 };
+    assert_eq!(of("w", Role::Worker), [("/etc/issue".into(), issue)].into());
+}
+
+#[test]
+fn all_mistakes_of_all_files_are_told_at_once() {
+    insta::assert_snapshot!(problems(&[
+        (
+            "a.yaml",
+            "machine:
+  type: worker
+  sysctl: {a.b: 1}
+  sysctls: {ip_forward: 1, a.b: 1, a/b: 2, vm.x: [1]}
+  install: {disk: /dev/sda}
+  files:
+    - {path: etc/x, content: a, permissions: 644}
+    - {path: /etc/x, content: a}
+    - {path: /etc/x, content: a}
+    - {content: a}
+patches:
+  - match: {}
+    patch: {}
+  - match: {labels: {zone: a}}
+    patch: {machine: {nodeLabels: {zone: b}, files: [{path: /proc/x}]}}
+cluster: {expect: 3}"
+        ),
+        ("b.yaml", "machine: {sysctls: {a.b: 3}}"),
+        ("c d.yaml", ""),
+    ]));
+}
+
+#[test]
+fn a_configuration_without_settings_is_valid() {
+    for texts in [&[][..], &[("a.yaml", "")], &[("a.yaml", "machine:\n")]] {
+        assert_eq!(problems(texts), "");
+    }
+    assert_eq!(values(&ClusterConfig::default(), "a", Role::Worker), Vec::<String>::new());
+}
+
+#[test]
+fn node_yaml_and_the_configuration_name_each_other() {
+    let found = problems(&[("a.yaml", "machine: {token: x.y}")]);
+    assert!(found.contains("belongs in node.yaml"), "{found}");
+    let text = "machine: {type: worker, sysctls: {}}\ncluster: {}";
+    let error = crate::Document::parse(text, &|_| Ok(())).unwrap_err().to_string();
+    assert!(
+        error.contains("machine.sysctls: unknown field: is part of the configuration"),
+        "{error}"
+    );
+}
+
+#[test]
+fn the_keys_of_releases_are_the_same_for_all_nodes_and_enough_for_the_threshold() {
+    let key = "RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3";
+    let keys = format!("cluster: {{releases: {{keys: [{key}]}}}}");
+    let config = ClusterConfig::parse(&files(&[("a.yaml", &keys)])).unwrap();
+    assert_eq!(config.releases(), ReleaseTrust { keys: vec![key.to_owned()], threshold: 1 });
+    let shown = values(&config, "cp-1", Role::ControlPlane);
+    assert_eq!(
+        shown,
+        [format!("cluster.releases.keys={key}"), "cluster.releases.threshold=1".into()]
+    );
+    assert_eq!(ClusterConfig::default().releases().keys, Vec::<String>::new());
+    let two = "cluster: {releases: {threshold: 2}}";
+    let problem = problems(&[("a.yaml", &keys), ("b.yaml", two)]);
+    assert!(problem.starts_with("b.yaml:1: cluster.releases.threshold: is 2, but"), "{problem}");
+    let patch = format!("patches:\n  - match: {{role: worker}}\n    patch: {{{keys}}}");
+    assert!(problems(&[("a.yaml", &patch)]).contains("cannot be patched"));
+    let short = problems(&[("a.yaml", "cluster: {releases: {keys: [RWQf]}}")]);
+    assert!(short.contains("is not a release key: 56 characters"), "{short}");
+}

@@ -1,0 +1,67 @@
+//! Fields of `node.yaml` for Kubernetes. Those of `cluster` count when Kubernetes is enabled; later the
+//! replicated state holds them.
+
+use std::path::PathBuf;
+
+use super::super::field::Patchable::Always;
+use super::super::field::Unit::Musterd;
+use super::super::field::{Disturbs, Entry, Field};
+use super::super::{SecretText, kind};
+use super::cluster::SAME_FOR_ALL;
+use super::table;
+use muster_types::Subnet;
+
+table! {
+    BINARIES: Option<PathBuf> =
+        Field::optional("machine.kubernetes.binaries", &kind::PATH, "no Kubernetes")
+        .patchable(Always)
+        .disturbs(Disturbs::Restart(Musterd))
+        .doc("Runs Kubernetes from the programs in this directory.")
+        .example("/opt/kubernetes");
+
+    ENCRYPTION_KEY: Option<SecretText> =
+        Field::optional("cluster.secretboxEncryptionSecret", &kind::ENCRYPTION_KEY, "required to enable Kubernetes")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Key that encrypts Secrets in etcd. Keep a copy: a snapshot of etcd needs it.")
+        .note("Workers do not need it. No node needs it in its file once Kubernetes runs.");
+
+    POD_SUBNET: Subnet =
+        Field::with_default("cluster.network.podSubnet", &kind::POD_SUBNET, "10.244.0.0/16")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Addresses of pods. Each node gets a /24.")
+        .example("10.244.0.0/16");
+
+    SERVICE_SUBNET: Subnet =
+        Field::with_default("cluster.network.serviceSubnet", &kind::SERVICE_SUBNET, "10.96.0.0/12")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Addresses of services.")
+        .example("10.96.0.0/12");
+
+    DNS_DOMAIN: String =
+        Field::with_default("cluster.network.dnsDomain", &kind::DOMAIN, "cluster.local")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Zone of the names of services.");
+
+    CNI: bool =
+        Field::with_default("cluster.network.cni.name", &kind::CNI, "bridge")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Pod network: the built-in one, or none if you install another.")
+        .note("`bridge` needs all nodes on one link.");
+
+    DNS_DISABLED: bool =
+        Field::with_default("cluster.network.dns.disabled", &kind::BOOLEAN, "false")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Leaves DNS for pods to a service of yours at the tenth address of the service subnet.");
+
+    PROXY_DISABLED: bool =
+        Field::with_default("cluster.network.proxy.disabled", &kind::BOOLEAN, "false")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::BirthOnly)
+        .doc("Runs no kube-proxy, for a pod network that replaces it.");
+}

@@ -1,0 +1,61 @@
+//! Fields of the cluster's configuration for Kubernetes.
+
+use super::super::field::Patchable::Always;
+use super::super::field::Unit::Kubernetes;
+use super::super::field::{Disturbs, Entry, Field};
+use super::super::kind;
+use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS};
+use super::cluster::SAME_FOR_ALL;
+use super::table;
+use muster_types::kubernetes::Flags;
+
+table! {
+    KUBELET_FLAGS: Flags =
+        Field::table("machine.kubelet.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
+        .patchable(Always)
+        .disturbs(Disturbs::Restart(Kubernetes))
+        .doc("Additional flags of kubelet.")
+        .example("{max-pods: 200}");
+
+    API_SERVER_FLAGS: Flags =
+        Field::table("cluster.apiServer.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Restart(Kubernetes))
+        .doc("Additional flags of kube-apiserver.")
+        .example("{event-ttl: 6h}");
+
+    CERT_SANS: Vec<String> =
+        Field::list("cluster.apiServer.certSANs", &kind::HOST, MAX_CERT_SANS, "")
+        .set()
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Additional names in the certificates of the API servers.")
+        .example("[kubernetes.example.com]");
+
+    CONTROLLER_MANAGER_FLAGS: Flags =
+        Field::table("cluster.controllerManager.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Restart(Kubernetes))
+        .doc("Additional flags of kube-controller-manager.")
+        .example("{node-monitor-grace-period: 30s}");
+
+    SCHEDULER_FLAGS: Flags =
+        Field::table("cluster.scheduler.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Restart(Kubernetes))
+        .doc("Additional flags of kube-scheduler.")
+        .example("{v: 2}");
+
+    PROXY_FLAGS: Flags =
+        Field::table("cluster.proxy.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Restart(Kubernetes))
+        .doc("Additional flags of kube-proxy.")
+        .example("{masquerade-all: true}");
+
+    SCHEDULING_ON_CONTROL_PLANES: bool =
+        Field::with_default("cluster.allowSchedulingOnControlPlanes", &kind::BOOLEAN, "true")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Lets any pod run on control-plane nodes. Otherwise they have the usual taint.");
+}

@@ -1,0 +1,66 @@
+//! Fields of the configuration that all nodes agree on. Each node applies them while it runs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::super::field::Patchable::{Always, NotByLabel};
+use super::super::field::{Disturbs, Entry, Field, MappingList};
+use super::super::kind;
+use super::super::limits::{MAX_FILES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
+use super::cluster::SAME_FOR_ALL;
+use super::table;
+
+table! {
+    LABELS: BTreeMap<String, String> =
+        Field::table("machine.nodeLabels", &kind::LABEL_KEY, &kind::LABEL_VALUE, MAX_LABELS)
+        .patchable(NotByLabel("a patch that selects nodes by their labels cannot change labels"))
+        .disturbs(Disturbs::Live)
+        .doc("Labels of the node. Patches can select nodes by them.")
+        .example("{zone: a}");
+
+    SYSCTLS: BTreeMap<String, String> =
+        Field::table("machine.sysctls", &kind::SYSCTL, &kind::SYSCTL_VALUE, MAX_SYSCTLS)
+        .patchable(Always)
+        .disturbs(Disturbs::Live)
+        .doc("Kernel parameters, as `sysctl` names them.")
+        .note("A parameter that the kernel does not have is reported by `musterctl config status`. One \
+               that is removed here gets the value that it had before.")
+        .example("{vm.max_map_count: 262144}");
+
+    FILES: MappingList = Field::items("machine.files", MAX_FILES)
+        .patchable(Always)
+        .disturbs(Disturbs::Live)
+        .doc("Files that the node writes. A patch replaces the whole list.")
+        .note("A file that is removed here is deleted, or gets the content that it had before.")
+        .example("[{path: /etc/motd, content: hello}]");
+
+    FILE_PATH: PathBuf = Field::required("machine.files[].path", &kind::FILE_PATH)
+        .patchable(Always)
+        .disturbs(Disturbs::Live)
+        .doc("Path of the file. Its directory is created if it is missing.");
+
+    FILE_CONTENT: String = Field::required("machine.files[].content", &kind::FILE_CONTENT)
+        .patchable(Always)
+        .disturbs(Disturbs::Live)
+        .doc("Content of the file.");
+
+    FILE_MODE: u32 = Field::with_default("machine.files[].permissions", &kind::FILE_MODE, "0644")
+        .patchable(Always)
+        .disturbs(Disturbs::Live)
+        .doc("Permissions in octal. The owner is root.");
+
+    RELEASE_KEYS: Vec<String> =
+        Field::list("cluster.releases.keys", &kind::RELEASE_KEY, MAX_RELEASE_KEYS, "no release can be imported")
+        .set()
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Public keys whose signatures of releases are trusted.")
+        .note("`musterctl release keygen` prints one.")
+        .example("[RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3]");
+
+    RELEASE_THRESHOLD: u8 =
+        Field::with_default("cluster.releases.threshold", &kind::RELEASE_THRESHOLD, "1")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Number of these keys that must have signed a release.");
+}

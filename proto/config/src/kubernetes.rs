@@ -1,0 +1,145 @@
+//! The values of both documents that concern Kubernetes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use muster_types::kubernetes::{
+    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, Flags, KUBELET, PROXY, SCHEDULER,
+};
+
+use super::SecretText;
+use super::checked::CheckedDocument;
+use super::field::Field;
+use super::fields::{kubernetes as file, kubernetes_settings as settings};
+use super::problem::Problems;
+use super::tree::{YamlNode, child_path};
+
+/// Kubernetes in `node.yaml`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KubernetesConfig {
+    /// Directory of the programs.
+    pub binaries: PathBuf,
+    pub network: ClusterNetwork,
+    /// 32 bytes in base64.
+    pub encryption_key: Option<SecretText>,
+}
+
+impl KubernetesConfig {
+    /// `None` for a node without Kubernetes.
+    pub(super) fn read(document: CheckedDocument<'_>) -> Option<Self> {
+        Some(Self {
+            binaries: document.get(&file::BINARIES)?,
+            network: ClusterNetwork {
+                pods: document.get(&file::POD_SUBNET),
+                services: document.get(&file::SERVICE_SUBNET),
+                dns_domain: document.get(&file::DNS_DOMAIN),
+                has_bridge: document.get(&file::CNI),
+                has_dns: !document.get(&file::DNS_DISABLED),
+                has_proxy: !document.get(&file::PROXY_DISABLED),
+            },
+            encryption_key: document.get(&file::ENCRYPTION_KEY),
+        })
+    }
+}
+
+/// Kubernetes in the cluster's configuration, for one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KubernetesSettings {
+    /// Additional flags by the name of their unit. Units without any are absent.
+    pub flags: BTreeMap<&'static str, Flags>,
+    /// Additional DNS names and IP addresses of the API servers.
+    pub cert_sans: Vec<String>,
+    pub taints_control_plane: bool,
+}
+
+static FLAG_FIELDS: [(&str, &Field<Flags>); 5] = [
+    (KUBELET, &settings::KUBELET_FLAGS),
+    (PROXY, &settings::PROXY_FLAGS),
+    (API_SERVER, &settings::API_SERVER_FLAGS),
+    (CONTROLLER_MANAGER, &settings::CONTROLLER_MANAGER_FLAGS),
+    (SCHEDULER, &settings::SCHEDULER_FLAGS),
+];
+
+/// Reports an address at which `musterd` or the other nodes could not reach a unit.
+pub(super) fn check_bind_addresses(root: &YamlNode, problems: &mut Problems) {
+    for (_, field) in FLAG_FIELDS {
+        if field
+            .find(root)
+            .unwrap_or_default()
+            .get("bind-address")
+            .is_some_and(|value| value != "0.0.0.0")
+        {
+            problems.add(
+                root.line_of(field.path()),
+                field.path(),
+                "bind-address can only be 0.0.0.0",
+            );
+        }
+    }
+}
+
+impl KubernetesSettings {
+    pub(super) fn read(tree: &YamlNode) -> Self {
+        let flags = FLAG_FIELDS.iter().filter_map(|(unit, field)| Some((*unit, field.find(tree)?)));
+        Self {
+            flags: flags.filter(|(_, flags)| !flags.is_empty()).collect(),
+            cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
+            taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
+        }
+    }
+
+    /// Every setting that differs from its default, as text, by its path in the document.
+    pub(super) fn values(&self) -> BTreeMap<String, String> {
+        let mut values = BTreeMap::new();
+        for (unit, field) in FLAG_FIELDS {
+            let flags = self.flags.get(unit).into_iter().flatten();
+            values
+                .extend(flags.map(|(flag, value)| (child_path(field.path(), flag), value.clone())));
+        }
+        if !self.cert_sans.is_empty() {
+            values.insert(settings::CERT_SANS.path().to_owned(), self.cert_sans.join(", "));
+        }
+        if self.taints_control_plane {
+            values.insert(
+                settings::SCHEDULING_ON_CONTROL_PLANES.path().to_owned(),
+                "false".to_owned(),
+            );
+        }
+        values
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::ClusterConfig;
+    use crate::tests::{parse, template_with};
+
+    #[test]
+    fn wrong_networks_and_keys_are_refused_and_no_key_is_repeated() {
+        for (line, expected) in [
+            ("network: {podSubnet: 10.100.0.0/16}", "overlaps cluster.network.serviceSubnet"),
+            ("network: {podSubnet: 'fd00::/16'}", "not an IPv4 subnet of /8 to /24"),
+            ("network: {serviceSubnet: 11.0.0.0/8}", "not an IPv4 subnet of /12 to /28"),
+            ("network: {cni: {name: flannel}}", "not one of bridge, none"),
+            ("secretboxEncryptionSecret: hunter2", "not 32 bytes in base64"),
+        ] {
+            let text = template_with("\ncluster:\n", &format!("\ncluster:\n  {line}\n"));
+            let error = parse(&text).err().unwrap().in_file("node.yaml");
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn flags_that_muster_depends_on_are_refused() {
+        let with = |flag: &str| {
+            let text = format!("cluster: {{apiServer: {{extraArgs: {{{flag}: x}}}}}}");
+            ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into())
+                .map_err(|error| error.to_string())
+        };
+        assert!(with("etcd-servers").unwrap_err().contains("managed by Muster"));
+        // Kubernetes reads `_` as `-`.
+        assert!(with("etcd_servers").is_err() && with("--v").is_err());
+        assert!(with("bind-address").unwrap_err().contains("0.0.0.0"));
+        assert!(with("event-ttl").is_ok());
+    }
+}

@@ -1,0 +1,111 @@
+//! The configuration without its secrets, for operators who may read it and not more.
+
+use super::cluster_config::{ConfigFiles, NodeSettings};
+use super::fields::CLUSTER_CONFIG;
+use super::fields::settings::{FILE_CONTENT, SYSCTLS};
+use super::problem::Problems;
+use super::shape::{Map, Shape};
+use super::tree::{self, Value, YamlNode};
+use super::value::REDACTED;
+use super::write;
+
+/// Returns the files without comments, and without the values that may be secrets: the contents of files,
+/// the keys among the kernel's parameters, and what this version does not know.
+pub fn redact(files: &ConfigFiles) -> ConfigFiles {
+    let redacted = files.iter().map(|(name, text)| {
+        let root = tree::load(text, &mut Problems::default());
+        let mut root = root.unwrap_or_else(redacted);
+        strip(&mut root, CLUSTER_CONFIG.shape());
+        (name.clone(), write::document(&root))
+    });
+    redacted.collect()
+}
+
+fn redacted() -> YamlNode {
+    YamlNode { line: 0, value: Value::Scalar { text: REDACTED.to_owned().into(), quoted: false } }
+}
+
+/// Replaces the secrets below a mapping.
+fn strip(node: &mut YamlNode, known: &Map) {
+    let Value::Map(pairs) = &mut node.value else { return };
+    for pair in pairs {
+        match (known.get(&pair.key), &mut pair.node.value) {
+            (_, Value::Null) => {}
+            (Some(Shape::Map(known) | Shape::PatchMapping { map: known, .. }), Value::Map(_)) => {
+                strip(&mut pair.node, known);
+            }
+            (Some(Shape::MappingList { of, .. }), Value::List(items)) => {
+                for item in items {
+                    strip(item, of);
+                }
+            }
+            (Some(Shape::Value(entry)), Value::Map(values)) if entry.path() == SYSCTLS.path() => {
+                let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
+                secrets.for_each(|value| value.node = redacted());
+            }
+            (Some(Shape::Value(entry)), _) if entry.path() != FILE_CONTENT.path() => {}
+            _ => pair.node = redacted(),
+        }
+    }
+}
+
+/// Returns true for a kernel parameter that is a key, such as `net.ipv4.tcp_fastopen_key`.
+fn is_secret(parameter: &str) -> bool {
+    parameter.ends_with("_key")
+}
+
+impl NodeSettings {
+    /// Replaces the values that may be secrets.
+    #[must_use]
+    pub fn redacted(mut self) -> Self {
+        self.files.values_mut().for_each(|file| REDACTED.clone_into(&mut file.content));
+        let secrets = self.sysctls.iter_mut().filter(|(parameter, _)| is_secret(parameter));
+        secrets.for_each(|(_, value)| REDACTED.clone_into(value));
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClusterConfig;
+
+    const TEXT: &str = "
+# The password was secret-1.
+machine:
+  nodeLabels: {zone: a}
+  sysctls: {vm.swappiness: 10, net.ipv4.tcp_fastopen_key: secret-2}
+  files: [{path: /etc/a, content: secret-3, permissions: 0600}]
+  later: {password: secret-4}
+patches:
+  - match: {role: worker}
+    patch: {machine: {files: [{path: /etc/b, content: 'secret-5'}]}}
+";
+
+    #[test]
+    fn no_secret_is_left_and_the_rest_is() {
+        let files =
+            [("a.yaml".to_owned(), TEXT.to_owned()), ("b.yaml".to_owned(), "a: [".to_owned())];
+        let shown = redact(&files.into());
+        let text = shown.values().cloned().collect::<String>();
+        assert!(!text.contains("secret"), "{text}");
+        for kept in ["zone: a", "vm.swappiness: 10", "/etc/a", "permissions: 0600", "role: worker"]
+        {
+            assert!(text.contains(kept), "{kept}: {text}");
+        }
+        assert_eq!(shown["b.yaml"], "REDACTED\n");
+    }
+
+    /// A configuration that was saved and applied again would have replaced every secret.
+    #[test]
+    fn a_redacted_configuration_cannot_be_applied() {
+        let text = TEXT.replace("  later: {password: secret-4}\n", "");
+        let files = [("a.yaml".to_owned(), text)].into();
+        let role = muster_types::Role::ControlPlane;
+        let config = ClusterConfig::parse(&files).unwrap();
+        let values = config.settings(&"a".parse().unwrap(), role).redacted().values();
+        assert!(!format!("{values:?}").contains("secret") && values.len() == 4, "{values:?}");
+        let error = ClusterConfig::parse(&redact(&files)).unwrap_err().to_string();
+        assert_eq!(error.matches("is redacted").count(), 3, "{error}");
+    }
+}
