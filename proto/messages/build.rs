@@ -8,6 +8,7 @@ use protox::prost_reflect::{DescriptorPool, ExtensionDescriptor, MethodDescripto
 
 const SERVICE: &str = "muster.operator.v1.Operator";
 const ACCESS: &str = "muster.operator.v1.access";
+const SCOPE: &str = "muster.operator.v1.scope";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -47,18 +48,38 @@ fn reencode_table(pool: &DescriptorPool) -> Result<String> {
     Ok(table)
 }
 
-/// Returns the arguments of the macro `calls!`: for each call its doc comment, name, path and roles.
+/// Returns the arguments of the macro `calls!`: for each call its name, path, roles and scope, and whether
+/// its reply is a stream.
 fn call_table(pool: &DescriptorPool) -> Result<String> {
     let service = pool.get_service_by_name(SERVICE).ok_or("no service")?;
     let access = pool.get_extension_by_name(ACCESS).ok_or("no option `access`")?;
+    let scope = pool.get_extension_by_name(SCOPE).ok_or("no option `scope`")?;
     let mut table = String::from("calls! {\n");
     for method in service.methods() {
         let roles = roles(&method, &access)?.join(" ");
-        let name = method.name();
-        writeln!(table, "    {name} \"/{SERVICE}/{name}\": {roles};")?;
+        let scope = scope_of(&method, &scope)?;
+        let (name, is_stream) = (method.name(), method.is_server_streaming());
+        writeln!(table, "    {name} \"/{SERVICE}/{name}\": {roles}, {scope}, {is_stream};")?;
     }
     table.push_str("}\n");
     Ok(table)
+}
+
+/// Returns the scope of a call, in CamelCase.
+fn scope_of(method: &MethodDescriptor, scope: &ExtensionDescriptor) -> Result<String> {
+    let options = method.options();
+    let number = options.get_extension(scope).as_enum_number().unwrap_or_default();
+    let scopes = method.parent_pool().get_enum_by_name("muster.operator.v1.Scope");
+    let value = scopes.ok_or("no enum of scopes")?.get_value(number);
+    let value = value.filter(|value| value.number() != 0).ok_or_else(|| {
+        format!("{}: the option `scope` must state what the call is about", method.full_name())
+    })?;
+    Ok(camel_case(value.name().trim_start_matches("SCOPE_")))
+}
+
+fn camel_case(word: &str) -> String {
+    let word = word.to_lowercase();
+    word[..1].to_uppercase() + &word[1..]
 }
 
 /// Returns the names of the roles that may make a call, in CamelCase. `admin` is one of them.
@@ -73,8 +94,7 @@ fn roles(method: &MethodDescriptor, access: &ExtensionDescriptor) -> Result<Vec<
     for role in roles {
         let value = role.as_enum_number().and_then(|number| role_enum.get_value(number));
         let value = value.filter(|value| value.number() != 0).ok_or("unknown role")?;
-        let name = value.name().trim_start_matches("ROLE_").to_lowercase();
-        names.push(name[..1].to_uppercase() + &name[1..]);
+        names.push(camel_case(value.name().trim_start_matches("ROLE_")));
     }
     if names.iter().any(|name| name == "Admin") {
         Ok(names)

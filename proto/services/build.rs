@@ -21,6 +21,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let operator = compiler.descriptor_pool().get_service_by_name(OPERATOR).ok_or("no service")?;
     let calls = Path::new(&std::env::var("OUT_DIR")?).join("operator_calls.rs");
     std::fs::write(calls, operator_calls(&operator)?)?;
+    let mut described = protox::Compiler::new(["../messages/proto"])?;
+    described.include_imports(true).include_source_info(true).open_file(files[2])?;
+    let descriptors = Path::new(&std::env::var("OUT_DIR")?).join("operator.bin");
+    std::fs::write(descriptors, described.encode_file_descriptor_set())?;
     let mut contract = compiler.file_descriptor_set();
     // Only the options use it.
     contract.file.retain(|file| file.package() != "google.protobuf");

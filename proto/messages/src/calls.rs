@@ -1,10 +1,11 @@
-//! The calls of the operator API: name, path and roles, as `operator.proto` states them. Does not
+//! The calls of the operator API: name, path, roles and scope, as `operator.proto` states them. Does not
 //! check an operator's role.
 
+use super::operator::Scope;
 use super::operator::access::Role;
 
 macro_rules! calls {
-    ($($name:ident $path:literal: $($role:ident)+;)+) => {
+    ($($name:ident $path:literal: $($role:ident)+, $scope:ident, $is_stream:literal;)+) => {
         /// One call of the operator API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum OperatorMethod {
@@ -33,6 +34,20 @@ macro_rules! calls {
             pub const fn roles(self) -> &'static [Role] {
                 match self {
                     $(Self::$name => &[$(Role::$role,)+],)+
+                }
+            }
+
+            /// The subject of the call.
+            pub const fn scope(self) -> Scope {
+                match self {
+                    $(Self::$name => Scope::$scope,)+
+                }
+            }
+
+            /// True if the reply is a stream of messages.
+            pub const fn is_stream(self) -> bool {
+                match self {
+                    $(Self::$name => $is_stream,)+
                 }
             }
         }

@@ -4,7 +4,7 @@
 use muster_types::{OperatorRole, Role};
 
 use super::hello::NodeRole;
-use super::operator::{AuthorityKind, access, member, token, unit};
+use super::operator::{AuthorityKind, access, member, rollout, token, unit};
 
 /// Adds the words of each enum.
 macro_rules! words {
@@ -33,6 +33,8 @@ words!(
     member::EtcdMemberPhase,
     member::RaftRole,
     member::State,
+    rollout::Phase,
+    rollout::Progress,
     token::State,
     unit::Phase
 );
@@ -77,6 +79,19 @@ impl From<OperatorRole> for access::Role {
     }
 }
 
+impl access::Role {
+    /// The role in the value of a field; `None` if it is unspecified or unknown.
+    pub fn role_of(number: i32) -> Option<OperatorRole> {
+        match Self::try_from(number).ok()? {
+            Self::Unspecified => None,
+            Self::Admin => Some(OperatorRole::Admin),
+            Self::Operator => Some(OperatorRole::Operator),
+            Self::Reader => Some(OperatorRole::Reader),
+            Self::Backup => Some(OperatorRole::Backup),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,6 +119,7 @@ mod tests {
             OperatorRole::Backup,
         ] {
             assert_eq!(access::Role::from(role).word(), role.as_str());
+            assert_eq!(access::Role::role_of(access::Role::from(role).into()), Some(role));
         }
     }
 }

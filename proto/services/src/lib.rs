@@ -21,6 +21,9 @@ mod operators {
 
 include!(concat!(env!("OUT_DIR"), "/operator_calls.rs"));
 
+/// The files of the operator API with their comments, as an encoded `FileDescriptorSet`.
+pub const OPERATOR_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/operator.bin"));
+
 /// Stream of replies to one call.
 pub use tonic::codegen::BoxStream;
 
