@@ -1,9 +1,8 @@
 //! The cluster's certificate authorities and its service-account key. Created once, stored in the
 //! replicated state, on control-plane nodes only.
 //!
-//! The machine authority is Ed25519, like the identities it certifies. Only Muster reads its
-//! certificates, its signatures need no randomness, and the TLS layer can require one algorithm for
-//! a node's whole chain. The other three are ECDSA P-256, for etcd, Kubernetes and their clients.
+//! All are ECDSA P-256, which every TLS library verifies: the clients of etcd, of Kubernetes and of the
+//! operator API are written in many languages.
 
 mod service_account;
 
@@ -25,8 +24,9 @@ use crate::validity::Validity;
 /// Lifetime of an authority: ten years of 365 days.
 pub const LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 
-/// Backdating of an authority, so that machines with slow clocks accept its leaves.
-pub const BACKDATE: Duration = Duration::from_hours(24);
+/// Backdating of an authority. A year, so that leaves can be issued and are accepted also if the clocks
+/// of all founders were ahead at the birth.
+pub const BACKDATE: Duration = Duration::from_hours(365 * 24);
 
 /// The longest common name (RFC 5280, ub-common-name), in bytes.
 pub const MAX_COMMON_NAME: usize = 64;
@@ -35,7 +35,7 @@ pub const MAX_COMMON_NAME: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthorityKind {
-    /// Nodes, for `muster-node/1` and the operator API.
+    /// Nodes, for `muster-node/1`, and the operator API.
     Machine,
     /// etcd's servers, peers and clients.
     Etcd,
@@ -55,13 +55,6 @@ impl AuthorityKind {
             Self::Etcd => "etcd",
             Self::Kubernetes => "kubernetes",
             Self::FrontProxy => "front-proxy",
-        }
-    }
-
-    const fn algorithm(self) -> Algorithm {
-        match self {
-            Self::Machine => Algorithm::Ed25519,
-            Self::Etcd | Self::Kubernetes | Self::FrontProxy => Algorithm::P256,
         }
     }
 }
@@ -109,7 +102,7 @@ impl Authority {
         cluster: &ClusterId,
         now: SystemTime,
     ) -> Self {
-        let key = PrivateKey::generate(kind.algorithm());
+        let key = PrivateKey::generate(Algorithm::P256);
         let validity = Validity::new(now, BACKDATE, LIFETIME);
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -209,7 +202,7 @@ impl TryFrom<StoredAuthority> for Authority {
     fn try_from(stored: StoredAuthority) -> Result<Self, ReadAuthorityError> {
         let kind = stored.kind;
         let certificate = CertificateDer::from(stored.certificate.0);
-        let key = PrivateKey::from_pkcs8(kind.algorithm(), &stored.key.0)
+        let key = PrivateKey::from_any_pkcs8(&stored.key.0)
             .map_err(|source| ReadAuthorityError::Key { kind, source })?;
         let parsed = parse(&certificate)
             .map_err(|source| ReadAuthorityError::Certificate { kind, source })?;

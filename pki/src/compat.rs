@@ -7,6 +7,7 @@ use muster_types::PublicKey;
 use crate::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use crate::bundle::TrustBundle;
 use crate::identity::Identity;
+use crate::operator::OperatorIdentity;
 use crate::proof::Transcript;
 use crate::testing::{authority, identity};
 use crate::token::{Side, Token, Verifier};
@@ -43,16 +44,30 @@ fn a_token_and_its_proofs_are_as_they_were() {
     for (name, side) in [("dialer", Side::Dialer), ("listener", Side::Listener)] {
         check(&format!("pki/proof-{name}.hex"), &verifier.prove(side, &transcript));
     }
+    let redirect = ["192.0.2.1:50000".to_owned()];
+    check("pki/proof-redirect.hex", &verifier.prove_redirect(&transcript, &redirect));
 }
 
 #[test]
 fn an_identity_is_read_as_it_was_written() {
     let identity = identity(1);
-    let pem = check("pki/identity.pem", identity.to_pem().as_bytes());
-    let read = Identity::from_pem(std::str::from_utf8(&pem).unwrap()).unwrap();
-    assert_eq!(read.public_key(), identity.public_key());
+    let stored = check("pki/identity.hex", &identity.to_pkcs8());
+    assert_eq!(Identity::from_pkcs8(&stored).unwrap().public_key(), identity.public_key());
     check("pki/node-id.hex", identity.node_id().as_bytes());
     check("pki/signature.hex", &identity.sign(b"message"));
+}
+
+#[test]
+fn an_operators_key_is_read_as_it_was_written() {
+    let p256 = "pki/operator-p256.pem";
+    if is_blessed() {
+        write_once(p256, OperatorIdentity::generate().to_pem().as_bytes());
+    }
+    for (name, key) in [(p256, "ecdsa-p256:"), ("pki/identity.pem", "ed25519:")] {
+        let read = OperatorIdentity::from_pem(&text(name)).unwrap();
+        assert_eq!(read.to_pem().as_bytes(), sample(name));
+        assert!(read.public_key().to_string().starts_with(key));
+    }
 }
 
 #[test]

@@ -1,8 +1,5 @@
-//! Identity of a node or an operator: an Ed25519 key (RFC 8032). It signs messages, and TLS
-//! presents it in a self-signed certificate.
-
-#[cfg(test)]
-mod fuzz;
+//! Identity of a node: an Ed25519 key (RFC 8032). It signs messages, and TLS presents it in a self-signed
+//! certificate. `operator` has those of operators.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,15 +8,14 @@ use std::time::{Duration, SystemTime};
 use muster_types::{NodeId, PublicKey};
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
-use x509_parser::oid_registry::OID_SIG_ED25519;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::x509::SubjectPublicKeyInfo;
 use zeroize::Zeroizing;
 
 pub use crate::key::KeyError;
-use crate::key::{Algorithm, PrivateKey, ed25519_pkcs8, ed25519_seed, pem, random};
+use crate::key::{Algorithm, PrivateKey, RawPublicKey, ed25519_pkcs8, ed25519_seed, random};
 use crate::serial::random_serial;
 use crate::validity::Validity;
 
@@ -49,25 +45,23 @@ pub enum ParseCertificateError {
     TooLarge { found: usize },
     #[error("the bytes are not exactly one X.509 certificate (DER)")]
     Malformed,
-    #[error("the certificate's key is not Ed25519 (its algorithm is {algorithm})")]
-    NotEd25519 { algorithm: String },
+    #[error("the certificate's key has the algorithm {algorithm}, which is not accepted here")]
+    UnsupportedKey { algorithm: String },
 }
 
 /// Returns a certificate's key, which must be Ed25519. Does not check the certificate's signature.
 pub fn public_key_of(certificate: &CertificateDer<'_>) -> Result<PublicKey, ParseCertificateError> {
     let certificate = parse(certificate)?;
     let info = &certificate.tbs_certificate.subject_pki;
-    let bits = &info.subject_public_key;
-    let algorithm = &info.algorithm;
-    if algorithm.algorithm != OID_SIG_ED25519 {
-        return Err(ParseCertificateError::NotEd25519 {
-            algorithm: algorithm.algorithm.to_string(),
-        });
+    let key = RawPublicKey::of(info).filter(|key| key.algorithm == Algorithm::Ed25519);
+    let key = key.ok_or_else(|| ParseCertificateError::unsupported_key(info))?;
+    PublicKey::try_from(key.bytes.as_slice()).map_err(|_| ParseCertificateError::Malformed)
+}
+
+impl ParseCertificateError {
+    pub(crate) fn unsupported_key(info: &SubjectPublicKeyInfo<'_>) -> Self {
+        Self::UnsupportedKey { algorithm: info.algorithm.algorithm.to_string() }
     }
-    if algorithm.parameters.is_some() || bits.unused_bits != 0 {
-        return Err(ParseCertificateError::Malformed);
-    }
-    PublicKey::try_from(bits.data.as_ref()).map_err(|_| ParseCertificateError::Malformed)
 }
 
 /// Parses one certificate of bounded size without trailing bytes.
@@ -81,15 +75,6 @@ pub(crate) fn parse<'a>(
         Ok(([], certificate)) => Ok(certificate),
         Ok(_) | Err(_) => Err(ParseCertificateError::Malformed),
     }
-}
-
-/// Error of reading an [`Identity`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadIdentityError {
-    #[error("the identity key is corrupt or not Ed25519")]
-    Key(#[from] KeyError),
-    #[error("no PEM block `PRIVATE KEY` found")]
-    NoPem,
 }
 
 /// An Ed25519 private key. Its seed is wiped when dropped and never printed.
@@ -112,7 +97,7 @@ impl Identity {
     }
 
     /// Reads the output of [`Self::to_pkcs8`]; accepts no other encoding.
-    pub fn from_pkcs8(pkcs8: &[u8]) -> Result<Self, ReadIdentityError> {
+    pub fn from_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
         let key = PrivateKey::from_pkcs8(Algorithm::Ed25519, pkcs8)?;
         let seed = ed25519_seed(key.pkcs8()).expect("the key was read as Ed25519");
         Ok(Self::from_seed(Zeroizing::new(*seed)))
@@ -121,18 +106,6 @@ impl Identity {
     /// The key in PKCS#8 version 1 (RFC 8410), 48 bytes.
     pub fn to_pkcs8(&self) -> Zeroizing<Vec<u8>> {
         ed25519_pkcs8(&self.seed)
-    }
-
-    /// Reads the output of [`Self::to_pem`].
-    pub fn from_pem(text: &str) -> Result<Self, ReadIdentityError> {
-        let key = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes())
-            .map_err(|_| ReadIdentityError::NoPem)?;
-        Self::from_pkcs8(key.secret_pkcs8_der())
-    }
-
-    /// [`Self::to_pkcs8`] as a PEM block `PRIVATE KEY`, for key files of operators.
-    pub fn to_pem(&self) -> Zeroizing<String> {
-        pem("PRIVATE KEY", &self.to_pkcs8())
     }
 
     pub fn public_key(&self) -> PublicKey {
@@ -153,28 +126,17 @@ impl Identity {
     /// A self-signed certificate of this key, ready for TLS. It proves possession of the key and
     /// nothing else.
     pub fn self_signed(&self, now: SystemTime) -> Arc<CertifiedKey> {
-        let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(rcgen::DnType::CommonName, self.node_id().to_string());
-        params.serial_number = Some(random_serial());
-        params.is_ca = rcgen::IsCa::ExplicitNoCa;
-        params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
-        Validity::new(now, SELF_SIGNED_VALIDITY, SELF_SIGNED_VALIDITY).apply_to(&mut params);
-        let key = PrivateKey::from_pkcs8(Algorithm::Ed25519, &self.to_pkcs8())
-            .expect("an identity is an Ed25519 key");
-        let certificate = params
-            .self_signed(&key.signer())
-            .expect("a certificate without external names can be encoded");
-        self.certified(vec![certificate.into()])
+        self_signed(&self.private_key(), &self.node_id().to_string(), now)
     }
 
-    /// The key with a certificate chain issued for it. rustls keeps the key as ring's key pair,
-    /// which is not wiped, until the value is dropped.
+    /// The key with a certificate chain issued for it; see [`PrivateKey::certified`].
     pub(crate) fn certified(&self, chain: Vec<CertificateDer<'static>>) -> Arc<CertifiedKey> {
-        let pkcs8 = self.to_pkcs8();
-        let key = rustls::crypto::ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&**pkcs8))
-            .expect("an identity is an Ed25519 key");
-        Arc::new(CertifiedKey::new(chain, key))
+        self.private_key().certified(chain)
+    }
+
+    fn private_key(&self) -> PrivateKey {
+        PrivateKey::from_pkcs8(Algorithm::Ed25519, &self.to_pkcs8())
+            .expect("an identity is an Ed25519 key")
     }
 
     fn from_seed(seed: Zeroizing<[u8; 32]>) -> Self {
@@ -182,6 +144,25 @@ impl Identity {
             .expect("an Ed25519 public key has 32 bytes");
         Self { seed, public_key }
     }
+}
+
+/// A self-signed certificate of this key, ready for TLS.
+pub(crate) fn self_signed(
+    key: &PrivateKey,
+    common_name: &str,
+    now: SystemTime,
+) -> Arc<CertifiedKey> {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
+    params.serial_number = Some(random_serial());
+    params.is_ca = rcgen::IsCa::ExplicitNoCa;
+    params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
+    Validity::new(now, SELF_SIGNED_VALIDITY, SELF_SIGNED_VALIDITY).apply_to(&mut params);
+    let certificate = params
+        .self_signed(&key.signer())
+        .expect("a certificate without external names can be encoded");
+    key.certified(vec![certificate.into()])
 }
 
 fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
@@ -203,8 +184,6 @@ mod tests {
         let identity = Identity::generate();
         let again = Identity::from_pkcs8(&identity.to_pkcs8()).unwrap();
         assert_eq!(again.public_key(), identity.public_key());
-        let again = Identity::from_pem(&identity.to_pem()).unwrap();
-        assert_eq!(again.node_id(), identity.node_id());
         assert_eq!(identity.to_pkcs8().len(), 48);
     }
 
@@ -214,7 +193,6 @@ mod tests {
         for wrong in [&good[..47], &good[1..], &[], &[&good[..], &[0]].concat()] {
             assert!(Identity::from_pkcs8(wrong).is_err(), "{} bytes", wrong.len());
         }
-        assert_eq!(Identity::from_pem("hello").unwrap_err(), ReadIdentityError::NoPem);
     }
 
     #[test]
@@ -254,7 +232,7 @@ mod tests {
         let other = rcgen::CertificateParams::default().self_signed(&other.signer()).unwrap();
         assert!(matches!(
             public_key_of(other.der()),
-            Err(ParseCertificateError::NotEd25519 { .. })
+            Err(ParseCertificateError::UnsupportedKey { .. })
         ));
     }
 

@@ -2,10 +2,16 @@
 //! pairs are not wiped, so this module keeps none beyond one call.
 
 use std::fmt;
+use std::sync::Arc;
 
 use data_encoding::BASE64;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use rustls::sign::CertifiedKey;
+use x509_parser::asn1_rs::Any;
+use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_SIG_ED25519};
+use x509_parser::x509::SubjectPublicKeyInfo;
 use zeroize::Zeroizing;
 
 /// Prefix of the 32-byte seed in the PKCS#8 version 1 form of an Ed25519 key (RFC 8410 section 7).
@@ -57,11 +63,11 @@ impl Algorithm {
     }
 }
 
-/// Error of reading a private key of a given algorithm.
+/// Error of reading a private key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a PKCS#8 private key for {expected:?} ({found} bytes)")]
+#[error("not a PKCS#8 private key for {expected} ({found} bytes)")]
 pub struct KeyError {
-    expected: Algorithm,
+    expected: &'static str,
     found: usize,
 }
 
@@ -95,9 +101,24 @@ impl PrivateKey {
     }
 
     pub(crate) fn from_pkcs8(algorithm: Algorithm, pkcs8: &[u8]) -> Result<Self, KeyError> {
+        let expected = match algorithm {
+            Algorithm::Ed25519 => "Ed25519",
+            Algorithm::P256 => "ECDSA P-256",
+        };
+        Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
+    }
+
+    /// Reads a key of either algorithm.
+    pub(crate) fn from_any_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
+        let algorithm =
+            if ed25519_seed(pkcs8).is_some() { Algorithm::Ed25519 } else { Algorithm::P256 };
+        let expected = "ECDSA P-256 or Ed25519";
+        Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
+    }
+
+    fn read(algorithm: Algorithm, pkcs8: &[u8]) -> Option<Self> {
         let key = Self { algorithm, pkcs8: Zeroizing::new(pkcs8.to_vec()) };
-        key.parse().ok_or(KeyError { expected: algorithm, found: pkcs8.len() })?;
-        Ok(key)
+        key.parse().map(|_| key)
     }
 
     pub(crate) fn pkcs8(&self) -> &[u8] {
@@ -115,6 +136,15 @@ impl PrivateKey {
     /// The public key, as certificates carry it.
     pub(crate) fn public(&self) -> RawPublicKey {
         self.signer().public
+    }
+
+    /// The key with a certificate chain issued for it, ready for TLS. rustls keeps the key as ring's
+    /// key pair, which is not wiped, until the value is dropped.
+    pub(crate) fn certified(&self, chain: Vec<CertificateDer<'static>>) -> Arc<CertifiedKey> {
+        let pkcs8 = PrivatePkcs8KeyDer::from(self.pkcs8()).into();
+        let key = rustls::crypto::ring::sign::any_supported_type(&pkcs8)
+            .expect("the key was parsed when it was created");
+        Arc::new(CertifiedKey::new(chain, key))
     }
 
     fn parse(&self) -> Option<Signer> {
@@ -157,6 +187,24 @@ pub(crate) fn ed25519_seed(pkcs8: &[u8]) -> Option<&[u8; 32]> {
 pub(crate) struct RawPublicKey {
     pub(crate) algorithm: Algorithm,
     pub(crate) bytes: Vec<u8>,
+}
+
+impl RawPublicKey {
+    /// The key of a certificate or request; `None` if it has another algorithm.
+    pub(crate) fn of(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
+        let curve = info.algorithm.parameters.as_ref().map(Any::as_oid);
+        let algorithm = if info.algorithm.algorithm == OID_SIG_ED25519 && curve.is_none() {
+            Algorithm::Ed25519
+        } else if info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
+            && curve == Some(Ok(OID_EC_P256))
+        {
+            Algorithm::P256
+        } else {
+            return None;
+        };
+        let key = &info.subject_public_key;
+        (key.unused_bits == 0).then(|| Self { algorithm, bytes: key.data.to_vec() })
+    }
 }
 
 impl rcgen::PublicKeyData for RawPublicKey {
@@ -216,6 +264,8 @@ mod tests {
             assert!(PrivateKey::from_pkcs8(other, key.pkcs8()).is_err());
             assert!(PrivateKey::from_pkcs8(algorithm, &key.pkcs8()[1..]).is_err());
             assert!(PrivateKey::from_pkcs8(algorithm, &[]).is_err());
+            assert_eq!(PrivateKey::from_any_pkcs8(key.pkcs8()).unwrap(), key);
+            assert!(PrivateKey::from_any_pkcs8(&key.pkcs8()[1..]).is_err());
         }
     }
 

@@ -1,17 +1,19 @@
-//! Leaf certificates of nodes and of etcd: issued by an authority for a public key. Names and
-//! addresses come from the registry, never from the requester.
+//! Leaf certificates of nodes, the operator API, etcd and Kubernetes: issued by an authority for a public key.
+//! Names and addresses come from the registry, never from the requester.
 
 #[cfg(test)]
 mod fuzz;
 mod profile;
 mod request;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, PublicKey};
 use rcgen::{KeyUsagePurpose, SanType};
 use rustls::pki_types::CertificateDer;
+use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
 pub use self::profile::{CONTROL_PLANE_NAME, Profile, node_dns_name};
@@ -43,7 +45,7 @@ impl From<PublicKey> for SubjectKey {
     }
 }
 
-/// An ECDSA P-256 key pair for an etcd leaf; wiped when dropped, never printed.
+/// An ECDSA P-256 key pair for a leaf; wiped when dropped, never printed.
 #[derive(Debug, Clone)]
 pub struct KeyPair(PrivateKey);
 
@@ -65,6 +67,11 @@ impl KeyPair {
     /// The private key as a PEM block `PRIVATE KEY` (PKCS#8), for a file of mode 0600.
     pub fn to_pem(&self) -> Zeroizing<String> {
         self.0.to_pem()
+    }
+
+    /// The key with a leaf issued for it, ready for TLS.
+    pub(crate) fn certified(&self, leaf: &Leaf) -> Arc<CertifiedKey> {
+        self.0.certified(leaf.chain.clone())
     }
 
     /// A PKCS#10 request (DER) that proves possession of the key and requests no names.
@@ -123,11 +130,22 @@ impl Leaf {
         Ok(Self { chain, not_before: validity.not_before, not_after: validity.not_after })
     }
 
+    /// Time of its creation, by the clock of the issuer.
+    pub fn issued_at(&self) -> SystemTime {
+        self.not_before + BACKDATE
+    }
+
     /// Time of its renewal: after half of its lifetime. In the past for an expired leaf.
     pub fn renew_at(&self) -> SystemTime {
-        let issued = self.not_before + BACKDATE;
+        let issued = self.issued_at();
         let life = self.not_after.duration_since(issued).unwrap_or_default();
         issued + life / 2
+    }
+
+    /// Returns true if another certificate must replace it: half of its lifetime is over, or it was
+    /// issued by a clock that was ahead and is not valid yet.
+    pub fn is_due(&self, now: SystemTime) -> bool {
+        now < self.not_before || self.renew_at() <= now
     }
 
     /// PEM blocks, leaf first: the form of a certificate file.
@@ -147,6 +165,9 @@ pub fn issue(
     check(authority, profile, key, validity)?;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
+    if let Profile::KubernetesClient { group: Some(group), .. } = profile {
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, *group);
+    }
     params.distinguished_name.push(rcgen::DnType::CommonName, profile.common_name());
     params.serial_number = Some(random_serial());
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
@@ -190,9 +211,10 @@ fn check(
         return Err(IssueError::TooManyAddresses { found: addresses });
     }
     let common_name = profile.common_name();
-    if !(1..=MAX_COMMON_NAME).contains(&common_name.len())
-        || common_name.chars().any(char::is_control)
-    {
+    // Kubernetes prescribes a prefix before the name of a node, and accepts the longer name.
+    let is_user = matches!(profile, Profile::KubernetesClient { .. });
+    let longest = if is_user { 2 * MAX_COMMON_NAME } else { MAX_COMMON_NAME };
+    if !(1..=longest).contains(&common_name.len()) || common_name.chars().any(char::is_control) {
         return Err(IssueError::CommonName);
     }
     if !authority.validity().contains_period(&validity) {

@@ -4,9 +4,11 @@
 
 pub mod authority;
 pub mod bundle;
+pub mod encryption_key;
 pub mod identity;
 pub mod inspect;
 pub mod leaf;
+pub mod operator;
 pub mod proof;
 pub mod tls;
 pub mod token;

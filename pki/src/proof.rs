@@ -19,6 +19,9 @@ pub const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL-muster-hello-1";
 /// Domain separation: first part of every message, so that no other use of the keys is a proof.
 const PURPOSE: &[u8] = b"muster-hello/1 token proof";
 
+/// The same for a redirect, which is no proof that the listener has the token.
+const REDIRECT_PURPOSE: &[u8] = b"muster-hello/1 redirect";
+
 /// Content that a proof binds: the session, both keys, the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transcript {
@@ -30,17 +33,21 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    /// Each part with its length before it (two bytes, big endian), so that the encoding is unique.
     fn encode(&self) -> Vec<u8> {
+        self.encode_for(PURPOSE, &[])
+    }
+
+    /// Each part with its length before it (two bytes, big endian), so that the encoding is unique.
+    fn encode_for(&self, purpose: &[u8], redirect: &[String]) -> Vec<u8> {
         let parts: [&[u8]; 5] = [
-            PURPOSE,
+            purpose,
             &self.exporter,
             self.dialer.as_bytes(),
             self.listener.as_bytes(),
             self.token.as_str().as_bytes(),
         ];
         let mut message = Vec::with_capacity(160);
-        for part in parts {
+        for part in parts.into_iter().chain(redirect.iter().map(String::as_bytes)) {
             let length = u16::try_from(part.len()).expect("every part is below 64 KiB");
             message.extend_from_slice(&length.to_be_bytes());
             message.extend_from_slice(part);
@@ -59,6 +66,26 @@ impl Verifier {
     /// Returns whether `proof` is the proof of `side`, compared in constant time.
     pub fn check(&self, side: Side, transcript: &Transcript, proof: &[u8]) -> bool {
         hmac::verify(&self.hmac(side), &transcript.encode(), proof).is_ok()
+    }
+
+    /// Returns the proof with which a holder of the verifier sends the dialer to other nodes, through a
+    /// listener that does not know the token. It proves nothing about the listener, so a listener that
+    /// asks for it cannot pose as a holder of the token.
+    pub fn prove_redirect(&self, transcript: &Transcript, redirect: &[String]) -> [u8; 32] {
+        let message = transcript.encode_for(REDIRECT_PURPOSE, redirect);
+        let proof = hmac::sign(&self.hmac(Side::Listener), &message);
+        proof.as_ref().try_into().expect("HMAC-SHA256 has 32 bytes")
+    }
+
+    /// Returns whether `proof` is the proof of this redirect, compared in constant time.
+    pub fn check_redirect(
+        &self,
+        transcript: &Transcript,
+        redirect: &[String],
+        proof: &[u8],
+    ) -> bool {
+        let message = transcript.encode_for(REDIRECT_PURPOSE, redirect);
+        hmac::verify(&self.hmac(Side::Listener), &message, proof).is_ok()
     }
 
     fn hmac(&self, side: Side) -> hmac::Key {
@@ -133,6 +160,22 @@ mod tests {
         let renamed = Transcript { token: other.id().clone(), ..transcript.clone() };
         let proof = verifier.prove(Side::Dialer, &renamed);
         assert!(!verifier.check(Side::Dialer, &transcript, &proof));
+    }
+
+    #[test]
+    fn a_redirect_names_its_addresses_and_is_no_proof() {
+        let Session { verifier, transcript } = session();
+        let to = ["192.0.2.1:50000", "192.0.2.2:50000"].map(str::to_owned);
+        let proof = verifier.prove_redirect(&transcript, &to);
+        assert!(verifier.check_redirect(&transcript, &to, &proof));
+        assert!(!verifier.check_redirect(&transcript, &to[..1], &proof));
+        let joined = [to.concat()];
+        assert!(!verifier.check_redirect(&transcript, &joined, &proof));
+        assert!(!verifier.check(Side::Listener, &transcript, &proof), "it proves the token");
+        let other = Transcript { exporter: [8; 32], ..transcript.clone() };
+        assert!(!verifier.check_redirect(&other, &to, &proof), "it is valid on another session");
+        let own = verifier.prove(Side::Listener, &transcript);
+        assert!(!verifier.check_redirect(&transcript, &[], &own));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! TLS 1.3 configurations of Muster and their verifiers.
 //!
-//! Every peer proves an Ed25519 key in the handshake; no other signature is accepted, in a
-//! handshake or in a chain. On `muster-hello/1` the key is the only credential. On `muster-node/1`
-//! a peer must be a member and present a certificate of the cluster's machine authority. While this
-//! node has no certificate itself (genesis: no authorities yet), membership of the key is enough. On the operator API the client's key must be an operator's, and the server needs a
-//! certificate of a control-plane node.
+//! Every node proves an Ed25519 key in the handshake. On `muster-hello/1` the key is the only credential.
+//! On `muster-node/1` a peer must be a member and present a certificate of the cluster's machine
+//! authority. While this node has no certificate itself (genesis: no authorities yet), membership of the
+//! key is enough.
+//!
+//! On the operator API the client's key must be an operator's, and the server needs a certificate of a
+//! control-plane node. Both may be ECDSA P-256, so that the TLS library of any gRPC client will do.
 //!
 //! There is no resumption and no 0-RTT: every session is a full handshake. So a removed member has
 //! no ticket left, and no proof is bound to replayable bytes.
@@ -26,27 +28,36 @@ pub use self::authentication::{
     Credentials, CredentialsError, PeerSide, TrustSource, authenticate,
 };
 pub use self::client::{hello_client_config, node_client_config};
-pub use self::operator::{ALPN_OPERATOR, operator_client_config, operator_server_config};
+pub use self::operator::{
+    ALPN_OPERATOR, ServerCertificate, operator_client_config, operator_server_config,
+};
 pub use self::server::quic_server_config;
 pub use self::verifier::{MAX_CHAIN, PeerError};
 
-/// ring, with TLS 1.3 suites and Ed25519 only. Passed to every builder, so that nothing depends on
-/// a process-wide default.
+/// Signatures in the handshakes of nodes.
+const NODE_SCHEMES: &[SignatureScheme] = &[SignatureScheme::ED25519];
+
+/// Signatures in the handshakes of the operator API, and of authorities.
+const OPERATOR_SCHEMES: &[SignatureScheme] =
+    &[SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519];
+
+/// ring, with TLS 1.3 suites and [`OPERATOR_SCHEMES`] only. Passed to every builder, so that nothing
+/// depends on a process-wide default.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     provider.signature_verification_algorithms =
-        ed25519(provider.signature_verification_algorithms);
+        only(OPERATOR_SCHEMES, &provider.signature_verification_algorithms);
     Arc::new(provider)
 });
 
-fn ed25519(all: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
-    let entry = all
-        .mapping
-        .iter()
-        .find(|(scheme, _)| *scheme == SignatureScheme::ED25519)
-        .expect("ring verifies Ed25519");
-    WebPkiSupportedAlgorithms { all: entry.1, mapping: std::slice::from_ref(entry) }
+/// The algorithms of these schemes. They stay in memory for good, as rustls requires.
+fn only(schemes: &[SignatureScheme], all: &WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
+    let of_schemes = all.mapping.iter().filter(|(scheme, _)| schemes.contains(scheme));
+    let mapping: Vec<_> = of_schemes.copied().collect();
+    // The first one is that of TLS 1.3.
+    let algorithms: Vec<_> = mapping.iter().map(|(_, algorithms)| algorithms[0]).collect();
+    WebPkiSupportedAlgorithms { all: algorithms.leak(), mapping: mapping.leak() }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_pki::identity::Identity;
 use muster_pki::inspect::describe;
 use muster_pki::leaf::{self, KeyPair, Leaf, Profile, SubjectKey};
+use muster_pki::operator::OperatorIdentity;
 use muster_types::{ClusterId, Role};
 use tempfile::TempDir;
 
@@ -87,6 +88,7 @@ fn profiles() -> Vec<(Profile, SubjectKey)> {
     vec![
         node(Role::ControlPlane),
         node(Role::Worker),
+        (Profile::OperatorApi, key()),
         (Profile::EtcdServer { name: name(), addresses: addresses() }, key()),
         (Profile::EtcdPeer { name: name(), addresses: addresses() }, key()),
         (
@@ -96,6 +98,24 @@ fn profiles() -> Vec<(Profile, SubjectKey)> {
             },
             key(),
         ),
+        (
+            Profile::KubernetesServer {
+                common_name: "kube-apiserver".to_owned(),
+                names: vec!["kubernetes".to_owned()],
+                addresses: vec![[10, 96, 0, 1].into()],
+                lifetime: Duration::from_hours(1),
+            },
+            KeyPair::generate().public(),
+        ),
+        (
+            Profile::KubernetesClient {
+                user: "system:node:cp1".to_owned(),
+                group: Some("system:nodes"),
+                lifetime: Duration::from_hours(1),
+            },
+            KeyPair::generate().public(),
+        ),
+        (Profile::FrontProxyClient, KeyPair::generate().public()),
     ]
 }
 
@@ -133,10 +153,12 @@ fn openssl_accepts_every_leaf_for_its_purpose() {
         let anchor = files.write("authority.pem", &authority.certificate_pem());
         let leaf = issue(&authority, &profile, &key);
         let path = files.write("leaf.pem", &leaf.to_pem());
-        let is_server = !matches!(profile, Profile::EtcdClient { .. });
-        accepted(&verify("sslclient", &anchor, &path));
-        let as_server = openssl(&verify("sslserver", &anchor, &path));
-        assert_eq!(as_server.status.success(), is_server, "{}", profile.as_str());
+        let is_server = !profile.as_str().ends_with("-client");
+        let is_client = !matches!(profile, Profile::OperatorApi | Profile::KubernetesServer { .. });
+        for (purpose, expected) in [("sslserver", is_server), ("sslclient", is_client)] {
+            let verified = openssl(&verify(purpose, &anchor, &path)).status.success();
+            assert_eq!(verified, expected, "{} as {purpose}", profile.as_str());
+        }
         let text = text_of(&path);
         assert!(text.contains("CA:FALSE") && text.contains("Digital Signature"), "{text}");
         assert!(text.contains("X509v3 Authority Key Identifier"), "{text}");
@@ -155,10 +177,14 @@ fn openssl_finds_the_names_and_addresses_of_a_leaf() {
                 &[".nodes.muster.internal", "DNS:control-plane.muster.internal"]
             }
             Profile::Node { role: Role::Worker, .. } => &[".nodes.muster.internal"],
+            Profile::OperatorApi => &["DNS:control-plane.muster.internal"],
             Profile::EtcdServer { .. } | Profile::EtcdPeer { .. } => {
                 &["DNS:cp1, DNS:localhost", "IP Address:192.0.2.7", "IP Address:127.0.0.1"]
             }
             Profile::EtcdClient { .. } => &["CN = root"],
+            Profile::KubernetesServer { .. } => &["DNS:kubernetes, IP Address:10.96.0.1"],
+            Profile::KubernetesClient { .. } => &["O = system:nodes, CN = system:node:cp1"],
+            Profile::FrontProxyClient => &["CN = front-proxy-client"],
         };
         for wanted in wanted {
             assert!(text.contains(wanted), "{wanted} in {text}");
@@ -205,23 +231,17 @@ fn openssl_refuses_a_leaf_of_another_clusters_authority() {
 fn openssl_reads_every_private_key() {
     let files = Files::new();
     let pair = KeyPair::generate();
-    let identity = Identity::generate();
     let account = ServiceAccountKey::create();
     let keys = [
-        (identity.to_pem(), "ED25519 Private-Key"),
-        (pair.to_pem(), "NIST CURVE: P-256"),
-        (account.private_pem(), "NIST CURVE: P-256"),
-        (authority(AuthorityKind::Machine).key_pem(), "ED25519 Private-Key"),
-        (authority(AuthorityKind::Kubernetes).key_pem(), "NIST CURVE: P-256"),
+        pair.to_pem(),
+        account.private_pem(),
+        OperatorIdentity::generate().to_pem(),
+        authority(AuthorityKind::Machine).key_pem(),
     ];
-    for (pem, wanted) in keys {
+    for pem in keys {
         let path = files.write("key.pem", &pem);
-        let text = accepted(&["pkey", "-in", path.to_str().unwrap(), "-noout", "-text"]);
-        assert!(text.contains(wanted), "{text}");
-        let is_p256 = wanted.contains("P-256");
-        let check = openssl(&["pkey", "-in", path.to_str().unwrap(), "-noout", "-check"]);
-        // OpenSSL 3.0 has no consistency check for Ed25519.
-        assert!(!is_p256 || check.status.success(), "{check:?}");
+        let text = accepted(&["pkey", "-in", path.to_str().unwrap(), "-noout", "-text", "-check"]);
+        assert!(text.contains("NIST CURVE: P-256"), "{text}");
     }
     let private = files.write("private.pem", &account.private_pem());
     let public = accepted(&["pkey", "-in", private.to_str().unwrap(), "-pubout"]);

@@ -20,10 +20,13 @@ pub fn node_dns_name(id: &NodeId) -> String {
 /// Purpose and content of a leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Profile {
-    /// A member, as client and server of `muster-node/1` and, on the control plane, of the operator
-    /// API. A server shows its certificate before it knows the client. So this one contains only
-    /// the key and the names that peers check: no node name, no address, no cluster.
+    /// A member, as client and server of `muster-node/1`. A server shows its certificate before it knows the
+    /// client. So this one contains only the key and the names that peers check: no node name, no address, no
+    /// cluster.
     Node { id: NodeId, role: Role },
+    /// A control-plane node towards operators. Their clients check the one name in it, whatever address they
+    /// dial: it may be a worker's, which relays.
+    OperatorApi,
     /// An etcd member towards its clients. Also a client certificate, because etcd's gateway dials
     /// the server with the server's certificate.
     EtcdServer { name: NodeName, addresses: Vec<IpAddr> },
@@ -31,6 +34,17 @@ pub enum Profile {
     EtcdPeer { name: NodeName, addresses: Vec<IpAddr> },
     /// A client of etcd. etcd takes the common name as the user name.
     EtcdClient { common_name: String, lifetime: Duration },
+    /// A component of Kubernetes towards its clients. `names` are ASCII.
+    KubernetesServer {
+        common_name: String,
+        names: Vec<String>,
+        addresses: Vec<IpAddr>,
+        lifetime: Duration,
+    },
+    /// A user of Kubernetes. The API server takes the common name as the user, the organisation as its group.
+    KubernetesClient { user: String, group: Option<&'static str>, lifetime: Duration },
+    /// The API server towards aggregated API servers.
+    FrontProxyClient,
 }
 
 impl Profile {
@@ -38,16 +52,24 @@ impl Profile {
     pub const fn as_str(&self) -> &'static str {
         match self {
             Self::Node { .. } => "node",
+            Self::OperatorApi => "operator-api",
             Self::EtcdServer { .. } => "etcd-server",
             Self::EtcdPeer { .. } => "etcd-peer",
             Self::EtcdClient { .. } => "etcd-client",
+            Self::KubernetesServer { .. } => "kubernetes-server",
+            Self::KubernetesClient { .. } => "kubernetes-client",
+            Self::FrontProxyClient => "front-proxy-client",
         }
     }
 
     /// The authority that issues it.
     pub const fn authority(&self) -> AuthorityKind {
         match self {
-            Self::Node { .. } => AuthorityKind::Machine,
+            Self::Node { .. } | Self::OperatorApi => AuthorityKind::Machine,
+            Self::KubernetesServer { .. } | Self::KubernetesClient { .. } => {
+                AuthorityKind::Kubernetes
+            }
+            Self::FrontProxyClient => AuthorityKind::FrontProxy,
             Self::EtcdServer { .. } | Self::EtcdPeer { .. } | Self::EtcdClient { .. } => {
                 AuthorityKind::Etcd
             }
@@ -56,17 +78,24 @@ impl Profile {
 
     pub(super) fn lifetime(&self) -> Duration {
         match self {
-            Self::Node { .. } => NODE_LIFETIME,
+            Self::Node { .. } | Self::OperatorApi | Self::FrontProxyClient => NODE_LIFETIME,
             Self::EtcdServer { .. } | Self::EtcdPeer { .. } => ETCD_LIFETIME,
-            Self::EtcdClient { lifetime, .. } => *lifetime,
+            Self::EtcdClient { lifetime, .. }
+            | Self::KubernetesClient { lifetime, .. }
+            | Self::KubernetesServer { lifetime, .. } => *lifetime,
         }
     }
 
     pub(super) fn common_name(&self) -> String {
         match self {
             Self::Node { id, .. } => id.to_string(),
+            Self::OperatorApi => CONTROL_PLANE_NAME.to_owned(),
             Self::EtcdServer { name, .. } | Self::EtcdPeer { name, .. } => name.to_string(),
-            Self::EtcdClient { common_name, .. } => common_name.clone(),
+            Self::EtcdClient { common_name, .. } | Self::KubernetesServer { common_name, .. } => {
+                common_name.clone()
+            }
+            Self::KubernetesClient { user, .. } => user.clone(),
+            Self::FrontProxyClient => self.as_str().to_owned(),
         }
     }
 
@@ -74,7 +103,12 @@ impl Profile {
     pub(super) fn node_addresses(&self) -> &[IpAddr] {
         match self {
             Self::EtcdServer { addresses, .. } | Self::EtcdPeer { addresses, .. } => addresses,
-            Self::Node { .. } | Self::EtcdClient { .. } => &[],
+            Self::Node { .. }
+            | Self::OperatorApi
+            | Self::EtcdClient { .. }
+            | Self::KubernetesServer { .. }
+            | Self::KubernetesClient { .. }
+            | Self::FrontProxyClient => &[],
         }
     }
 
@@ -90,7 +124,12 @@ impl Profile {
                 }
                 all
             }
-            Self::Node { .. } | Self::EtcdClient { .. } => Vec::new(),
+            Self::Node { .. }
+            | Self::OperatorApi
+            | Self::EtcdClient { .. }
+            | Self::KubernetesClient { .. }
+            | Self::FrontProxyClient => Vec::new(),
+            Self::KubernetesServer { addresses, .. } => addresses.clone(),
         }
     }
 
@@ -103,10 +142,14 @@ impl Profile {
                 }
                 names
             }
+            Self::OperatorApi => vec![CONTROL_PLANE_NAME.to_owned()],
             Self::EtcdServer { name, .. } | Self::EtcdPeer { name, .. } => {
                 vec![name.to_string(), "localhost".to_owned()]
             }
-            Self::EtcdClient { .. } => Vec::new(),
+            Self::EtcdClient { .. } | Self::KubernetesClient { .. } | Self::FrontProxyClient => {
+                Vec::new()
+            }
+            Self::KubernetesServer { names, .. } => names.clone(),
         }
     }
 
@@ -115,7 +158,12 @@ impl Profile {
             Self::Node { .. } | Self::EtcdServer { .. } | Self::EtcdPeer { .. } => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
-            Self::EtcdClient { .. } => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Self::OperatorApi | Self::KubernetesServer { .. } => {
+                vec![ExtendedKeyUsagePurpose::ServerAuth]
+            }
+            Self::EtcdClient { .. } | Self::KubernetesClient { .. } | Self::FrontProxyClient => {
+                vec![ExtendedKeyUsagePurpose::ClientAuth]
+            }
         }
     }
 }

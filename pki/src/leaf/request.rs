@@ -2,11 +2,8 @@
 //! usages and extensions of a request are never read.
 
 use ring::signature::{ECDSA_P256_SHA256_ASN1, ED25519, UnparsedPublicKey, VerificationAlgorithm};
-use x509_parser::asn1_rs::Any;
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::oid_registry::{
-    OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ED25519,
-};
+use x509_parser::oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ED25519};
 use x509_parser::prelude::FromDer as _;
 
 use super::SubjectKey;
@@ -36,28 +33,19 @@ pub fn public_key_of_request(request: &[u8]) -> Result<SubjectKey, RequestError>
     let Ok(([], request)) = X509CertificationRequest::from_der(request) else {
         return Err(RequestError::Malformed);
     };
-    let info = &request.certification_request_info.subject_pki;
-    let curve = info.algorithm.parameters.as_ref().map(Any::as_oid);
-    let signed_with = &request.signature_algorithm.algorithm;
-    let (algorithm, verification): (_, &dyn VerificationAlgorithm) = if info.algorithm.algorithm
-        == OID_SIG_ED25519
-        && curve.is_none()
-        && *signed_with == OID_SIG_ED25519
-    {
-        (Algorithm::Ed25519, &ED25519)
-    } else if info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
-        && curve == Some(Ok(OID_EC_P256))
-        && *signed_with == OID_SIG_ECDSA_WITH_SHA256
-    {
-        (Algorithm::P256, &ECDSA_P256_SHA256_ASN1)
-    } else {
-        return Err(RequestError::UnsupportedKey);
+    let info = &request.certification_request_info;
+    let key = RawPublicKey::of(&info.subject_pki).ok_or(RequestError::UnsupportedKey)?;
+    let (signature, verification): (_, &dyn VerificationAlgorithm) = match key.algorithm {
+        Algorithm::Ed25519 => (OID_SIG_ED25519, &ED25519),
+        Algorithm::P256 => (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P256_SHA256_ASN1),
     };
-    let key = info.subject_public_key.data.as_ref();
-    UnparsedPublicKey::new(verification, key)
-        .verify(request.certification_request_info.raw, &request.signature_value.data)
+    if request.signature_algorithm.algorithm != signature {
+        return Err(RequestError::UnsupportedKey);
+    }
+    UnparsedPublicKey::new(verification, &key.bytes)
+        .verify(info.raw, &request.signature_value.data)
         .map_err(|_| RequestError::BadSignature)?;
-    Ok(SubjectKey(RawPublicKey { algorithm, bytes: key.to_vec() }))
+    Ok(SubjectKey(key))
 }
 
 #[cfg(test)]

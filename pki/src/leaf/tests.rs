@@ -56,6 +56,24 @@ fn a_leaf_is_backdated_and_renewed_at_half_of_its_life() {
     assert_eq!(Leaf::from_chain(leaf.chain.clone()), Ok(leaf));
 }
 
+/// A clock was two days ahead for a moment. The certificates of that moment were kept after it was
+/// right again, and nobody could connect for two days.
+#[test]
+fn a_leaf_is_due_when_it_is_old_and_when_it_is_not_valid_yet() {
+    let (_, leaf) = issue_node(Role::Worker, now());
+    let leaf = leaf.unwrap();
+    let hour = Duration::from_hours(1);
+    for (at, is_due) in [
+        (now() - 4 * hour, true),
+        (now() - 2 * hour, false),
+        (now(), false),
+        (now() + 11 * hour, false),
+        (now() + 12 * hour, true),
+    ] {
+        assert_eq!(leaf.is_due(at), is_due, "{at:?}");
+    }
+}
+
 #[test]
 fn no_two_leaves_share_a_serial_number() {
     let authority = authority(AuthorityKind::Etcd);
@@ -91,7 +109,8 @@ fn a_leaf_comes_only_from_the_authority_of_its_profile() {
 
 #[test]
 fn a_leaf_lies_within_its_authority() {
-    for wrong in [now() - Duration::from_hours(48), now() + Duration::from_hours(10 * 365 * 24)] {
+    use crate::authority::{BACKDATE, LIFETIME};
+    for wrong in [now() - BACKDATE, now() + LIFETIME] {
         let (_, leaf) = issue_node(Role::Worker, wrong);
         assert!(matches!(leaf, Err(IssueError::OutsideAuthorityValidity { .. })), "{leaf:?}");
     }

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_types::{NodeId, PublicKey};
 use rustls::RootCertStore;
@@ -16,7 +17,7 @@ use super::PROVIDER;
 use super::verifier::{PeerError, PresentedChain};
 use crate::bundle::TrustBundle;
 use crate::identity::{Identity, ParseCertificateError, node_id, public_key_of};
-use crate::leaf::node_dns_name;
+use crate::leaf::{CONTROL_PLANE_NAME, node_dns_name};
 
 /// Current membership and credentials of the node. Called within the handshake, so implementations
 /// answer from memory without blocking.
@@ -79,6 +80,29 @@ impl Credentials {
 
     pub fn bundle(&self) -> &TrustBundle {
         &self.bundle
+    }
+
+    /// Checks that a chain (leaf first) makes the holder of this key a control-plane node of the cluster.
+    /// The caller has checked that the peer holds the key.
+    pub fn check_control_plane(
+        &self,
+        chain: &[CertificateDer<'_>],
+        key: &PublicKey,
+        now: SystemTime,
+    ) -> Result<(), PeerError> {
+        let (leaf, rest) = chain.split_first().ok_or(PeerError::ChainLength { found: 0 })?;
+        let presented = PresentedChain::new(leaf, rest)?;
+        let (expected, found) = (node_id(key), node_id(&public_key_of(leaf)?));
+        if expected != found {
+            return Err(PeerError::UnexpectedNode { expected, found });
+        }
+        let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+        check_server(presented, &self.roots, now)?;
+        if is_named(leaf, CONTROL_PLANE_NAME.to_owned())? {
+            Ok(())
+        } else {
+            Err(PeerError::NotControlPlane)
+        }
     }
 
     pub(super) fn certified(&self) -> Arc<CertifiedKey> {
@@ -165,4 +189,43 @@ pub(super) fn is_named(leaf: &CertificateDer<'_>, name: String) -> Result<bool, 
     let leaf = ParsedCertificate::try_from(leaf).map_err(PeerError::Chain)?;
     let name = ServerName::try_from(name).expect("names of nodes are DNS names");
     Ok(verify_server_name(&leaf, &name).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use muster_types::{ClusterId, Role};
+
+    use super::*;
+    use crate::authority::{Authority, AuthorityKind};
+    use crate::leaf::{Profile, issue};
+
+    #[test]
+    fn only_a_control_plane_certificate_of_the_same_cluster_stands_for_a_key() {
+        let now = UNIX_EPOCH + Duration::from_hours(500_000);
+        let create = |id| {
+            let cluster = ClusterId::from_bytes([id; 32]);
+            Authority::create(AuthorityKind::Machine, "demo", &cluster, now)
+        };
+        let (ours, other) = (create(1), create(2));
+        let chain = |identity: &Identity, authority: &Authority, role| {
+            let profile = Profile::Node { id: identity.node_id(), role };
+            issue(authority, &profile, &identity.public_key().into(), now).unwrap().chain
+        };
+        let (me, peer) = (Identity::generate(), Identity::generate());
+        let bundle = TrustBundle::new(vec![ours.certificate().clone()]).unwrap();
+        let own = Credentials::new(&me, chain(&me, &ours, Role::Worker), bundle).unwrap();
+        let check = |chain: &[CertificateDer<'_>], key: &PublicKey| {
+            own.check_control_plane(chain, key, now)
+        };
+        let (key, member) = (peer.public_key(), chain(&peer, &ours, Role::ControlPlane));
+        check(&member, &key).unwrap();
+        assert!(matches!(check(&member, &me.public_key()), Err(PeerError::UnexpectedNode { .. })));
+        let worker = chain(&peer, &ours, Role::Worker);
+        assert_eq!(check(&worker, &key), Err(PeerError::NotControlPlane));
+        let stranger = chain(&peer, &other, Role::ControlPlane);
+        assert!(matches!(check(&stranger, &key), Err(PeerError::Chain(_))));
+        assert_eq!(check(&[], &key), Err(PeerError::ChainLength { found: 0 }));
+    }
 }

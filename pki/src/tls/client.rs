@@ -9,16 +9,16 @@ use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 
-use super::PROVIDER;
 use super::authentication::{PeerSide, TrustSource, authenticate_member};
 use super::verifier::{CertVerifier, PeerError};
+use super::{NODE_SCHEMES, PROVIDER};
 use crate::identity::{node_id, public_key_of};
 
 /// Configuration to dial `muster-hello/1`: presents `own` (self-signed), accepts any peer that
 /// proves an Ed25519 key. The caller reads the key from the peer's certificate and trusts it only
 /// after the token proof.
 pub fn hello_client_config(own: Arc<CertifiedKey>) -> ClientConfig {
-    let verifier = CertVerifier::new(|presented, _| {
+    let verifier = CertVerifier::new(NODE_SCHEMES, |presented, _| {
         public_key_of(presented.leaf).map(|_| ()).map_err(PeerError::Key)
     });
     client_config(verifier, own, ALPN_HELLO)
@@ -34,7 +34,7 @@ pub fn node_client_config(
     let credentials = trust_source.credentials();
     let presented = credentials.map_or_else(|| Arc::clone(own), |mine| mine.certified());
     let trust_source = Arc::clone(trust_source);
-    let verifier = CertVerifier::new(move |presented, now| {
+    let verifier = CertVerifier::new(NODE_SCHEMES, move |presented, now| {
         let found = node_id(&public_key_of(presented.leaf)?);
         if found != expected {
             return Err(PeerError::UnexpectedNode { expected, found });

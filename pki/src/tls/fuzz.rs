@@ -13,6 +13,7 @@ use crate::bundle::TrustBundle;
 use crate::identity::{MAX_CERTIFICATE, public_key_of};
 use crate::inspect::describe;
 use crate::leaf::{Leaf, Profile, issue};
+use crate::operator::operator_key_of;
 use crate::testing::{authority, identity, now};
 
 /// One member, with certificates under one authority.
@@ -69,7 +70,7 @@ fn certificate() {
                 }
             }
         }
-        match key {
+        match operator_key_of(&der) {
             Ok(_) => Verdict::Accepted,
             Err(error) => refused(error),
         }

@@ -1,37 +1,73 @@
-//! TLS of the operator API. Clients have keys, as in SSH. The server presents the certificate of a
-//! control-plane node, verified by the authorities that the operator pinned at first contact.
+//! TLS of the operator API. Clients have keys, as in SSH. The server presents a certificate for
+//! control-plane nodes only, verified by the authorities that the operator pinned at first contact.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use muster_types::PublicKey;
+use muster_types::OperatorKey;
+use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
-use super::authentication::{TrustSource, check_server, is_named};
+use super::OPERATOR_SCHEMES;
+use super::authentication::{check_server, is_named};
 use super::client::client_config;
 use super::server::server_config;
 use super::verifier::{CertVerifier, PeerError};
+use crate::authority::Authority;
 use crate::bundle::TrustBundle;
-use crate::identity::public_key_of;
-use crate::leaf::CONTROL_PLANE_NAME;
+use crate::leaf::{CONTROL_PLANE_NAME, IssueError, KeyPair, Leaf, Profile, issue};
+use crate::operator::operator_key_of;
 
 /// ALPN of the operator API: gRPC is HTTP/2.
 pub const ALPN_OPERATOR: &[u8] = b"h2";
 
-/// Server configuration: accepts clients that prove a key which `is_operator` accepts, and presents
-/// this node's certificate; both are evaluated at each handshake. Without credentials every
-/// handshake fails. One configuration serves all connections.
+/// The certificate of the operator API with its key. Each process has its own, in memory only.
+#[derive(Clone)]
+pub struct ServerCertificate {
+    leaf: Leaf,
+    certified: Arc<CertifiedKey>,
+}
+
+impl fmt::Debug for ServerCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerCertificate").field("leaf", &self.leaf).finish_non_exhaustive()
+    }
+}
+
+impl ServerCertificate {
+    /// Issues one for a new key.
+    pub fn issue(machine: &Authority, now: SystemTime) -> Result<Self, IssueError> {
+        let key = KeyPair::generate();
+        let leaf = issue(machine, &Profile::OperatorApi, &key.public(), now)?;
+        let certified = key.certified(&leaf);
+        Ok(Self { leaf, certified })
+    }
+
+    pub fn certificate(&self) -> &CertificateDer<'static> {
+        &self.leaf.chain[0]
+    }
+
+    /// Returns true if another one must replace it; see [`Leaf::is_due`].
+    pub fn is_due(&self, now: SystemTime) -> bool {
+        self.leaf.is_due(now)
+    }
+}
+
+/// Server configuration: accepts clients that prove a key which `is_operator` accepts, and presents what
+/// `certificate` returns; both are evaluated at each handshake. Without a certificate every handshake
+/// fails. One configuration serves all connections.
 pub fn operator_server_config(
-    trust_source: Arc<dyn TrustSource>,
-    is_operator: impl Fn(&PublicKey) -> bool + Send + Sync + 'static,
+    certificate: impl Fn() -> Option<ServerCertificate> + Send + Sync + 'static,
+    is_operator: impl Fn(&OperatorKey) -> bool + Send + Sync + 'static,
 ) -> ServerConfig {
-    let verifier = CertVerifier::new(move |presented, _| {
-        let key = public_key_of(presented.leaf)?;
+    let verifier = CertVerifier::new(OPERATOR_SCHEMES, move |presented, _| {
+        let key = operator_key_of(presented.leaf)?;
         if is_operator(&key) { Ok(()) } else { Err(PeerError::NotAnOperator { key }) }
     });
-    let mut config = server_config(verifier, Arc::new(NodeCertResolver(trust_source)));
+    let mut config = server_config(verifier, Arc::new(CertResolver(Box::new(certificate))));
     config.alpn_protocols = vec![ALPN_OPERATOR.to_vec()];
     config
 }
@@ -40,8 +76,7 @@ pub fn operator_server_config(
 /// control-plane nodes under the pinned authorities. The dialled name or address is not checked.
 pub fn operator_client_config(own: Arc<CertifiedKey>, pinned: &TrustBundle) -> ClientConfig {
     let roots = pinned.roots();
-    let verifier = CertVerifier::new(move |presented, now| {
-        public_key_of(presented.leaf)?;
+    let verifier = CertVerifier::new(OPERATOR_SCHEMES, move |presented, now| {
         check_server(presented, &roots, now)?;
         if is_named(presented.leaf, CONTROL_PLANE_NAME.to_owned())? {
             Ok(())
@@ -52,16 +87,16 @@ pub fn operator_client_config(own: Arc<CertifiedKey>, pinned: &TrustBundle) -> C
     client_config(verifier, own, ALPN_OPERATOR)
 }
 
-struct NodeCertResolver(Arc<dyn TrustSource>);
+struct CertResolver(Box<dyn Fn() -> Option<ServerCertificate> + Send + Sync>);
 
-impl fmt::Debug for NodeCertResolver {
+impl fmt::Debug for CertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeCertResolver").finish_non_exhaustive()
+        f.debug_struct("CertResolver").finish_non_exhaustive()
     }
 }
 
-impl ResolvesServerCert for NodeCertResolver {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.credentials().map(|credentials| credentials.certified())
+        (self.0)().map(|certificate| certificate.certified)
     }
 }

@@ -9,9 +9,9 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 
-use super::PROVIDER;
 use super::authentication::{PeerSide, TrustSource, authenticate_member};
 use super::verifier::{CertVerifier, PeerError};
+use super::{NODE_SCHEMES, PROVIDER};
 use crate::identity::public_key_of;
 
 /// The two protocols of the QUIC endpoint.
@@ -43,7 +43,7 @@ pub fn quic_server_config(
         protocol: Arc::clone(&protocol),
     };
     let trust_source = Arc::clone(trust_source);
-    let verifier = CertVerifier::new(move |presented, now| match protocol.get() {
+    let verifier = CertVerifier::new(NODE_SCHEMES, move |presented, now| match protocol.get() {
         Some(Protocol::Hello) => public_key_of(presented.leaf).map(|_| ()).map_err(PeerError::Key),
         Some(Protocol::Node) => {
             authenticate_member(presented, PeerSide::Client, &*trust_source, now).map(|_| ())

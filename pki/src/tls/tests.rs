@@ -163,6 +163,14 @@ fn handshake_with(
     let name = ServerName::try_from("muster.internal").unwrap();
     let mut client = ClientConnection::new(client, name).unwrap();
     let mut server = ServerConnection::new(server).unwrap();
+    connect(&mut client, &mut server)?;
+    Ok(Established { client, server })
+}
+
+fn connect(
+    client: &mut ClientConnection,
+    server: &mut ServerConnection,
+) -> Result<(), HandshakeError> {
     for _ in 0..8 {
         let mut wire = Vec::new();
         while client.wants_write() {
@@ -187,7 +195,7 @@ fn handshake_with(
             && !client.wants_write()
             && !server.wants_write();
         if is_done {
-            return Ok(Established { client, server });
+            return Ok(());
         }
     }
     panic!("the handshake did not complete");

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use muster_types::{NodeId, PublicKey};
+use muster_types::{NodeId, OperatorKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -26,7 +26,7 @@ pub enum PeerError {
     ChainLength { found: usize },
     #[error("the peer sent a certificate of {found} bytes, more than {MAX_CERTIFICATE}")]
     CertificateSize { found: usize },
-    #[error("the peer's certificate has no Ed25519 key")]
+    #[error("the peer's certificate has no key of the expected algorithm")]
     Key(#[from] ParseCertificateError),
     #[error("the peer offered zero or several of our ALPN protocols")]
     Protocol,
@@ -39,7 +39,7 @@ pub enum PeerError {
     #[error("the peer's certificate is not a control-plane node's")]
     NotControlPlane,
     #[error("{key} is not the key of an operator of this cluster")]
-    NotAnOperator { key: PublicKey },
+    NotAnOperator { key: OperatorKey },
     #[error("the peer's certificate does not verify under this cluster's machine authority")]
     Chain(#[source] Error),
 }
@@ -82,7 +82,10 @@ impl<'a> PresentedChain<'a> {
 type CheckPeer = dyn Fn(PresentedChain<'_>, UnixTime) -> Result<(), PeerError> + Send + Sync;
 
 /// Adapts such a decision to rustls, for either side of a connection.
-pub(super) struct CertVerifier(Box<CheckPeer>);
+pub(super) struct CertVerifier {
+    check: Box<CheckPeer>,
+    schemes: &'static [SignatureScheme],
+}
 
 impl fmt::Debug for CertVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -91,10 +94,12 @@ impl fmt::Debug for CertVerifier {
 }
 
 impl CertVerifier {
+    /// `schemes` are the signatures that the peer may prove its key with.
     pub(super) fn new(
+        schemes: &'static [SignatureScheme],
         check: impl Fn(PresentedChain<'_>, UnixTime) -> Result<(), PeerError> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self(Box::new(check)))
+        Arc::new(Self { check: Box::new(check), schemes })
     }
 
     fn check(
@@ -103,7 +108,7 @@ impl CertVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        Ok((self.0)(PresentedChain::new(leaf, intermediates)?, now)?)
+        Ok((self.check)(PresentedChain::new(leaf, intermediates)?, now)?)
     }
 }
 
@@ -141,7 +146,7 @@ impl ServerCertVerifier for CertVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        self.schemes.to_vec()
     }
 }
 

@@ -1,75 +1,110 @@
 use super::*;
+use crate::operator::OperatorIdentity;
 
 fn pinned(authority: &Authority) -> TrustBundle {
     TrustBundle::new(vec![authority.certificate().clone()]).unwrap()
 }
 
-fn server(node: &Node, operator: &Identity) -> ServerConfig {
+/// A control-plane node that knows one operator.
+fn server(authority: &Authority, operator: &OperatorIdentity) -> ServerConfig {
+    let certificate = ServerCertificate::issue(authority, now()).unwrap();
     let known = operator.public_key();
-    operator_server_config(node.trust_source(), move |key| *key == known)
+    operator_server_config(move || Some(certificate.clone()), move |key| *key == known)
+}
+
+/// The same with another certificate.
+fn presenting(
+    certificate: Arc<CertifiedKey>,
+    authority: &Authority,
+    operator: &OperatorIdentity,
+) -> ServerConfig {
+    let mut config = server(authority, operator);
+    config.cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(certificate));
+    config
 }
 
 #[test]
-fn an_operator_is_known_by_its_key() {
-    let (a, _, authority) = members();
-    let operator = Identity::generate();
-    let client = operator_client_config(operator.self_signed(now()), &pinned(&authority));
-    let session = handshake(client, server(&a, &operator)).unwrap();
-    assert_eq!(session.client_key(), operator.public_key());
-    assert_eq!(session.server.alpn_protocol(), Some(ALPN_OPERATOR));
+fn an_operator_is_known_by_its_key_of_either_algorithm() {
+    let authority = machine_authority();
+    let ed25519 = PrivateKey::generate(Algorithm::Ed25519).to_pem();
+    for operator in [OperatorIdentity::generate(), OperatorIdentity::from_pem(&ed25519).unwrap()] {
+        let client = operator_client_config(operator.self_signed(now()), &pinned(&authority));
+        let session = handshake(client, server(&authority, &operator)).unwrap();
+        let shown = &session.server.peer_certificates().unwrap()[0];
+        assert_eq!(crate::operator::operator_key_of(shown), Ok(operator.public_key()));
+        assert_eq!(session.server.alpn_protocol(), Some(ALPN_OPERATOR));
+    }
+}
+
+/// Like the TLS library of gRPC's C core, which offers no Ed25519.
+#[test]
+fn a_client_without_ed25519_is_served() {
+    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
+    let mut provider = rustls::crypto::ring::default_provider();
+    let algorithms = &mut provider.signature_verification_algorithms;
+    *algorithms = only(&[SignatureScheme::ECDSA_NISTP256_SHA256], algorithms);
+    let mut client = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_root_certificates(pinned(&authority).roots())
+        .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(
+            operator.self_signed(now()),
+        )));
+    client.alpn_protocols = vec![ALPN_OPERATOR.to_vec()];
+    let name = ServerName::try_from(leaf::CONTROL_PLANE_NAME).unwrap();
+    let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
+    let mut server = ServerConnection::new(Arc::new(server(&authority, &operator))).unwrap();
+    connect(&mut client, &mut server).unwrap();
 }
 
 #[test]
 fn an_unknown_key_is_refused() {
-    let (a, _, authority) = members();
-    let (operator, other) = (Identity::generate(), Identity::generate());
+    let authority = machine_authority();
+    let (operator, other) = (OperatorIdentity::generate(), OperatorIdentity::generate());
     let client = operator_client_config(other.self_signed(now()), &pinned(&authority));
-    let error = refused_by_server(handshake(client, server(&a, &operator)));
+    let error = refused_by_server(handshake(client, server(&authority, &operator)));
     assert_eq!(peer_error(&error), PeerError::NotAnOperator { key: other.public_key() });
 }
 
 #[test]
 fn an_operators_certificate_without_its_key_is_refused() {
-    let (a, _, authority) = members();
-    let (operator, thief) = (Identity::generate(), Identity::generate());
+    let authority = machine_authority();
+    let (operator, thief) = (OperatorIdentity::generate(), Identity::generate());
     let presented = stolen(&operator.self_signed(now()).cert, &thief);
     let client = operator_client_config(presented, &pinned(&authority));
-    refused_by_server(handshake(client, server(&a, &operator)));
+    refused_by_server(handshake(client, server(&authority, &operator)));
 }
 
 #[test]
 fn a_workers_certificate_is_refused() {
     let (a, _, authority) = members();
     a.certify(&authority, Role::Worker, now());
-    let operator = Identity::generate();
+    let operator = OperatorIdentity::generate();
     let client = operator_client_config(operator.self_signed(now()), &pinned(&authority));
-    let error = refused_by_client(handshake(client, server(&a, &operator)));
+    let worker = a.trust.credentials().unwrap().certified();
+    let error = refused_by_client(handshake(client, presenting(worker, &authority, &operator)));
     assert_eq!(peer_error(&error), PeerError::NotControlPlane);
 }
 
 #[test]
 fn a_server_of_another_cluster_is_refused() {
-    let (a, _, _) = members();
-    let operator = Identity::generate();
+    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
     let client = operator_client_config(operator.self_signed(now()), &pinned(&machine_authority()));
-    assert!(is_of_another_authority(&refused_by_client(handshake(client, server(&a, &operator)))));
+    let error = refused_by_client(handshake(client, server(&authority, &operator)));
+    assert!(is_of_another_authority(&error));
 }
 
 #[test]
 fn a_self_signed_server_certificate_is_refused() {
-    let (a, b, authority) = members();
-    let operator = Identity::generate();
+    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
     let client = operator_client_config(operator.self_signed(now()), &pinned(&authority));
-    let mut fake = server(&a, &operator);
-    let presented = rustls::sign::SingleCertAndKey::from(Arc::clone(&b.own));
-    fake.cert_resolver = Arc::new(presented);
-    refused_by_client(handshake(client, fake));
+    let own = Node::new().own;
+    refused_by_client(handshake(client, presenting(own, &authority, &operator)));
 }
 
 #[test]
-fn a_node_without_credentials_serves_no_operator() {
-    let (a, _) = founders();
-    let operator = Identity::generate();
+fn a_node_without_a_certificate_serves_no_operator() {
+    let operator = OperatorIdentity::generate();
     let client = operator_client_config(operator.self_signed(now()), &pinned(&machine_authority()));
-    refused_by_server(handshake(client, server(&a, &operator)));
+    refused_by_server(handshake(client, operator_server_config(|| None, |_| true)));
 }

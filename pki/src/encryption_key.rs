@@ -1,0 +1,57 @@
+//! Key with which the API servers of Kubernetes encrypt Secrets in etcd (provider `secretbox`).
+
+use std::fmt;
+use std::str::FromStr;
+
+use data_encoding::BASE64;
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::storage::Secret;
+
+/// Length of a key, in bytes.
+const LENGTH: usize = 32;
+
+/// A key. Wiped when dropped, never printed, serialised in binary formats only.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct EncryptionKey(Secret);
+
+/// Text that is no key.
+#[derive(Debug, thiserror::Error)]
+#[error("an encryption key is {LENGTH} bytes in base64")]
+pub struct ParseEncryptionKeyError;
+
+impl EncryptionKey {
+    /// A new key from the kernel's randomness.
+    pub fn generate() -> Self {
+        let mut bytes = Zeroizing::new(vec![0; LENGTH]);
+        SystemRandom::new().fill(&mut bytes).expect("the kernel has randomness");
+        Self(Secret(bytes))
+    }
+
+    /// The key in base64.
+    pub fn expose(&self) -> Zeroizing<String> {
+        Zeroizing::new(BASE64.encode(&self.0.0))
+    }
+}
+
+impl FromStr for EncryptionKey {
+    type Err = ParseEncryptionKeyError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let bytes = BASE64.decode(text.as_bytes()).ok().map(Zeroizing::new);
+        bytes
+            .filter(|bytes| bytes.len() == LENGTH)
+            .map(Secret)
+            .map(Self)
+            .ok_or(ParseEncryptionKeyError)
+    }
+}
+
+impl fmt::Debug for EncryptionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("EncryptionKey(redacted)")
+    }
+}
