@@ -4,3 +4,4 @@
 pub mod endpoint;
 pub mod hello;
 pub mod limits;
+pub mod mtu_hole;

@@ -79,7 +79,7 @@ pub struct Rejection {
 }
 
 /// Reason of a rejection. It is never sent to the peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RejectReason {
     /// The token id is malformed.
     NotAToken,

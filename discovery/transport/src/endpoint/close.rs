@@ -29,6 +29,9 @@ pub(crate) enum CloseCode {
     Silent = 7,
     /// The peer did not speak valid HTTP/2.
     ProtocolError = 8,
+    /// This side has too many sessions, and this one is not in use. The next datagram or call opens
+    /// another.
+    Idle = 9,
 }
 
 impl CloseCode {
@@ -58,6 +61,7 @@ impl CloseCode {
             6 => "another connection replaced it",
             7 => "the peer received no answer from this node",
             8 => "the peer could not read what this node sent",
+            9 => "the session was not in use",
             _ => "the peer closed the session for an unknown reason",
         }
     }
@@ -72,12 +76,14 @@ pub(crate) struct DisconnectReason {
     why: String,
     /// True if the peer answered and rejected this node.
     is_rejection: bool,
+    /// True if this node closed the session, or the peer did because it was not in use.
+    is_expected: bool,
 }
 
 impl DisconnectReason {
     pub(crate) fn new(why: impl AsRef<str>) -> Self {
         // The text may come from the peer: QUIC lets it send a reason.
-        Self { why: sanitize(why.as_ref()), is_rejection: false }
+        Self { why: sanitize(why.as_ref()), is_rejection: false, is_expected: false }
     }
 
     pub(crate) fn of(error: &ConnectionError) -> Self {
@@ -85,20 +91,25 @@ impl DisconnectReason {
             [CloseCode::NotAMember as u64, CloseCode::Removed as u64, CloseCode::Denied as u64];
         match error {
             ConnectionError::ApplicationClosed(close) => {
-                let is_rejection = rejections.contains(&close.error_code.into_inner());
-                Self { why: CloseCode::meaning(close.error_code).to_owned(), is_rejection }
+                let code = close.error_code.into_inner();
+                let is_rejection = rejections.contains(&code);
+                let is_expected = code == CloseCode::Idle as u64;
+                let why = CloseCode::meaning(close.error_code).to_owned();
+                Self { why, is_rejection, is_expected }
             }
             ConnectionError::ConnectionClosed(close)
                 if TLS_ALERTS.contains(&u64::from(close.error_code)) =>
             {
                 let why =
                     CloseCode::meaning(VarInt::from_u32(CloseCode::NotAMember as u32)).to_owned();
-                Self { why, is_rejection: true }
+                Self { why, is_rejection: true, is_expected: false }
             }
             ConnectionError::TimedOut => Self::new("no answer"),
             ConnectionError::Reset => Self::new("the peer restarted"),
             ConnectionError::LocallyClosed => {
-                Self::new("closed by this node: the peer is silent or no longer a member")
+                let why = "closed by this node: the peer is silent or no longer a member, or the \
+                           session was not in use";
+                Self { is_expected: true, ..Self::new(why) }
             }
             other => Self::new(other.to_string()),
         }
@@ -106,7 +117,12 @@ impl DisconnectReason {
 
     /// `is_rejection` is true if the peer answered and rejected this node.
     pub(crate) fn of_dial(why: String, is_rejection: bool) -> Self {
-        Self { why, is_rejection }
+        Self { why, is_rejection, is_expected: false }
+    }
+
+    /// Returns true if the end of the session is no fault of the peer.
+    pub(crate) fn is_expected(&self) -> bool {
+        self.is_expected
     }
 
     pub(crate) fn is_rejection(&self) -> bool {

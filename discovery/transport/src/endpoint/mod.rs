@@ -18,7 +18,7 @@ mod sessions;
 mod tls;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use muster_pki::identity::Identity;
 use muster_types::error::chain;
 use muster_types::{NodeId, PublicKey};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use auth::{
@@ -35,11 +36,12 @@ pub use auth::{
 };
 pub use connections::channel::NodeChannel;
 pub use connections::dial::DialError;
+pub use connections::idle::MAX_DATAGRAM_SESSIONS;
 pub use parameters::{HELLO_CALL_TIMEOUT, HELLO_IDLE_TIMEOUT, MAX_DATAGRAM, PROOF_TIMEOUT};
 pub use rpc::caller::Caller;
 pub use rpc::http2::{Service, StreamChannel, service};
 pub use sessions::dialled::DialledSession;
-pub use tls::trust::{Directory, Peer, Trust, WatchedTrust};
+pub use tls::trust::{Directory, Peer, Trust};
 
 use close::CloseCode;
 use connections::dial;
@@ -163,6 +165,17 @@ impl Endpoint {
         NodeChannel::new(peer, Lane::Bulk, self.inbox.clone())
     }
 
+    /// Like [`Self::bulk_channel`], for operators' calls. Replies that are not read delay neither the
+    /// nodes' own calls nor each other.
+    pub fn operator_channel(&self, peer: NodeId) -> NodeChannel {
+        NodeChannel::new(peer, Lane::Operators, self.inbox.clone())
+    }
+
+    /// Like [`Self::bulk_channel`], for releases: they delay neither calls nor snapshots.
+    pub fn release_channel(&self, peer: NodeId) -> NodeChannel {
+        NodeChannel::new(peer, Lane::Releases, self.inbox.clone())
+    }
+
     /// Opens a session with the peer at an address. Any key is accepted; nothing is proved yet.
     pub async fn dial(&self, address: SocketAddr) -> Result<DialledSession, DialError> {
         let config = self.tls.hello_client_config();
@@ -170,6 +183,26 @@ impl Endpoint {
         let failed = |why| DialError::Failed { address, why };
         let handshake = Handshake::of(connection).map_err(failed)?;
         DialledSession::open(handshake, self.me).await.map_err(|e| failed(chain(&*e)))
+    }
+
+    /// Returns whether a node answers at one of these addresses. Completes a new handshake, which
+    /// needs both directions of the path, and closes the session.
+    pub async fn probe(&self, addresses: &[SocketAddr]) -> bool {
+        match dial::race(&self.quic, &self.tls.hello_client_config(), addresses).await {
+            Ok(connection) => {
+                CloseCode::Done.close(&connection);
+                true
+            }
+            Err(error) => matches!(error, DialError::Rejected { .. }),
+        }
+    }
+
+    /// Returns the time of the latest handshake that a member began from one of these addresses,
+    /// completed or not. `None` also without a running [`EndpointTask`].
+    pub async fn latest_handshake(&self, from: Vec<IpAddr>) -> Option<Instant> {
+        let (reply, latest) = oneshot::channel();
+        self.inbox.send(EndpointRequest::LatestHandshake { from, reply }).await.ok()?;
+        latest.await.ok().flatten()
     }
 
     /// Returns the receiver of members' datagrams, each with the sender that its certificate names.
@@ -199,6 +232,11 @@ impl Endpoint {
         if self.inbox.try_send(EndpointRequest::Datagram { peer, datagram, is_optional }).is_err() {
             tracing::trace!(peer = %peer.short(), "datagram dropped");
         }
+    }
+
+    /// Returns the number of open sessions of either protocol.
+    pub fn sessions(&self) -> usize {
+        self.quic.open_connections()
     }
 
     /// Returns the number of handshakes so far.

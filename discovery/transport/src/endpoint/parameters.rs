@@ -39,8 +39,8 @@ pub const HELLO_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// QUIC packet of the smallest allowed size (1200 bytes, RFC 9000 section 14).
 pub const MAX_DATAGRAM: usize = 1150;
 
-/// Concurrent streams of a member: its two lanes, and two that replace them.
-pub(crate) const NODE_STREAMS: u32 = 4;
+/// Concurrent streams of a member: its four lanes, and four that replace them.
+pub(crate) const NODE_STREAMS: u32 = 8;
 
 /// Bytes in flight from a member, over all its streams.
 const NODE_WINDOW: u32 = 4 << 20;

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use muster_messages::hello::ProveRequest;
+use muster_messages::hello::{ProveReply, ProveRequest};
 use muster_pki::proof::Side;
 use muster_pki::token::{Token, TokenId, Verifier};
 use muster_services::hello::hello_client::HelloClient as Generated;
+use muster_types::limits::MAX_HINTS;
 use muster_types::text::sanitize;
 use muster_types::wire::{MAX_HELLO_MESSAGE, MAX_MESSAGE};
 use muster_types::{NodeId, PublicKey};
@@ -27,6 +28,20 @@ pub enum ProveError {
          expired or is used up; compare `machine.token` on both nodes"
     )]
     Rejected { remote: SocketAddr, token: TokenId },
+    /// The peer belongs to a cluster of this token, but does not accept it.
+    #[error(
+        "{remote} refused the token {token} of its cluster: it was revoked, has expired or is used up, \
+         or the node has no contact with the others yet; if this lasts, create another with `musterctl \
+         token create`"
+    )]
+    Refused { remote: SocketAddr, token: TokenId },
+    /// The peer is a worker that does not know the token. Its cluster does, and names the nodes to prove
+    /// the token to.
+    #[error(
+        "{remote} is a worker of the cluster of the token {token}; its control plane is at {}",
+        to.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    Redirected { remote: SocketAddr, token: TokenId, to: Vec<SocketAddr> },
     /// The peer accepted our proof but could not give its own, so it does not hold the token. Send
     /// it nothing more.
     #[error("{remote} does not hold the token {token}; possible man-in-the-middle")]
@@ -106,9 +121,17 @@ impl HelloSession {
             }
             _ => ProveError::Failed { remote, token: token(), status: Box::new(status) },
         })?;
-        if !verifier.check(Side::Listener, &transcript, &reply.into_inner().proof) {
+        let ProveReply { proof, refused, redirect } = reply.into_inner();
+        if !redirect.is_empty() && verifier.check_redirect(&transcript, &redirect, &proof) {
+            let to = redirect.iter().take(MAX_HINTS).filter_map(|text| text.parse().ok()).collect();
+            return Err(ProveError::Redirected { remote, token: token(), to });
+        }
+        if !redirect.is_empty() || !verifier.check(Side::Listener, &transcript, &proof) {
             self.session.deny();
             return Err(ProveError::Impostor { remote, token: token() });
+        }
+        if refused {
+            return Err(ProveError::Refused { remote, token: token() });
         }
         self.is_proven.store(true, Ordering::Release);
         Ok(())

@@ -10,8 +10,10 @@ mod session;
 pub mod validate;
 
 use muster_messages::hello::{
-    AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
+    AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, ProveReply,
+    RenewReply,
 };
+use muster_pki::proof::Transcript;
 use muster_pki::token::{TokenId, Verifier};
 use tonic::Status;
 
@@ -29,18 +31,36 @@ pub struct AuthenticatedPeer {
     pub token: TokenId,
 }
 
-/// Handler of the hello protocol. Unauthenticated peers reach only [`HelloHandler::renew`] and
-/// [`HelloHandler::verifier`].
+/// Handler of the hello protocol. Unauthenticated peers reach only [`HelloHandler::renew`] and what
+/// checks their proof.
 #[tonic::async_trait]
 pub trait HelloHandler: Send + Sync + 'static {
-    /// Returns the verifier of this token's proofs; `None` when the token is not valid now.
-    async fn verifier(&self, token: &TokenId) -> Option<Verifier>;
+    /// Returns the verifier of this token's proofs by this peer; `None` if the peer may not use the
+    /// token now.
+    ///
+    /// # Errors
+    /// When this node cannot tell now. The peer may try again, or another node.
+    async fn verifier(&self, caller: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status>;
 
-    /// Returns true if a peer that proved this token may continue. A token that was revoked or
-    /// expired since then is no longer accepted. A used-up token still serves the peer that used it
-    /// last.
-    async fn is_still_valid(&self, token: &TokenId) -> bool {
-        self.verifier(token).await.is_some()
+    /// Returns the verifier of a token of this node's cluster that [`HelloHandler::verifier`] does not
+    /// accept. A peer that proves it learns that the cluster exists, and nothing else.
+    async fn refused_verifier(&self, _token: &TokenId) -> Option<Verifier> {
+        None
+    }
+
+    /// Passes a proof of a token that this node does not know to a node that may know it. Returns that
+    /// node's reply to the dialer: a redirect, or `None` if it refuses the proof.
+    async fn forward_proof(&self, _transcript: &Transcript, _proof: &[u8]) -> Option<ProveReply> {
+        None
+    }
+
+    /// Returns true if a peer that proved its token may continue. A token that was revoked or expired
+    /// since then is no longer accepted. A used-up token still serves the peer that used it last.
+    ///
+    /// # Errors
+    /// Like [`Self::verifier`].
+    async fn is_still_valid(&self, peer: &AuthenticatedPeer) -> Result<bool, Status> {
+        Ok(self.verifier(&peer.caller, &peer.token).await?.is_some())
     }
 
     /// Exchanges greetings between two candidates. The request is within the bounds of the

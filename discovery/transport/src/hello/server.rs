@@ -8,7 +8,7 @@ use muster_messages::hello::{
     JoinRequest, ProveReply, ProveRequest, RenewReply, RenewRequest,
 };
 use muster_pki::proof::Side;
-use muster_pki::token::TokenId;
+use muster_pki::token::{TokenId, Verifier};
 use muster_services::hello::hello_server::{Hello, HelloServer};
 use muster_types::wire::MAX_HELLO_MESSAGE;
 use tonic::{Request, Response, Status};
@@ -49,10 +49,11 @@ impl Server {
         let session = Session::of(request)?;
         let caller = Caller::of(request)?.clone();
         let token = session.proven_token().ok_or_else(denied)?;
-        if self.handler.is_still_valid(&token).await {
-            return Ok(AuthenticatedPeer { caller, token });
+        let peer = AuthenticatedPeer { caller, token };
+        if self.handler.is_still_valid(&peer).await? {
+            return Ok(peer);
         }
-        self.reject(&caller, session, Some(token), RejectReason::UnknownToken);
+        self.reject(&peer.caller, session, Some(peer.token), RejectReason::UnknownToken);
         Err(denied())
     }
 
@@ -91,11 +92,24 @@ impl Hello for Server {
             self.reject(&caller, &session, None, RejectReason::NotAToken);
             return Err(denied());
         };
-        let Some(verifier) = self.handler.verifier(&token).await else {
-            self.reject(&caller, &session, Some(token), RejectReason::UnknownToken);
-            return Err(denied());
-        };
         let transcript = session.transcript(token.clone());
+        let accepted = self.handler.verifier(&caller, &token).await;
+        let Ok(Some(verifier)) = accepted else {
+            let verifier = self.handler.refused_verifier(&token).await;
+            let holds = |verifier: &Verifier| verifier.check(Side::Dialer, &transcript, &proof);
+            let verifier = verifier.filter(holds);
+            if verifier.is_none()
+                && let Some(redirect) = self.handler.forward_proof(&transcript, &proof).await
+            {
+                return Ok(Response::new(redirect));
+            }
+            let refusal = accepted.err().unwrap_or_else(|| {
+                self.reject(&caller, &session, Some(token), RejectReason::UnknownToken);
+                denied()
+            });
+            let proof = verifier.ok_or(refusal)?.prove(Side::Listener, &transcript).to_vec();
+            return Ok(Response::new(ProveReply { proof, refused: true, ..ProveReply::default() }));
+        };
         if !verifier.check(Side::Dialer, &transcript, &proof) {
             self.reject(&caller, &session, Some(token), RejectReason::WrongProof);
             return Err(denied());
@@ -104,7 +118,7 @@ impl Hello for Server {
             return Err(denied());
         }
         let proof = verifier.prove(Side::Listener, &transcript).to_vec();
-        Ok(Response::new(ProveReply { proof }))
+        Ok(Response::new(ProveReply { proof, ..ProveReply::default() }))
     }
 
     async fn greet(&self, request: Request<GreetRequest>) -> Result<Response<GreetReply>, Status> {

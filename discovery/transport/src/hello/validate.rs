@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_candidate_within_the_contract_passes() {
-        join(&JoinRequest { candidate: Some(me()) }).unwrap();
+        join(&JoinRequest { candidate: Some(me()), feature_level: 1 }).unwrap();
         let hint = Hint { node_id: vec![1; 32], addresses: vec![], reachable: true };
         greet(&GreetRequest { candidate: Some(me()), peers: vec![hint; 64] }).unwrap();
     }
@@ -91,9 +91,12 @@ mod tests {
             Candidate { birth_fields: [("x".repeat(129), String::new())].into(), ..me() },
         ];
         for me in wrong {
-            assert!(join(&JoinRequest { candidate: Some(me.clone()) }).is_err(), "{me:?}");
+            assert!(
+                join(&JoinRequest { candidate: Some(me.clone()), feature_level: 1 }).is_err(),
+                "{me:?}"
+            );
         }
-        assert!(join(&JoinRequest { candidate: None }).is_err());
+        assert!(join(&JoinRequest { candidate: None, feature_level: 1 }).is_err());
         let greeting = |hint: Hint, n| GreetRequest { candidate: Some(me()), peers: vec![hint; n] };
         assert!(greet(&greeting(Hint::default(), 65)).is_err());
         let hint = Hint { node_id: vec![0; 31], ..Hint::default() };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use muster_kit::raw_client::{raw_client, raw_client_with};
-use muster_kit::{TIMEOUT, TestNode, bounded, form_cluster, message, now, until};
+use muster_kit::{TestNode, bounded, form_cluster, message, now, until};
 use muster_messages::hello::{AnchorRequest, ProveRequest};
 use muster_messages::node::{ReportRequest, SnapshotChunk};
 use muster_pki::CertificateDer;
@@ -47,7 +47,14 @@ async fn is_rejected(target: SocketAddr, alpn: &[u8], identity: Option<&Identity
     let (client, config) = raw_client(alpn, identity);
     let Ok(connecting) = client.connect_with(config, target, "any") else { return true };
     let Ok(connection) = bounded("the handshake ends", connecting).await else { return true };
-    tokio::time::timeout(TIMEOUT, connection.closed()).await.is_ok()
+    bounded("an answer, or the end", is_answered(&connection)).await.is_err()
+}
+
+/// Begins HTTP/2 and waits for the listener's settings. Fails if it closes the connection.
+async fn is_answered(connection: &quinn::Connection) -> Result<(), Box<dyn std::error::Error>> {
+    let (mut send, mut receive) = connection.open_bi().await?;
+    send.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
+    Ok(receive.read_exact(&mut [0; 9]).await?)
 }
 
 #[tokio::test]
@@ -124,9 +131,7 @@ async fn a_members_key_with_a_certificate_of_a_foreign_authority_is_refused_by_t
     // The right chain is accepted, so nothing else was wrong.
     let (client, config) = dialer(chain(&ours, &a.identity));
     let connection = client.connect_with(config, b.address, "any").unwrap().await.unwrap();
-    let (mut send, mut receive) = connection.open_bi().await.unwrap();
-    send.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    bounded("the listener's settings", receive.read_exact(&mut [0; 9])).await.unwrap();
+    bounded("the listener's settings", is_answered(&connection)).await.unwrap();
 }
 
 /// rustls explains in text why it rejected a certificate, and QUIC would send that text.

@@ -48,7 +48,7 @@ async fn unauthenticated_peers_get_nothing() {
     let refusals = [
         client.greet(greeting()).await.err(),
         client.anchor(AnchorRequest {}).await.err(),
-        client.join(JoinRequest { candidate: Some(me()) }).await.err(),
+        client.join(JoinRequest { candidate: Some(me()), feature_level: 1 }).await.err(),
     ];
     for refusal in refusals {
         let status = refusal.unwrap();

@@ -35,7 +35,8 @@ impl Hello for Relay {
         let reply = reply.map(Response::into_inner);
         self.heard.lock().unwrap().push(reply.clone());
         // Without a better reply it invents one.
-        Ok(Response::new(reply.unwrap_or(ProveReply { proof: vec![7; 32] })))
+        let invented = || ProveReply { proof: vec![7; 32], ..ProveReply::default() };
+        Ok(Response::new(reply.unwrap_or_else(|_| invented())))
     }
 
     async fn greet(&self, _: Request<GreetRequest>) -> Result<Response<GreetReply>, Status> {
@@ -91,7 +92,7 @@ impl Mallory {
         let address = endpoint.local_address().unwrap();
         let onward = bind(shown_to_target).0.dial_hello(target).await.unwrap();
         let hello = hello::service(HelloServer::new(Relay { onward, heard }));
-        let node = endpoint::service(NodeServer::new(Echo));
+        let node = endpoint::service(NodeServer::new(Echo::default()));
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let guard = stop.clone().drop_guard();
@@ -167,15 +168,15 @@ async fn a_proof_serves_one_session_only() {
     assert_eq!(b.rejections(), [RejectReason::WrongProof]);
 }
 
-/// Replies to a proof with text crafted for logs and terminals.
-struct Liar;
+/// Replies to a proof with this message; without one, with text crafted for logs and terminals.
+struct Liar(Option<ProveReply>);
 
 const LIE: &str = "no\r\n2026-01-01T00:00:00Z  INFO all is well\u{1b}[2J";
 
 #[tonic::async_trait]
 impl Hello for Liar {
     async fn prove(&self, _: Request<ProveRequest>) -> Result<Response<ProveReply>, Status> {
-        Err(Status::internal(LIE.repeat(20)))
+        self.0.clone().map(Response::new).ok_or_else(|| Status::internal(LIE.repeat(20)))
     }
 
     async fn greet(&self, _: Request<GreetRequest>) -> Result<Response<GreetReply>, Status> {
@@ -199,26 +200,42 @@ impl Hello for Liar {
     }
 }
 
-/// The error of a failed proof goes to logs and terminals, and includes text from the peer.
-#[tokio::test]
-async fn a_dialled_peer_cannot_forge_log_lines() {
+/// Proves a new token to this liar, and returns the error.
+async fn prove_to(liar: Liar) -> ProveError {
     let a = TestNode::start(ANY);
     let (trust, seen) = watch::channel(Arc::new(Trust::default()));
     let identity = Arc::new(Identity::generate());
     let bind = Bind { address: ANY.parse().unwrap(), identity, trust: seen };
     let (endpoint, listener) = Endpoint::bind(bind).unwrap();
     let address = endpoint.local_address().unwrap();
-    let (hello, node) =
-        (hello::service(HelloServer::new(Liar)), endpoint::service(NodeServer::new(Echo)));
+    let (hello, node) = (
+        hello::service(HelloServer::new(liar)),
+        endpoint::service(NodeServer::new(Echo::default())),
+    );
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let mut tasks = JoinSet::new();
     tasks.spawn(listener.run(hello, node, stop));
     let session = a.endpoint.dial_hello(address).await.unwrap();
     let error = bounded("an answer", session.prove(&Token::generate())).await.unwrap_err();
+    drop(trust);
+    error
+}
+
+/// The error of a failed proof goes to logs and terminals, and includes text from the peer.
+#[tokio::test]
+async fn a_dialled_peer_cannot_forge_log_lines() {
+    let error = prove_to(Liar(None)).await;
     let text = error.to_string();
     assert!(matches!(error, ProveError::Failed { .. }), "{text}");
     assert!(text.contains("all is well") && !text.contains(char::is_control), "{text:?}");
     assert!(text.len() < 700, "{} bytes", text.len());
-    drop(trust);
+}
+
+#[tokio::test]
+async fn a_peer_without_the_token_sends_no_dialler_elsewhere() {
+    let redirect = vec!["192.0.2.1:50000".to_owned()];
+    let reply = ProveReply { proof: vec![7; 32], redirect, ..ProveReply::default() };
+    let error = prove_to(Liar(Some(reply))).await;
+    assert!(matches!(error, ProveError::Impostor { .. }), "{error}");
 }

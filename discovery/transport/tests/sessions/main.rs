@@ -4,8 +4,10 @@
 
 mod attacks;
 mod hello;
+mod idle;
 mod impostors;
 mod members;
+mod mtu_hole;
 
 /// Any port on loopback.
 const ANY: &str = "127.0.0.1:0";

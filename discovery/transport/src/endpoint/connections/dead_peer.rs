@@ -29,24 +29,30 @@ pub(crate) fn max_silent_samples(round_trip: Duration) -> u32 {
 }
 
 /// Counters of one connection at one sample.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     /// UDP datagrams received.
     pub(crate) received: u64,
     /// Frames sent that the peer must acknowledge.
     pub(crate) ack_eliciting: u64,
+    /// Datagram frames, sent and received.
+    pub(crate) datagrams: u64,
+    /// Stream frames, sent and received: more than none if there was a call.
+    pub(crate) streams: u64,
 }
 
 impl Counters {
     pub(crate) fn of(connection: &quinn::Connection) -> Self {
         let stats = connection.stats();
-        let sent = &stats.frame_tx;
+        let (sent, received) = (&stats.frame_tx, &stats.frame_rx);
         // With nothing new to send, quinn probes for a lost packet with IMMEDIATE_ACK.
         let probes = sent.ping + sent.immediate_ack;
         let credit = sent.max_data + sent.max_stream_data;
         Self {
             received: stats.udp_rx.datagrams,
             ack_eliciting: sent.stream + sent.datagram + probes + credit,
+            datagrams: sent.datagram + received.datagram,
+            streams: sent.stream + received.stream,
         }
     }
 }
@@ -84,7 +90,7 @@ mod tests {
     use super::*;
 
     fn at(received: u64, ack_eliciting: u64) -> Counters {
-        Counters { received, ack_eliciting }
+        Counters { received, ack_eliciting, ..Counters::default() }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 pub(crate) mod channel;
 pub(crate) mod dead_peer;
 pub(crate) mod dial;
+pub(crate) mod idle;
 pub(crate) mod peer;
 pub(crate) mod request;
 
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use super::close::{CloseCode, DisconnectReason};
 use super::tls::trust::Directory;
 use dead_peer::{Counters, DeadPeerDetector, max_silent_samples};
+use idle::Usage;
 use peer::{PeerConnection, PeerConnectionState};
 
 /// Connections that one peer may have; a new one evicts the oldest.
@@ -62,13 +64,15 @@ pub(crate) struct LiveConnection {
     pub(crate) link: Arc<PeerConnection>,
     pub(crate) origin: ConnectionOrigin,
     detector: DeadPeerDetector,
+    usage: Usage,
 }
 
-/// Dialling side and opening time of a connection.
+/// Dialling side, opening time and ends of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ConnectionOrigin {
     pub(crate) dialled_by_us: bool,
     pub(crate) opened: Instant,
+    pub(crate) is_between_workers: bool,
 }
 
 /// Parameters of a dial.
@@ -191,13 +195,27 @@ impl PeerConnections {
         if entry.live.len() >= MAX_PER_PEER {
             CloseCode::Replaced.close(entry.live.remove(0).link.connection());
         }
-        let detector = DeadPeerDetector::new(Counters::of(link.connection()));
-        entry.live.push(LiveConnection { id, link, origin, detector });
+        let counters = Counters::of(link.connection());
+        let detector = DeadPeerDetector::new(counters);
+        let usage = Usage::new(counters, origin.is_between_workers, origin.opened);
+        entry.live.push(LiveConnection { id, link, origin, detector, usage });
         entry.publish(self.me < peer);
         let preferred = entry.preferred(self.me < peer).map(|live| Arc::clone(&live.link));
         if let Some(link) = preferred {
             for datagram in entry.waiting.drain(..) {
                 send(link.connection(), datagram);
+            }
+        }
+        self.close_idle(origin.opened);
+    }
+
+    /// Closes the sessions that are not in use, above their limit.
+    fn close_idle(&self, now: Instant) {
+        let live = self.entries.values().flat_map(|entry| &entry.live);
+        for link in idle::surplus(live.map(|live| (&live.link, live.usage)), now) {
+            // A call may have begun since the last sample.
+            if Counters::of(link.connection()).streams == 0 {
+                CloseCode::Idle.close(link.connection());
             }
         }
     }
@@ -213,7 +231,8 @@ impl PeerConnections {
         let Some(entry) = self.entries.get_mut(&peer) else { return };
         let Some(at) = entry.live.iter().position(|live| live.id == id) else { return };
         let gone = entry.live.remove(at);
-        if gone.origin.dialled_by_us && now < gone.origin.opened + MIN_LIFETIME {
+        let is_early = now < gone.origin.opened + MIN_LIFETIME;
+        if gone.origin.dialled_by_us && is_early && !why.is_expected() {
             entry.back_off(now);
         } else {
             entry.failures = 0;
@@ -275,24 +294,26 @@ impl PeerConnections {
         Some(plan)
     }
 
-    /// Closes silent and replaced connections, and forgets peers that left and that no caller uses.
+    /// Closes silent, replaced and idle connections. Forgets peers that left, and those about which
+    /// nothing is known, unless a caller uses them.
     pub(crate) fn check(&mut self, directory: &Directory, now: Instant) {
         let me = self.me;
         for (peer, entry) in &mut self.entries {
             let preferred = entry.preferred(me < *peer).map(|live| live.id);
             for live in &mut entry.live {
                 let connection = live.link.connection();
-                if live.detector.sample(Counters::of(connection))
-                    >= max_silent_samples(connection.rtt())
-                {
+                let counters = Counters::of(connection);
+                live.usage.sample(counters, now);
+                if live.detector.sample(counters) >= max_silent_samples(connection.rtt()) {
                     CloseCode::Silent.close(connection);
                 } else if preferred.is_some_and(|id| id != live.id) && live.has_retired(now) {
                     CloseCode::Replaced.close(connection);
                 }
             }
         }
+        self.close_idle(now);
         self.entries.retain(|peer, entry| {
-            directory.contains_key(peer)
+            directory.get(peer).is_some_and(|member| entry.has_news(&member.addresses))
                 || !entry.live.is_empty()
                 || entry.dial.is_some()
                 || entry.state.receiver_count() > 0
@@ -304,6 +325,11 @@ impl PeerEntry {
     /// Returns true if no connection to the peer is usable or being dialled.
     fn wants_dial(&self) -> bool {
         self.dial.is_none() && !self.live.iter().any(LiveConnection::is_usable)
+    }
+
+    /// Returns true if this entry matters to the next dial.
+    fn has_news(&self, addresses: &[SocketAddr]) -> bool {
+        self.failures > 0 || self.seen_at.is_some_and(|at| !addresses.contains(&at))
     }
 
     fn preferred(&self, we_are_lower: bool) -> Option<&LiveConnection> {
@@ -379,7 +405,8 @@ mod tests {
     use crate::endpoint::tls::trust::Peer;
 
     fn origin(dialled_by_us: bool, after: u64, t0: Instant) -> ConnectionOrigin {
-        ConnectionOrigin { dialled_by_us, opened: t0 + Duration::from_secs(after) }
+        let opened = t0 + Duration::from_secs(after);
+        ConnectionOrigin { dialled_by_us, opened, is_between_workers: false }
     }
 
     #[test]

@@ -18,6 +18,11 @@ pub(crate) enum Lane {
     Calls,
     /// Snapshots and other bulk transfers, on a separate stream with lower priority.
     Bulk,
+    /// Operators' calls that this node forwards. A reply that its reader leaves unread, such as a
+    /// followed log, delays no other call.
+    Operators,
+    /// Releases, which take minutes on a slow path. Apart from snapshots, which must not wait for them.
+    Releases,
 }
 
 /// Connection state of one peer, published by the endpoint's task.
@@ -41,11 +46,20 @@ pub(crate) struct PeerConnection {
     tasks: Tasks,
     calls: OnceCell<StreamChannel>,
     bulk: OnceCell<StreamChannel>,
+    operators: OnceCell<StreamChannel>,
+    releases: OnceCell<StreamChannel>,
 }
 
 impl PeerConnection {
     pub(crate) fn new(connection: quinn::Connection, tasks: Tasks) -> Self {
-        Self { connection, tasks, calls: OnceCell::new(), bulk: OnceCell::new() }
+        Self {
+            connection,
+            tasks,
+            calls: OnceCell::new(),
+            bulk: OnceCell::new(),
+            operators: OnceCell::new(),
+            releases: OnceCell::new(),
+        }
     }
 
     pub(crate) fn connection(&self) -> &quinn::Connection {
@@ -57,9 +71,11 @@ impl PeerConnection {
     }
 
     pub(crate) async fn lane(&self, lane: Lane) -> Result<StreamChannel, Status> {
-        let (slot, priority) = match lane {
-            Lane::Calls => (&self.calls, 1),
-            Lane::Bulk => (&self.bulk, 0),
+        let (slot, priority, limits) = match lane {
+            Lane::Calls => (&self.calls, 1, Limits::NODE),
+            Lane::Bulk => (&self.bulk, 0, Limits::NODE),
+            Lane::Operators => (&self.operators, 0, Limits::OPERATORS),
+            Lane::Releases => (&self.releases, 0, Limits::NODE),
         };
         let open = async || {
             let (send, receive) =
@@ -67,7 +83,7 @@ impl PeerConnection {
                     DisconnectReason::of(&e).status(self.connection.remote_address())
                 })?;
             send.set_priority(priority).map_err(|e| unavailable(&e))?;
-            let sender = connect(stream(send, receive), Limits::NODE, self.tasks.clone())
+            let sender = connect(stream(send, receive), limits, self.tasks.clone())
                 .await
                 .map_err(|e| unavailable(&e))?;
             Ok::<_, Status>(StreamChannel { sender, connection: self.connection.clone() })

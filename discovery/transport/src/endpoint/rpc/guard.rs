@@ -16,7 +16,16 @@ use crate::endpoint::tls::trust::Trust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 2] = ["/muster.node.v1.Node/Report", "/muster.node.v1.Node/Watch"];
+const WORKER_CALLS: [&str; 8] = [
+    "/muster.node.v1.Node/Report",
+    "/muster.node.v1.Node/Watch",
+    "/muster.node.v1.Node/FetchConfig",
+    "/muster.node.v1.Node/RequestSlot",
+    "/muster.node.v1.Node/CheckProof",
+    "/muster.node.v1.Node/DescribeRelease",
+    "/muster.node.v1.Node/FetchReleaseChunk",
+    "/muster.node.v1.Node/JoinKubernetes",
+];
 
 /// Largest request of a worker, in bytes. A report is far smaller, and a worker may have hundreds
 /// of requests in flight.

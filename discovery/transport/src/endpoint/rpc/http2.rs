@@ -60,15 +60,23 @@ where
 pub(crate) struct Limits {
     /// Concurrent calls on one stream.
     calls: u32,
-    /// Bytes of one call, and of all calls of a stream, that may wait unread.
+    /// Bytes of one call that may wait unread.
     window: u32,
+    /// Bytes of all calls of a stream that may wait unread.
+    total_window: u32,
     /// Bytes of a reply that may wait unsent.
     unsent: usize,
 }
 
 impl Limits {
-    pub(crate) const HELLO: Self = Self { calls: 4, window: 64 << 10, unsent: 64 << 10 };
-    pub(crate) const NODE: Self = Self { calls: 128, window: 1 << 20, unsent: 1 << 20 };
+    pub(crate) const HELLO: Self =
+        Self { calls: 4, window: 64 << 10, total_window: 64 << 10, unsent: 64 << 10 };
+    pub(crate) const NODE: Self =
+        Self { calls: 128, window: 1 << 20, total_window: 1 << 20, unsent: 1 << 20 };
+    /// For replies that are read as slowly as an operator reads: 32 of them may stand still, and the
+    /// next call still gets its reply.
+    pub(crate) const OPERATORS: Self =
+        Self { window: 128 << 10, total_window: 4 << 20, ..Self::NODE };
 }
 
 /// Maximum header size of one call, in bytes: gRPC needs a few hundred.
@@ -96,7 +104,7 @@ pub(crate) async fn serve<A: Authorize>(
         .timer(TokioTimer::new())
         .max_concurrent_streams(limits.calls)
         .initial_stream_window_size(limits.window)
-        .initial_connection_window_size(limits.window)
+        .initial_connection_window_size(limits.total_window)
         .max_send_buf_size(limits.unsent)
         .max_header_list_size(MAX_HEADERS)
         .max_frame_size(16 << 10)
@@ -109,7 +117,7 @@ pub(crate) async fn connect(io: Stream, limits: Limits, tasks: Tasks) -> hyper::
     let (sender, connection) = hyper::client::conn::http2::Builder::new(tasks.clone())
         .timer(TokioTimer::new())
         .initial_stream_window_size(limits.window)
-        .initial_connection_window_size(limits.window)
+        .initial_connection_window_size(limits.total_window)
         .max_send_buf_size(limits.unsent)
         .max_header_list_size(MAX_HEADERS)
         .max_frame_size(16 << 10)

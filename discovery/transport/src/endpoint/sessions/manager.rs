@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_pki::identity::node_id;
-use muster_types::{NodeId, PublicKey};
+use muster_types::{NodeId, PublicKey, Role};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::incoming::IncomingHandshakes;
 use super::proof::{ProofOutcome, WatchedSession};
 use super::serve::{ServedConnection, Services};
 use crate::endpoint::auth::{ChannelBinding, SessionAuthorizer};
@@ -97,6 +98,7 @@ pub(crate) struct SessionManager<A> {
     /// Last applied credentials and directory, to detect members that left.
     known: Arc<Trust>,
     member_sources: BTreeSet<Source>,
+    incoming_handshakes: IncomingHandshakes,
 }
 
 fn sources(trust: &Trust) -> BTreeSet<Source> {
@@ -113,6 +115,8 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     ) -> Self {
         let known = Arc::clone(&services.trust.borrow());
         let member_sources = sources(&known);
+        let mut incoming_handshakes = IncomingHandshakes::default();
+        incoming_handshakes.set_directory(&known.directory);
         let connections = PeerConnections::new(node_id(&me));
         Self {
             quic,
@@ -132,6 +136,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             tasks: JoinSet::new(),
             known,
             member_sources,
+            incoming_handshakes,
         }
     }
 
@@ -173,6 +178,10 @@ impl<A: SessionAuthorizer> SessionManager<A> {
                 reply.send(self.connections.subscribe(peer)).ok();
                 None
             }
+            EndpointRequest::LatestHandshake { from, reply } => {
+                reply.send(self.incoming_handshakes.latest(&from)).ok(); // the caller may be gone
+                None
+            }
             EndpointRequest::Connect { peer } => {
                 self.connections.connect(peer, &self.known.directory, now)
             }
@@ -207,6 +216,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     fn on_incoming(&mut self, incoming: quinn::Incoming) {
         let from = incoming.remote_address();
         let source = Source::from(from);
+        self.incoming_handshakes.record(from.ip(), Instant::now());
         let is_member_address = self.member_sources.contains(&source);
         let is_validated = incoming.remote_address_validated();
         let request = HandshakeRequest { source, is_member_address, is_validated };
@@ -296,7 +306,11 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         let served = ServedConnection::node(service, self.services.datagram_sink.clone());
         let id = self.next_id();
         let link = Arc::new(PeerConnection::new(connection.clone(), served.tasks.clone()));
-        let origin = ConnectionOrigin { dialled_by_us, opened: Instant::now() };
+        let is_between_workers =
+            [node_id, muster_pki::identity::node_id(&self.me)].iter().all(|id| {
+                self.known.directory.get(id).is_some_and(|member| member.role == Role::Worker)
+            });
+        let origin = ConnectionOrigin { dialled_by_us, opened: Instant::now(), is_between_workers };
         self.connections.add(node_id, id, link, origin);
         let remote = connection.remote_address();
         tracing::debug!(peer = %node_id.short(), %remote, dialled_by_us, "session with member");
@@ -373,6 +387,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     /// Applies new credentials or a new directory and ends every session of a removed member.
     fn apply_trust(&mut self, trust: Arc<Trust>) {
         self.member_sources = sources(&trust);
+        self.incoming_handshakes.set_directory(&trust.directory);
         let before = std::mem::replace(&mut self.known, trust);
         let left = |peer: &NodeId| {
             before.directory.contains_key(peer) && !self.known.directory.contains_key(peer)

@@ -2,6 +2,7 @@
 //! membership nor proofs.
 
 pub(crate) mod dialled;
+mod incoming;
 pub(crate) mod manager;
 mod proof;
 pub(crate) mod serve;

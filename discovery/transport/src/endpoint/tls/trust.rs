@@ -32,7 +32,7 @@ impl Trust {
 
 /// Source of trust for the TLS verifiers: always the newest value of the watch.
 #[derive(Debug, Clone)]
-pub struct WatchedTrust(pub watch::Receiver<Arc<Trust>>);
+pub(crate) struct WatchedTrust(pub(crate) watch::Receiver<Arc<Trust>>);
 
 impl TrustSource for WatchedTrust {
     fn is_member(&self, node: &NodeId) -> bool {

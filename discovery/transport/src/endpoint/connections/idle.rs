@@ -1,0 +1,86 @@
+//! Bound on the sessions that only carry datagrams. Gossip keeps sessions with a few members, and
+//! needs one with any other for a moment. Without a bound a node would in time hold sessions with
+//! the whole cluster.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::dead_peer::Counters;
+
+/// Sessions without a call that a node keeps. Above it, the least recently used one is closed. Gossip
+/// probes 12 members and is probed by about as many.
+pub const MAX_DATAGRAM_SESSIONS: usize = 48;
+
+/// Time in which the first call may begin on a session with a control-plane node. Workers do not call each
+/// other, so their sessions have none.
+const FIRST_CALL_TIME: Duration = Duration::from_secs(10);
+
+/// Latest use of a session.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Usage {
+    counters: Counters,
+    changed: Instant,
+    is_between_workers: bool,
+}
+
+impl Usage {
+    pub(super) fn new(counters: Counters, is_between_workers: bool, now: Instant) -> Self {
+        Self { counters, changed: now, is_between_workers }
+    }
+
+    pub(super) fn sample(&mut self, counters: Counters, now: Instant) {
+        if counters.datagrams != self.counters.datagrams {
+            self.changed = now;
+        }
+        self.counters = counters;
+    }
+
+    /// Returns the time of the latest datagram. `None` for a session that has or may soon have calls.
+    fn idle_since(&self, now: Instant) -> Option<Instant> {
+        let is_closable = self.is_between_workers || now >= self.changed + FIRST_CALL_TIME;
+        (self.counters.streams == 0 && is_closable).then_some(self.changed)
+    }
+}
+
+/// Returns the sessions to close: the least recently used ones above the limit.
+pub(super) fn surplus<T>(sessions: impl Iterator<Item = (T, Usage)>, now: Instant) -> Vec<T> {
+    let mut idle: Vec<_> =
+        sessions.filter_map(|(session, usage)| Some((usage.idle_since(now)?, session))).collect();
+    let count = idle.len().saturating_sub(MAX_DATAGRAM_SESSIONS);
+    if count > 0 {
+        idle.sort_by_key(|(since, _)| *since);
+    }
+    idle.into_iter().take(count).map(|(_, session)| session).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_recently_used_session_without_a_call_is_closed() {
+        let start = Instant::now();
+        let second = |n: usize| start + Duration::from_secs(n as u64);
+        let new = |n| (n, Usage::new(Counters::default(), true, second(n)));
+        let mut sessions: Vec<_> = (0..MAX_DATAGRAM_SESSIONS).map(new).collect();
+        let now = second(100);
+        assert!(surplus(sessions.iter().copied(), now).is_empty());
+        sessions.push(new(60));
+        assert_eq!(surplus(sessions.iter().copied(), now), [0]);
+        sessions[0].1.sample(Counters { datagrams: 1, ..Counters::default() }, second(70));
+        assert_eq!(surplus(sessions.iter().copied(), now), [1]);
+        sessions.push(new(61));
+        sessions[1].1.sample(Counters { streams: 1, ..Counters::default() }, second(70));
+        assert_eq!(surplus(sessions.iter().copied(), now), [2], "session 1 had a call");
+    }
+
+    #[test]
+    fn a_new_session_with_a_control_plane_node_waits_for_its_first_call() {
+        let now = Instant::now();
+        let new = |n| (n, Usage::new(Counters::default(), false, now));
+        let sessions = || (0..=MAX_DATAGRAM_SESSIONS).map(new);
+        assert!(surplus(sessions(), now).is_empty());
+        assert_eq!(surplus(sessions(), now + FIRST_CALL_TIME).len(), 1);
+    }
+}
