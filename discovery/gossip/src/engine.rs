@@ -3,8 +3,8 @@
 //! foca (SWIM with suspicion) decides which members are alive. The engine decides which members
 //! exist: it reads every datagram through the roster, so foca never sees any other node. It also
 //! searches for every member of the roster that is not seen. No member stays missing after a
-//! partition, a loss or a late start. Three parts of Lifeguard (Dadgar et al., 2018) prevent false
-//! alarms:
+//! partition, a loss or a late start. It also chooses the members to probe (`probe.rs`). Three parts
+//! of Lifeguard (Dadgar et al., 2018) prevent false alarms:
 //! * A member notifies its suspect directly.
 //! * A member whose suspicions prove wrong, or that was not running, lowers its local health and
 //!   waits longer.
@@ -13,6 +13,7 @@
 mod contacts;
 mod local_health;
 mod metadata;
+mod probe;
 mod reconnect;
 
 use std::collections::BTreeMap;
@@ -21,11 +22,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use foca::{Foca, Member, NoCustomBroadcast, Timer};
+use foca::{Codec as _, Foca, Header, Member, Message, NoCustomBroadcast, Timer};
 use muster_types::NodeId;
 use rand::rngs::StdRng;
 
-use super::identity::{Generation, LocalCodec, MemberIdentity, is_optional, probe_of};
+use super::identity::{
+    Generation, LocalCodec, MAX_CLAIMED_GENERATION, MemberIdentity, is_optional,
+};
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
 use super::roster::{Roster, ShortId, Slot};
 use super::settings::Settings;
@@ -34,10 +37,6 @@ use super::{Liveness, LivenessState};
 
 /// A timer this late means that the process was not running.
 const STALL_THRESHOLD: Duration = Duration::from_millis(750);
-
-/// Factor on the suspicion timeout of a member that has never sent to this one. A session must be
-/// set up first, perhaps with forty at once, and other members know better whether it is alive.
-const FIRST_CONTACT_FACTOR: u32 = 2;
 
 /// Actions for the caller, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +81,7 @@ pub struct EngineParams {
     pub rng: StdRng,
 }
 
-/// foca with our identity and codec, and no broadcasts except membership.
+/// foca with our identity and codec, and no broadcasts except membership. Its own probes never run.
 type FocaEngine = Foca<MemberIdentity, LocalCodec, StdRng, NoCustomBroadcast>;
 
 /// One member's view of the others.
@@ -102,6 +101,7 @@ pub struct Engine {
     /// True when the view should be published before its regular time.
     changed: bool,
     contacts: contacts::Contacts,
+    prober: probe::Prober,
     reconnect: reconnect::Reconnect,
     health: local_health::LocalHealth,
     metadata: metadata::MetadataStore,
@@ -123,7 +123,7 @@ impl Engine {
         let EngineParams { me, generation, settings, roster, mut rng } = start;
         let identity = MemberIdentity { slot: roster.slot(&me)?, generation };
         let reconnect = reconnect::Reconnect::new(&roster, identity.slot, &settings, &mut rng);
-        let config = settings.foca(roster.len(), 0);
+        let config = settings.foca(roster.len());
         let mut engine = Self {
             foca: Foca::new(identity, config, rng, LocalCodec),
             incarnation: 0,
@@ -135,6 +135,7 @@ impl Engine {
             effects: Vec::new(),
             changed: true,
             contacts: contacts::Contacts::default(),
+            prober: probe::Prober::default(),
             reconnect,
             health: local_health::LocalHealth::default(),
             metadata: metadata::MetadataStore::default(),
@@ -201,6 +202,8 @@ impl Engine {
         }
         while let Some(task) = self.timers.due(now) {
             match task {
+                Task::Foca(Timer::ProbeRandomMember(cycle)) => self.probe(now, cycle),
+                Task::ProbeIndirectly(number) => self.probe_indirectly(number),
                 Task::Foca(timer) => {
                     if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
                         self.health.clear_suspicion(*member_id);
@@ -236,7 +239,11 @@ impl Engine {
         let decoded = wire::decode(datagram, &self.roster, slot, me);
         let decoded = decoded.inspect_err(|error| self.rejected.count(*error));
         let Some((preamble, body)) = decoded? else { return Ok(()) };
-        self.contacts.on_datagram(slot, now);
+        if self.contacts.on_generation(slot, preamble.generation) {
+            self.forget(now, slot);
+        }
+        let sender = MemberIdentity { slot, generation: preamble.generation };
+        self.contacts.on_datagram(sender, now);
         match body {
             Body::Swim(swim) => {
                 self.bump_generation(now, swim.own_generation);
@@ -246,6 +253,7 @@ impl Engine {
                 self.unknown_origin = swim.unknown_origin;
                 self.call_foca(now, |foca, out| foca.handle_data(&swim.packet, out));
                 self.unknown_origin = None;
+                self.prober.on_packet(&*swim.packet);
             }
             Body::Note(note) => {
                 self.bump_generation(now, preamble.to_generation);
@@ -276,7 +284,7 @@ impl Engine {
         self.changed = true;
         self.reconfigure();
         self.reconnect.reset_backoff(&self.settings);
-        self.reconnect(now);
+        self.search_new_members(now);
         true
     }
 
@@ -325,41 +333,23 @@ impl Engine {
         // either way.
         call(&mut self.foca, &mut out).ok();
         for (after, timer) in out.timers {
-            if matches!(timer, Timer::PeriodicGossip(_)) {
-                self.idle_gossip = Some((now + after, timer));
-                continue;
-            }
-            let mut factor = 1;
-            if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
-                self.notify_suspect(now, *member_id, *incarnation);
-                if self.contacts.last_heard(member_id.slot).is_none() {
-                    factor = FIRST_CONTACT_FACTOR;
+            match timer {
+                Timer::PeriodicGossip(_) => self.idle_gossip = Some((now + after, timer)),
+                Timer::ProbeRandomMember(cycle) => {
+                    self.prober.on_new_cycle(cycle);
+                    self.timers.add(now + after, Task::Foca(timer));
                 }
+                _ => self.timers.add(now + after, Task::Foca(timer)),
             }
-            self.timers.add(now + after * factor, Task::Foca(timer));
         }
         if self.foca.updates_backlog() > 0
             && let Some((due, timer)) = self.idle_gossip.take()
         {
             self.timers.add(due.max(now), Task::Foca(timer));
         }
-        // A member that asks others to probe also probes once more itself: the answer may just be
-        // lost.
-        let again = out.packets.iter().find_map(|(_, packet)| probe_of(packet));
-        let again = again.map(|(target, packet)| (target.slot, packet));
-        for (slot, packet) in out.packets.into_iter().chain(again) {
-            let (slot, packet) = self.contacts.redirect(slot, packet, &self.foca);
-            let is_optional = is_optional(&packet);
-            let encoded = wire::encode_swim(
-                &packet,
-                &self.roster,
-                self.unknown_origin,
-                self.metadata.version(),
-            );
-            if let (Some(to), Some((datagram, incarnation))) = (self.roster.node(slot), encoded) {
-                self.incarnation = incarnation;
-                self.effects.push(Effect::Send { to, datagram, is_optional });
-            }
+        for (slot, packet) in out.packets {
+            let (slot, packet) = self.contacts.redirect(slot, packet);
+            self.send_packet(slot, &packet);
         }
         for event in out.events {
             self.on_member_event(now, event);
@@ -369,17 +359,39 @@ impl Engine {
         }
     }
 
+    /// Sends a message of foca's protocol without updates.
+    fn send_message(&mut self, to: MemberIdentity, message: Message<MemberIdentity>) {
+        let (src, src_incarnation) = (*self.foca.identity(), self.incarnation);
+        let mut packet = Vec::new();
+        let header = Header { src, src_incarnation, dst: to, message };
+        LocalCodec.encode_header(&header, &mut packet).expect("a vector has room");
+        self.send_packet(to.slot, &packet);
+    }
+
+    fn send_packet(&mut self, slot: Slot, packet: &[u8]) {
+        let (origin, meta_version) = (self.unknown_origin, self.metadata.version());
+        let encoded = wire::encode_swim(packet, &self.roster, origin, meta_version);
+        if let (Some(to), Some((datagram, incarnation))) = (self.roster.node(slot), encoded) {
+            self.incarnation = incarnation;
+            let is_optional = is_optional(packet);
+            self.effects.push(Effect::Send { to, datagram, is_optional });
+        }
+    }
+
     fn on_member_event(&mut self, now: Instant, event: MemberEvent) {
         let (MemberEvent::Up(slot) | MemberEvent::Down(slot)) = event;
+        self.prober.on_members_changed();
         let Some(id) = self.roster.node(slot) else { return };
         self.changed = true;
         match event {
             MemberEvent::Up(_) => {
                 self.effects.push(Effect::Up(id));
                 self.reconnect.found(slot);
+                self.hasten_reconnect(now);
             }
             MemberEvent::Down(_) => {
                 self.effects.push(Effect::Down(id));
+                self.contacts.on_down(slot);
                 self.reconnect.lost(slot);
                 self.schedule_reconnect(now);
             }
@@ -389,8 +401,8 @@ impl Engine {
     /// Takes a generation above `remembered`, when another member remembers a later one than ours.
     fn bump_generation(&mut self, now: Instant, remembered: Generation) {
         let me = *self.foca.identity();
-        if let Some(generation) = remembered.checked_add(1).filter(|_| remembered > me.generation) {
-            let next = MemberIdentity { slot: me.slot, generation };
+        if remembered > me.generation && remembered <= MAX_CLAIMED_GENERATION {
+            let next = MemberIdentity { slot: me.slot, generation: remembered + 1 };
             self.call_foca(now, |foca, out| foca.change_identity(next, out));
         }
     }
@@ -428,7 +440,7 @@ impl Engine {
             }
             Note::Refute => {}
             Note::RequestMeta => self.send_meta(slot),
-            Note::Meta(meta) => self.changed |= self.metadata.store(slot, preamble, meta),
+            Note::Meta(meta) => self.changed |= self.metadata.store(now, slot, preamble, meta),
         }
     }
 
@@ -455,7 +467,7 @@ impl Engine {
     }
 
     fn reconfigure(&mut self) {
-        let config = self.settings.foca(self.roster.len(), self.health.score());
+        let config = self.settings.foca(self.roster.len());
         // foca rejects only other probe timings, and those never change.
         self.foca.set_config(config).ok();
     }

@@ -13,6 +13,11 @@ use super::roster::Slot;
 /// one when the others hold it down or remember a higher one.
 pub type Generation = u32;
 
+/// Highest generation that other members can claim for a member. Above it only its own word counts.
+/// One claim of the highest number would otherwise hold the member down for good, because it could
+/// take no higher one. Start times in seconds stay below it until 2065.
+pub(crate) const MAX_CLAIMED_GENERATION: Generation = 3_000_000_000;
+
 /// A member in one generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemberIdentity {
@@ -108,20 +113,6 @@ fn message(tag: u8, n: u8, third: Option<MemberIdentity>) -> Option<Message<Memb
 pub(crate) fn put_identity(buf: &mut impl BufMut, id: MemberIdentity) {
     buf.put_u32(id.slot);
     buf.put_u32(id.generation);
-}
-
-/// For a request to probe a target on our behalf, returns our own probe of that target in the same
-/// round.
-pub(crate) fn probe_of(request: &[u8]) -> Option<(MemberIdentity, Vec<u8>)> {
-    let target = request.get(HEADER..HEADER + 8)?;
-    if request[TAG_AT] != PING_REQ {
-        return None;
-    }
-    let mut packet = request[..HEADER].to_vec();
-    packet[TAG_AT - 8..TAG_AT].copy_from_slice(target);
-    packet[TAG_AT] = PING;
-    let mut target = target;
-    Some((get_identity(&mut target), packet))
 }
 
 /// Returns true for a packet that only carries updates and needs no answer.

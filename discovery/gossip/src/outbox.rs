@@ -50,6 +50,8 @@ impl Runtime<MemberIdentity> for Outbox {
 #[derive(Debug)]
 pub(super) enum Task {
     Foca(Timer<MemberIdentity>),
+    /// For the probe with this number.
+    ProbeIndirectly(u8),
     Reconnect,
     Renotify,
     RecheckSuspects,

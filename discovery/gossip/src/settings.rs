@@ -12,7 +12,7 @@ use super::wire::MAX_DATAGRAM;
 /// measurements are in docs/proof/discovery.md (`gossip-scale` simulates them).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Interval at which each member probes one other, chosen at random without repetition.
+    /// Interval at which each member probes one other.
     pub probe_period: Duration,
     /// Timeout of a direct probe, after which others are asked to probe; less than the period.
     pub probe_rtt: Duration,
@@ -36,7 +36,7 @@ pub struct Settings {
     pub meta_interval: Duration,
     /// Number of members that queued metadata is sent to per interval.
     pub meta_fanout: usize,
-    /// Up to this many members, metadata is sent without a request.
+    /// Up to this many members, a new address is sent to all without a request.
     pub meta_push_max_members: usize,
 }
 
@@ -65,15 +65,20 @@ impl Default for Settings {
 pub(crate) const MAX_HEALTH_SCORE: u8 = 4;
 
 impl Settings {
-    /// Returns foca's configuration for `members` members at health score `score`.
-    pub(crate) fn foca(&self, members: usize, score: u8) -> Config {
+    /// Returns the time in which a suspect may refute at health score `score`.
+    pub(crate) fn suspicion_timeout(&self, score: u8) -> Duration {
+        self.suspicion * (1 + u32::from(score.min(MAX_HEALTH_SCORE)))
+    }
+
+    /// Returns foca's configuration for `members` members.
+    pub(crate) fn foca(&self, members: usize) -> Config {
         Config {
             probe_period: self.probe_period,
             probe_rtt: self.probe_rtt,
             num_indirect_probes: positive(self.indirect_probes),
             max_transmissions: transmissions(members),
-            suspect_to_down_after: self.suspicion * (1 + u32::from(score.min(MAX_HEALTH_SCORE))),
-            remove_down_after: None, // the directory bounds the view, not time
+            suspect_to_down_after: self.suspicion, // unused: the engine probes
+            remove_down_after: None,               // the directory bounds the view, not time
             max_packet_size: positive(MAX_DATAGRAM),
             notify_down_members: true,
             periodic_announce: None, // the engine searches by the directory instead

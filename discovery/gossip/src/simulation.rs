@@ -1,6 +1,8 @@
 //! Many engines in one process on an in-memory network, with virtual time and seeded faults. Tests
 //! and benchmarks of gossip use it. Measurements from it are simulated; label them so.
 
+mod sessions;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
 use std::ops::Range;
@@ -14,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::engine::{Effect, Engine, EngineParams};
 use super::{Generation, LivenessState, NodeMeta, Roster, Settings};
+use sessions::Sessions;
 
 /// Overhead per datagram in bytes: IPv4 and UDP headers (28), a QUIC short header with an
 /// eight-byte connection id (11), the AEAD tag (16) and the datagram frame (3).
@@ -49,6 +52,10 @@ pub struct Tally {
     pub rejected: u64,
     /// Number of wake-ups by its own timers.
     pub wakes: u64,
+    /// Datagrams to members that do not run.
+    pub unanswered: u64,
+    /// Number of sessions that it opened.
+    pub handshakes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +85,7 @@ pub struct Simulation {
     numbers: HashMap<NodeId, usize>,
     members: Vec<Member>,
     cut: HashSet<(usize, usize)>,
+    sessions: Sessions,
     roster: Arc<Roster>,
     queue: BinaryHeap<Reverse<(Instant, u64, SimEvent)>>,
     sequence: u64,
@@ -108,6 +116,7 @@ impl Simulation {
             numbers: ids.iter().enumerate().map(|(n, id)| (*id, n)).collect(),
             ids,
             cut: HashSet::new(),
+            sessions: Sessions::new(members),
             roster,
             queue: BinaryHeap::new(),
             sequence: 0,
@@ -162,7 +171,7 @@ impl Simulation {
         }
     }
 
-    /// Starts all members with all contacts already made. Their timers are spread over `span`, such
+    /// Starts all members, each of which sees all others. Their timers are spread over `span`, such
     /// as a probe period. (Takes time with the cube of the members, on all processors: half a
     /// second for 1,000, minutes for 10,000, optimised.)
     pub fn start_with_contacts(&mut self, span: Duration) {
@@ -190,6 +199,7 @@ impl Simulation {
     /// Stops a member without notice.
     pub fn kill(&mut self, index: usize) {
         self.members[index].engine = None;
+        self.sessions.end(index);
     }
 
     /// Stops a member that announces its leave.
@@ -270,6 +280,11 @@ impl Simulation {
     pub fn converged(&self) -> bool {
         let others = self.running().count().saturating_sub(1);
         self.members.iter().filter_map(|m| m.engine.as_ref()).all(|engine| engine.seen() == others)
+    }
+
+    /// Returns the number of sessions that a member has.
+    pub fn sessions(&self, index: usize) -> usize {
+        self.sessions.count(index)
     }
 
     /// Returns and resets each member's counters.
@@ -372,12 +387,17 @@ impl Simulation {
         tally.datagrams += 1;
         tally.bytes += datagram.len() as u64;
         let Some(to) = self.numbers.get(&to).copied() else { return };
+        self.members[from].tally.unanswered += u64::from(self.members[to].engine.is_none());
         let lost = self.network.loss > 0.0 && self.rng.random_bool(self.network.loss);
         let apart = self.members[from].group != self.members[to].group;
         if lost || apart || self.cut.contains(&(from, to)) {
             return;
         }
-        let delay = self.rng.random_range(self.network.latency.clone());
+        let mut delay = self.rng.random_range(self.network.latency.clone());
+        if self.members[to].engine.is_some() && self.sessions.use_one(from, to, self.now) {
+            self.members[from].tally.handshakes += 1;
+            delay += 2 * self.rng.random_range(self.network.latency.clone());
+        }
         self.sequence += 1;
         let arrive = SimEvent::Arrive { to, from, datagram };
         self.queue.push(Reverse((self.now + delay, self.sequence, arrive)));

@@ -25,8 +25,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use foca::State;
 
 use super::identity::{
-    ANNOUNCE, Generation, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MEMBER, MemberIdentity,
-    has_third, put_identity, state_byte,
+    ANNOUNCE, Generation, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MAX_CLAIMED_GENERATION, MEMBER,
+    MemberIdentity, has_third, put_identity, state_byte,
 };
 use super::roster::{Roster, ShortId, Slot, short_id};
 
@@ -208,8 +208,9 @@ fn decode_swim(
     }))
 }
 
-/// Appends the members that the roster holds, except those in an unknown state. Returns the highest
-/// generation of ours among them. Older generations of ours are dropped: they are obsolete.
+/// Appends the members that the roster holds, except those in an unknown state and those whose
+/// generation only they could claim. Returns the highest generation of ours among them. Older
+/// generations of ours are dropped: they are obsolete.
 fn decode_members(
     mut buf: &[u8],
     roster: &Roster,
@@ -229,7 +230,7 @@ fn decode_members(
         let (node, generation) = (take_short(&mut entry)?, entry.try_get_u32()?);
         let (incarnation, state) = (entry.try_get_u16()?, entry.try_get_u8()?);
         let Some(slot) = roster.slot_of_short(&node) else { continue };
-        if state > state_byte(State::Down) {
+        if state > state_byte(State::Down) || generation > MAX_CLAIMED_GENERATION {
             continue;
         }
         if slot == me.slot {

@@ -1,26 +1,49 @@
-//! Members that have sent to this one directly. Updates go to them rather than to members without a
-//! session. A group that starts together thus does not set up all its sessions in the same second.
-//! Probes and searches make every member a contact in time.
+//! Members that have sent to this one directly. Updates go to the latest of them, because they still
+//! have a session. These are mostly the members that this one probes, and those that probe it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
-use super::FocaEngine;
-use crate::identity::{MemberIdentity, gossip_to, is_gossip};
+use super::probe::RINGS;
+use crate::identity::{Generation, MAX_CLAIMED_GENERATION, MemberIdentity, gossip_to, is_gossip};
 use crate::roster::Slot;
+
+/// Number of members that updates go to, in turn.
+const MAX_RECENT: usize = 2 * RINGS;
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     last_heard: HashMap<Slot, Instant>,
-    turns: Vec<Slot>,
+    /// Members whose generation was above [`MAX_CLAIMED_GENERATION`], because of false claims.
+    above_claims: BTreeSet<Slot>,
+    /// The members that sent last, in any order.
+    recent: Vec<MemberIdentity>,
     turn: usize,
 }
 
 impl Contacts {
-    pub(super) fn on_datagram(&mut self, slot: Slot, now: Instant) {
-        if self.last_heard.insert(slot, now).is_none() {
-            self.turns.push(slot);
+    pub(super) fn on_datagram(&mut self, from: MemberIdentity, now: Instant) {
+        self.last_heard.insert(from.slot, now);
+        if let Some(known) = self.recent.iter_mut().find(|contact| contact.slot == from.slot) {
+            *known = from;
+            return;
         }
+        if self.recent.len() == MAX_RECENT {
+            let heard = |at: &usize| self.last_heard(self.recent[*at].slot);
+            let oldest = (0..MAX_RECENT).min_by_key(heard).unwrap_or_default();
+            self.recent.swap_remove(oldest);
+        }
+        self.recent.push(from);
+    }
+
+    /// Notes the generation that a member has by its own word. Returns true if it has restarted below
+    /// one that nobody can correct: then forget the earlier one.
+    pub(super) fn on_generation(&mut self, slot: Slot, generation: Generation) -> bool {
+        if generation > MAX_CLAIMED_GENERATION {
+            self.above_claims.insert(slot);
+            return false;
+        }
+        self.above_claims.remove(&slot)
     }
 
     pub(super) fn last_heard(&self, slot: Slot) -> Option<Instant> {
@@ -29,27 +52,21 @@ impl Contacts {
 
     pub(super) fn forget(&mut self, slot: Slot) {
         self.last_heard.remove(&slot);
-        self.turns.retain(|contact| *contact != slot);
+        self.above_claims.remove(&slot);
+        self.on_down(slot);
     }
 
-    /// Redirects a packet that only carries updates from a member without contact to the next
-    /// contact.
-    pub(super) fn redirect(
-        &mut self,
-        to: Slot,
-        packet: Vec<u8>,
-        foca: &FocaEngine,
-    ) -> (Slot, Vec<u8>) {
-        if self.turns.is_empty() || self.last_heard.contains_key(&to) || !is_gossip(&packet) {
+    pub(super) fn on_down(&mut self, slot: Slot) {
+        self.recent.retain(|contact| contact.slot != slot);
+    }
+
+    /// Redirects a packet that only carries updates to the next recent contact.
+    pub(super) fn redirect(&mut self, to: Slot, packet: Vec<u8>) -> (Slot, Vec<u8>) {
+        if self.recent.is_empty() || !is_gossip(&packet) {
             return (to, packet);
         }
-        self.turn = (self.turn + 1) % self.turns.len();
-        let contact = self.turns[self.turn];
-        let known: Option<MemberIdentity> =
-            foca.iter_members().map(|member| *member.id()).find(|id| id.slot == contact);
-        match known {
-            Some(id) => (id.slot, gossip_to(packet, id)),
-            None => (to, packet),
-        }
+        self.turn = (self.turn + 1) % self.recent.len();
+        let contact = self.recent[self.turn];
+        (contact.slot, gossip_to(packet, contact))
     }
 }

@@ -114,7 +114,6 @@ impl Engine {
 
     pub(super) fn lower_health(&mut self, now: Instant, steps: u8) {
         self.health.score = (self.health.score + steps).min(MAX_HEALTH_SCORE);
-        self.reconfigure();
         if !self.health.is_decay_scheduled {
             self.health.is_decay_scheduled = true;
             self.timers.add(now + DECAY_INTERVAL, Task::DecayHealth);
@@ -124,7 +123,6 @@ impl Engine {
     pub(super) fn decay_health(&mut self, now: Instant) {
         self.health.is_decay_scheduled = false;
         self.health.score = self.health.score.saturating_sub(1);
-        self.reconfigure();
         if self.health.score > 0 {
             self.health.is_decay_scheduled = true;
             self.timers.add(now + DECAY_INTERVAL, Task::DecayHealth);

@@ -1,14 +1,24 @@
-//! Metadata that members publish about themselves, learned only from the member itself. It is sent
-//! to all when it changes, and requested when a datagram names a newer version than is known.
+//! Metadata that members publish about themselves, learned only from the member itself. It is
+//! requested when a datagram names a newer version than is known. A new address is also sent to all.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
+
+use muster_transport::limits::RateLimiter;
 
 use super::Engine;
 use crate::identity::Generation;
 use crate::outbox::Task;
 use crate::roster::Slot;
 use crate::wire::{self, NodeMeta, Note, Preamble};
+
+/// Maximum burst of changes that one member's metadata makes here, and the interval after which one
+/// more is accepted. Every member writes a changed address to its disk.
+const CHANGE_BURST: u32 = 5;
+const CHANGE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Maximum number of members whose changes are counted: as many as a cluster has.
+const MAX_COUNTED: usize = 10_000;
 
 /// Minimum time between two requests for the same metadata.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,13 +30,27 @@ struct Known {
     requested: Option<Instant>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct MetadataStore {
     own: Option<NodeMeta>,
     own_version: u32,
     known: HashMap<Slot, Known>,
+    changes: RateLimiter<Slot>,
     to_send: VecDeque<Slot>,
     is_scheduled: bool,
+}
+
+impl Default for MetadataStore {
+    fn default() -> Self {
+        Self {
+            own: None,
+            own_version: 0,
+            known: HashMap::new(),
+            changes: RateLimiter::new(CHANGE_BURST, CHANGE_INTERVAL, MAX_COUNTED),
+            to_send: VecDeque::new(),
+            is_scheduled: false,
+        }
+    }
 }
 
 impl MetadataStore {
@@ -42,15 +66,24 @@ impl MetadataStore {
         self.known.get(&slot).and_then(|known| known.meta.clone())
     }
 
-    /// Stores the metadata. Returns true if it is new.
-    pub(super) fn store(&mut self, slot: Slot, preamble: &Preamble, meta: NodeMeta) -> bool {
+    /// Stores the metadata. Returns true if it is new. Metadata that changes too often is not stored
+    /// yet, and requested again later.
+    pub(super) fn store(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        preamble: &Preamble,
+        meta: NodeMeta,
+    ) -> bool {
         let known = self.known.entry(slot).or_default();
         let version = (preamble.generation, preamble.meta_version);
-        let newer = version > known.version;
-        if newer {
-            *known = Known { version, meta: Some(meta), requested: None };
+        let is_newer = version > known.version;
+        let is_change = known.meta.as_ref().is_some_and(|known| *known != meta);
+        if !is_newer || is_change && !self.changes.try_acquire(slot, now) {
+            return false;
         }
-        newer
+        *known = Known { version, meta: Some(meta), requested: None };
+        true
     }
 
     pub(super) fn forget(&mut self, slot: Slot) {
@@ -71,9 +104,9 @@ impl Engine {
         self.metadata.own = Some(meta);
         self.metadata.own_version = self.metadata.own_version.saturating_add(1);
         self.changed = true;
-        // A new address must reach every member: they may have no other way to us. In a large group
-        // the rest is requested by the members that next hear from us.
-        if addresses_changed || self.roster.len() <= self.settings.meta_push_max_members {
+        // Other members may have no other way to this one than its new address. In a large group they
+        // learn it from the registry. The rest is requested by the members that next hear from us.
+        if addresses_changed && self.roster.len() <= self.settings.meta_push_max_members {
             self.metadata.to_send = self.foca.iter_members().map(|m| m.id().slot).collect();
             self.schedule_meta(now);
         }

@@ -1,6 +1,7 @@
 //! Reconnects to members of the roster that are not seen, a few at a time in round-robin order. The
 //! search is fast after a start, after a change and while it finds members; otherwise it slows
-//! down.
+//! down. Members that see each other share it: else ten thousand would dial one that joins or
+//! returns, in the same second.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,20 +10,30 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::Engine;
+use super::probe::first_targets;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
 use crate::roster::{Roster, Slot};
 use crate::settings::Settings;
 
+/// Number of members that search at the full rate. In a larger group each searches less often.
+const SEARCHERS: usize = 32;
+
 #[derive(Debug)]
 pub(super) struct Reconnect {
     missing: BTreeSet<Slot>,
+    /// Members to ask first, the last one before the others: those that this one will probe. It needs
+    /// a session with them anyway.
+    first: Vec<Slot>,
     /// Last slot asked. Starts at random, so that not all members ask the same one first.
     cursor: Slot,
     pause: Duration,
+    /// Factor on a shared pause, 0 to 2, so that not all search at the same moment.
+    phase: f64,
     /// True if a member was found since the last round.
     found_any: bool,
-    is_scheduled: bool,
+    /// Time of the next round.
+    next_round: Option<Instant>,
 }
 
 impl Reconnect {
@@ -33,10 +44,12 @@ impl Reconnect {
         let cursor = rng.random_range(0..=last);
         Self {
             missing,
+            first: first_targets(roster, me),
             cursor,
             pause: settings.reconnect_min_interval,
+            phase: rng.random_range(0.0..2.0),
             found_any: false,
-            is_scheduled: false,
+            next_round: None,
         }
     }
 
@@ -53,6 +66,11 @@ impl Reconnect {
     }
 
     fn next(&mut self) -> Option<Slot> {
+        while let Some(slot) = self.first.pop() {
+            if self.missing.contains(&slot) {
+                return Some(slot);
+            }
+        }
         let after = self.missing.range(self.cursor.saturating_add(1)..).next();
         let next = after.or_else(|| self.missing.first()).copied()?;
         self.cursor = next;
@@ -65,7 +83,7 @@ impl Engine {
     /// round that is already scheduled: two scheduled rounds would both repeat indefinitely.
     pub(super) fn reconnect(&mut self, now: Instant) {
         self.timers.remove_reconnect();
-        self.reconnect.is_scheduled = false;
+        self.reconnect.next_round = None;
         for _ in 0..self.settings.reconnect_fanout.min(self.reconnect.missing.len()) {
             let Some(slot) = self.reconnect.next() else { break };
             let target = self.known(slot).unwrap_or(MemberIdentity { slot, generation: 0 });
@@ -77,14 +95,40 @@ impl Engine {
     pub(super) fn schedule_reconnect(&mut self, now: Instant) {
         if self.reconnect.missing.is_empty() {
             self.reconnect.pause = self.settings.reconnect_min_interval;
-        } else if !self.reconnect.is_scheduled {
-            self.reconnect.is_scheduled = true;
+            self.reconnect.found_any = false;
+        } else if self.reconnect.next_round.is_none() {
+            let mut pause = self.reconnect.pause;
             if std::mem::take(&mut self.reconnect.found_any) {
                 self.reconnect.reset_backoff(&self.settings);
+                pause = self.reconnect.pause;
+            } else if self.seen() > SEARCHERS {
+                let share = u32::try_from(self.seen() / SEARCHERS).unwrap_or(u32::MAX);
+                pause = pause.max(pause.saturating_mul(share).mul_f64(self.reconnect.phase));
             }
-            self.timers.add(now + self.reconnect.pause, Task::Reconnect);
+            self.reconnect.next_round = Some(now + pause);
+            self.timers.add(now + pause, Task::Reconnect);
             let slower = self.reconnect.pause.saturating_mul(2);
             self.reconnect.pause = slower.min(self.settings.reconnect_max_interval);
+        }
+    }
+
+    /// Searches for members that are new in the roster. In a large group they come by themselves.
+    pub(super) fn search_new_members(&mut self, now: Instant) {
+        if self.seen() > SEARCHERS {
+            self.schedule_reconnect(now);
+        } else {
+            self.reconnect(now);
+        }
+    }
+
+    /// Continues the search soon if many are missing and one was found: a partition has healed.
+    pub(super) fn hasten_reconnect(&mut self, now: Instant) {
+        let soon = now + self.settings.reconnect_max_interval;
+        let is_late = self.reconnect.next_round.is_some_and(|at| at > soon);
+        if is_late && self.reconnect.missing.len() > SEARCHERS {
+            self.timers.remove_reconnect();
+            self.reconnect.next_round = None;
+            self.schedule_reconnect(now);
         }
     }
 }

@@ -172,6 +172,67 @@ fn metadata_is_accepted_from_its_owner_only_once_per_version() {
     assert_eq!(b.view(now)[&id(1)].meta, Some(meta(1)));
 }
 
+/// The bug: a compromised worker changed its address many times a second, and every member synced its
+/// directory to disk each time.
+#[test]
+fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
+    let start = Instant::now();
+    let (mut a, mut b) = (engine(1, &[1, 2], start), engine(2, &[1, 2], start));
+    let meta = |n| NodeMeta { config_version: n, ..NodeMeta::default() };
+    let mut changes = 0;
+    for number in 1..=200_u32 {
+        let now = start + Duration::from_millis(100) * number;
+        let before = b.view(now)[&id(1)].meta.clone();
+        a.set_meta(now, &meta(number.into()));
+        run(&mut [(1, &mut a), (2, &mut b)], now, Duration::from_millis(100));
+        changes += usize::from(b.view(now)[&id(1)].meta != before);
+    }
+    assert!((3..=8).contains(&changes), "{changes} changes in 20 s");
+    let later = start + Duration::from_mins(2);
+    run(&mut [(1, &mut a), (2, &mut b)], later, Duration::from_secs(5));
+    assert_eq!(b.view(later)[&id(1)].meta, Some(meta(200)), "the last one arrives");
+}
+
+/// A datagram of a member with one entry about another.
+fn claim(about: u8, generation: Generation, state: foca::State) -> Vec<u8> {
+    let preamble = Preamble { generation: 1, incarnation: 0, to_generation: 1, meta_version: 0 };
+    let mut datagram = wire::encode(&preamble, &Note::Refute).to_vec();
+    datagram[0] = 0x10;
+    datagram.extend([8, 0, 0, 1, 23]); // updates only: one entry of 23 bytes
+    datagram.extend([about; 16]);
+    datagram.extend(generation.to_be_bytes());
+    datagram.extend([0, 0, crate::identity::state_byte(state)]);
+    datagram
+}
+
+/// The bug: one datagram of a compromised worker said that a member was down in the highest
+/// generation. The member could take no higher one and stayed down for every node.
+#[test]
+fn no_claim_of_a_generation_holds_a_member_down() {
+    let mut now = Instant::now();
+    let (mut a, mut b) = (engine(1, &[1, 2, 3], now), engine(2, &[1, 2, 3], now));
+    let settle = |a: &mut Engine, b: &mut Engine, now: &mut Instant| {
+        run(&mut [(1, a), (2, b)], *now, Duration::from_secs(5));
+        *now += Duration::from_secs(5);
+        let seen = (a.view(*now)[&id(2)].state, b.view(*now)[&id(1)].state);
+        assert_eq!(seen, (LivenessState::Alive, LivenessState::Alive));
+    };
+    settle(&mut a, &mut b, &mut now);
+    for generation in [Generation::MAX, Generation::MAX - 1, MAX_CLAIMED_GENERATION] {
+        a.receive(now, id(3), &claim(2, generation, foca::State::Down)).unwrap();
+        b.receive(now, id(3), &claim(2, generation, foca::State::Down)).unwrap();
+        let preamble =
+            Preamble { generation: 1, incarnation: 0, to_generation: generation, meta_version: 0 };
+        b.receive(now, id(3), &wire::encode(&preamble, &Note::Refute)).unwrap();
+        settle(&mut a, &mut b, &mut now);
+    }
+    assert_eq!(b.generation(), MAX_CLAIMED_GENERATION + 1);
+    // It restarts with its start time, which is lower.
+    let mut b = engine(2, &[1, 2, 3], now);
+    settle(&mut a, &mut b, &mut now);
+    assert_eq!(a.view(now)[&id(2)].generation, 1);
+}
+
 #[test]
 fn a_sender_with_an_earlier_generation_is_corrected() {
     let now = Instant::now();

@@ -239,6 +239,56 @@ fn a_large_group_that_has_met_before_notices_a_death() {
     assert_eq!(downs(&mut s), 299);
 }
 
+/// The bug: every member probed every other one in turn, so each had a session with all.
+#[test]
+fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
+    let members = std::env::var("MUSTER_GOSSIP_MEMBERS").map_or(1000, |text| text.parse().unwrap());
+    let mut s = Simulation::new(members, 12, Settings::default(), Instant::now());
+    s.start_with_contacts(SECOND);
+    s.run_for(10 * SECOND);
+    assert_eq!(downs(&mut s), 0);
+    s.run_for(20 * SECOND);
+    let opened: u64 = s.take_tally().iter().map(|member| member.handshakes).sum();
+    assert_eq!(opened, 0, "sessions opened while nothing changes");
+    assert!((0..members).all(|index| s.sessions(index) <= 32));
+    s.kill(7);
+    let took = s.until(20 * SECOND, Simulation::converged).expect("noticed");
+    assert!(took <= 6 * SECOND, "{took:?}");
+    assert_eq!(downs(&mut s), members as u64 - 1, "once by each, no other member");
+}
+
+/// The bug: every member dialled one that was down, every second. In a cluster of 10,000 it would have
+/// had as many handshakes on its return.
+#[test]
+fn members_of_a_large_group_share_the_search_for_one_that_is_down() {
+    let mut s = Simulation::new(500, 13, Settings::default(), Instant::now());
+    s.start_with_contacts(SECOND);
+    s.run_for(5 * SECOND);
+    s.kill(7);
+    s.run_for(30 * SECOND);
+    s.take_tally();
+    s.run_for(10 * SECOND);
+    let searches: u64 = s.take_tally().iter().map(|member| member.unanswered).sum();
+    assert!((100..1500).contains(&searches), "{searches} in 10 s");
+    s.start(7, 2);
+    let took = s.until(20 * SECOND, Simulation::converged).expect("all see all");
+    assert!(took <= 4 * SECOND, "{took:?}");
+}
+
+#[test]
+fn both_halves_of_a_large_group_merge_again() {
+    let mut s = Simulation::new(150, 14, Settings::default(), Instant::now());
+    s.start_with_contacts(SECOND);
+    s.run_for(5 * SECOND);
+    (0..75).for_each(|index| s.set_group(index, 1));
+    let apart = |s: &Simulation| s.running().all(|index| s.engine(index).unwrap().seen() == 74);
+    s.until(60 * SECOND, apart).expect("each half sees itself only");
+    s.run_for(60 * SECOND);
+    s.heal();
+    let took = s.until(60 * SECOND, Simulation::converged).expect("all see all again");
+    assert!(took <= 30 * SECOND, "{took:?}");
+}
+
 /// Regression: the search slowed down although it found members every time. Among 500 members it
 /// took 9.5 s to see the last one.
 #[test]
