@@ -7,7 +7,7 @@ use muster_messages::hello::{self, NodeRole, candidate::State};
 use muster_types::limits::{
     MAX_ADDRESSES, MAX_BIRTH_FIELDS, MAX_FIELD_NAME, MAX_FIELD_VALUE, MAX_HINTS,
 };
-use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role};
+use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role, UnixMillis};
 
 use crate::birth::Founder;
 
@@ -31,6 +31,8 @@ pub struct Candidate {
     pub epoch: u64,
     pub state: CandidateState,
     pub birth_fields: BTreeMap<String, String>,
+    /// Its clock when it sent this; `None` if it did not tell.
+    pub clock: Option<UnixMillis>,
 }
 
 impl Candidate {
@@ -101,6 +103,7 @@ impl Candidate {
             epoch: wire.epoch,
             state,
             birth_fields: wire.birth_fields.into_iter().collect(),
+            clock: (wire.clock_ms != 0).then(|| UnixMillis::from_millis(wire.clock_ms)),
         })
     }
 
@@ -120,6 +123,7 @@ impl Candidate {
             cluster_id,
             waiting_for,
             epoch: self.epoch,
+            clock_ms: self.clock.map_or(0, UnixMillis::as_millis),
         }
     }
 }

@@ -70,7 +70,7 @@ impl<S> Clone for Route<S> {
 }
 
 fn timed_out(what: &str, limit: Duration) -> Unreachable {
-    Unreachable(format!("{what} did not answer within {} s", limit.as_secs()))
+    Unreachable::Failed(format!("{what} did not answer within {} s", limit.as_secs()))
 }
 
 async fn open<N: Network>(
@@ -124,11 +124,14 @@ impl<S: Session> Route<S> {
         if let Some(session) = self.session.as_ref().filter(|session| !session.is_closed()) {
             return Ok(Arc::clone(session));
         }
-        let mut failure = Unreachable(format!("no address of {} is known", self.to.short()));
+        let mut failure =
+            Unreachable::Failed(format!("no address of {} is known", self.to.short()));
         for address in &self.addresses {
             match open(network, *address).await {
                 Ok(session) if identity::node_id(&session.peer()) == self.to => return Ok(session),
-                Ok(_) => failure = Unreachable(format!("another node answers at {address}")),
+                Ok(_) => {
+                    failure = Unreachable::Failed(format!("another node answers at {address}"));
+                }
                 Err(error) => failure = error,
             }
         }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use muster_messages::hello::{self, Admitted, BirthMessage, GreetReply, GreetRequest};
 use muster_pki::identity::Identity;
-use muster_types::{NodeName, PublicKey, Role};
+use muster_types::{FeatureLevel, NodeName, PublicKey, Role, UnixMillis};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -56,7 +56,31 @@ pub struct Settings {
     pub founders: Vec<NodeName>,
     /// The birth fields by path; public values only.
     pub birth_fields: BTreeMap<String, String>,
+    /// Highest feature level of the replicated state that this node supports.
+    pub feature_level: FeatureLevel,
+    /// Reads this machine's wall clock.
+    pub wall_clock: fn() -> UnixMillis,
     pub hook: FailPointHook,
+}
+
+/// The discovery sources.
+#[derive(Debug, Clone)]
+pub struct Discovery {
+    /// Addresses where other nodes may be.
+    pub hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    /// Number of the latest search. The first one, 1, begins at the start; increasing the number
+    /// makes all sources search again.
+    pub searches: watch::Sender<u64>,
+    /// Number of the last search that all sources have answered; `hints` has the answers.
+    pub answered: watch::Receiver<u64>,
+}
+
+impl Discovery {
+    /// Begins a search and returns its number.
+    fn search(&self) -> u64 {
+        self.searches.send_modify(|number| *number += 1);
+        *self.searches.borrow()
+    }
 }
 
 /// The result of formation.
@@ -73,6 +97,9 @@ pub enum Formed {
 pub enum FormationError {
     #[error("cannot store this node's promises")]
     Store(#[from] StoreError),
+    /// The cluster has refused this version. Waiting does not help.
+    #[error("this node cannot join: {0}")]
+    Outdated(String),
 }
 
 /// Reasons why a peer's request was not answered.
@@ -107,10 +134,10 @@ pub fn prepare<N: Network>(
     settings: Settings,
     store: PromiseStore,
     network: N,
-    hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    discovery: Discovery,
 ) -> Result<(Formation, FormationTask<N>), FormationError> {
     let Settings { identity, name, role, mut addresses, token_id, .. } = settings;
-    let Settings { expect, founders, birth_fields, hook, .. } = settings;
+    let Settings { expect, founders, birth_fields, feature_level, wall_clock, hook, .. } = settings;
     let params = BirthParams {
         me: identity.node_id(),
         token_id,
@@ -126,13 +153,14 @@ pub fn prepare<N: Network>(
         epoch: 0,
         state: CandidateState::Fresh,
         birth_fields,
+        clock: None,
     };
     let birth = driver::BirthDriver::new(params, identity, store, hook)?;
     let planner =
         FormationPlanner::new(LocalNode { candidate, expect, founders }, Instant::now().into_std());
     let (requests, inbox) = mpsc::channel(INBOX);
-    let task =
-        FormationTask::new(planner, birth, network, task::Inputs { inbox, hints, addresses });
+    let inputs = task::Inputs { inbox, discovery, addresses, feature_level, wall_clock };
+    let task = FormationTask::new(planner, birth, network, inputs);
     let handle = Formation {
         requests,
         candidate: task.candidate.subscribe(),

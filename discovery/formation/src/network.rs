@@ -7,10 +7,18 @@ use std::net::SocketAddr;
 use muster_messages::hello::{BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest};
 use muster_types::PublicKey;
 
-/// Reason why a peer did not answer; human-readable, with the address.
+/// Reason why a peer could not be reached; human-readable, with the address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Unreachable(pub String);
+pub enum Unreachable {
+    #[error("{0}")]
+    Failed(String),
+    /// It belongs to a cluster of this node's token, but refused the token.
+    #[error("{0}")]
+    TokenRefused(String),
+    /// It is a worker of a cluster of this node's token. These are control-plane nodes.
+    #[error("{why}")]
+    Redirected { why: String, to: Vec<SocketAddr> },
+}
 
 /// Opens sessions with other nodes. Every call ends within a bounded time.
 pub trait Network: Send + Sync + 'static {

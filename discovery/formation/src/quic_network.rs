@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::network::{Network, Session, Unreachable};
 use muster_transport::endpoint::Endpoint;
-use muster_transport::hello::HelloSession;
+use muster_transport::hello::{HelloSession, ProveError};
 use muster_types::text::sanitize;
 
 /// The QUIC endpoint with the token to prove.
@@ -28,7 +28,7 @@ impl QuicNetwork {
 }
 
 fn refused(session: &HelloSession, status: &Status) -> Unreachable {
-    Unreachable(format!("{} answered: {}", session.remote(), sanitize(status.message())))
+    Unreachable::Failed(format!("{} answered: {}", session.remote(), sanitize(status.message())))
 }
 
 impl Network for QuicNetwork {
@@ -36,9 +36,14 @@ impl Network for QuicNetwork {
 
     async fn open(&self, address: SocketAddr) -> Result<HelloSession, Unreachable> {
         let dialled = self.endpoint.dial_hello(address).await;
-        let session = dialled.map_err(|error| Unreachable(error.to_string()))?;
-        let proved = session.prove(&self.token).await;
-        proved.map_err(|error| Unreachable(error.to_string()))?;
+        let session = dialled.map_err(|error| Unreachable::Failed(error.to_string()))?;
+        session.prove(&self.token).await.map_err(|error| match error {
+            ProveError::Refused { .. } => Unreachable::TokenRefused(error.to_string()),
+            ProveError::Redirected { ref to, .. } => {
+                Unreachable::Redirected { why: error.to_string(), to: to.clone() }
+            }
+            _ => Unreachable::Failed(error.to_string()),
+        })?;
         Ok(session)
     }
 }

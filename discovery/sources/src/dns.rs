@@ -1,9 +1,11 @@
-//! Peers listed in DNS: SRV records of `_muster._udp.<domain>` and the addresses of `<domain>`.
+//! Peers listed in DNS: SRV records of `_muster._udp.<domain>` and the addresses of `<domain>`. Host
+//! names of static peers.
 //!
 //! Queries again when the shortest TTL expires, sooner while nothing is found. Answers are bounded
 //! before use. DNS is trusted only for addresses.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,8 @@ const MAX_TARGETS: usize = 32;
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Bounds on a TTL. The lower one prevents floods; the upper one ensures that changes are seen.
 const REFRESH: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(1));
+/// Time for which an answer of the system counts: it has no TTL.
+const SYSTEM_TTL: Duration = Duration::from_secs(30);
 /// Timeouts of one query to one server, and of one complete lookup.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +40,8 @@ pub enum LookupError {
     Name { name: String },
     #[error("no DNS server answered the query for {name}: {reason}")]
     Unanswered { name: String, reason: String },
+    #[error("this machine does not resolve the name {name}: {reason}")]
+    Host { name: String, reason: String },
     #[error("DNS query for {name} timed out after {} s", LOOKUP_TIMEOUT.as_secs())]
     TimedOut { name: String },
     #[error("system DNS configuration is unusable: {reason}; set discovery.dns.servers")]
@@ -75,7 +81,25 @@ impl Resolver {
         Self { servers }
     }
 
-    /// Resolves the addresses of `host`, with `port`; empty if there are none.
+    /// Resolves the name of a machine, as every program on this one does: by `/etc/hosts`, the search
+    /// list and what else `nsswitch.conf(5)` names. Configured servers replace all of that.
+    pub async fn host(&self, host: &str, port: u16) -> Result<LookupAnswer, LookupError> {
+        if !self.servers.is_empty() {
+            return self.addresses(host, port).await;
+        }
+        with_timeout(host, async {
+            let failed = |error: io::Error| LookupError::Host {
+                name: host.to_owned(),
+                reason: error.to_string(),
+            };
+            let mut answer = LookupAnswer::empty();
+            answer.add(tokio::net::lookup_host((host, port)).await.map_err(failed)?, SYSTEM_TTL);
+            Ok(answer)
+        })
+        .await
+    }
+
+    /// Resolves the addresses of `host` in DNS, with `port`; empty if there are none.
     pub async fn addresses(&self, host: &str, port: u16) -> Result<LookupAnswer, LookupError> {
         let name = absolute(host)?;
         with_timeout(host, async {
@@ -220,6 +244,7 @@ pub(super) async fn run(domain: String, port: u16, resolver: Resolver, mut repor
     let mut backoff = Backoff::new();
     let mut was_failing = false;
     loop {
+        let search = reporter.latest_search();
         let (service, plain) =
             tokio::join!(resolver.service(&domain), resolver.addresses(&domain, port));
         let lookup_result = combine(&domain, service, plain);
@@ -235,6 +260,7 @@ pub(super) async fn run(domain: String, port: u16, resolver: Resolver, mut repor
             warn!(%error, retry_in = ?pause, "DNS discovery failed");
         }
         was_failing = failing;
+        reporter.answered = search;
         reporter.report(last.clone(), lookup_result.description, failing).await;
         if reporter.wait(pause).await {
             backoff.reset();

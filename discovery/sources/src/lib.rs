@@ -26,6 +26,9 @@ pub use remembered::RememberedPeer;
 /// Maximum number of addresses per source: bounds the dials that a hostile answer can cause.
 pub const MAX_HINTS_PER_SOURCE: usize = 64;
 
+/// Number of a search for hints that no query can change: they answer every search.
+const ALL_SEARCHES: u64 = u64::MAX;
+
 /// Configuration of the sources.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -35,7 +38,7 @@ pub struct Settings {
     pub own: BTreeSet<SocketAddr>,
     /// Static peers: `host:port`, `address:port`, or either without a port.
     pub static_peers: Vec<String>,
-    /// DNS servers for every lookup; empty means the system's servers.
+    /// DNS servers for every lookup; empty means that the system resolves names.
     pub servers: Vec<SocketAddr>,
     /// The domain that lists the nodes in DNS; `None` disables this source.
     pub domain: Option<String>,
@@ -75,6 +78,8 @@ pub struct SourceState {
     pub description: String,
     /// True if the source could not be queried; the hints are then the last good result.
     pub failing: bool,
+    /// Number of the last search that the hints answer; see [`Sources::searches`].
+    pub answered: u64,
 }
 
 impl fmt::Display for SourceState {
@@ -87,9 +92,10 @@ impl fmt::Display for SourceState {
 #[derive(Debug, Clone)]
 pub struct Sources {
     hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    answered: watch::Receiver<u64>,
     states: watch::Receiver<Arc<BTreeMap<Source, SourceState>>>,
     own: watch::Sender<BTreeSet<SocketAddr>>,
-    refresh: watch::Sender<u64>,
+    searches: watch::Sender<u64>,
     remember: mpsc::Sender<Vec<RememberedPeer>>,
 }
 
@@ -99,9 +105,10 @@ pub struct SourcesTask {
     settings: Settings,
     stop: CancellationToken,
     hints: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
+    answered: watch::Sender<u64>,
     states: watch::Sender<Arc<BTreeMap<Source, SourceState>>>,
     own: watch::Receiver<BTreeSet<SocketAddr>>,
-    refresh: watch::Receiver<u64>,
+    searches: watch::Receiver<u64>,
     remember: mpsc::Receiver<Vec<RememberedPeer>>,
 }
 
@@ -111,18 +118,21 @@ impl Sources {
         let (hints, hints_seen) = watch::channel(Arc::default());
         let (states, states_seen) = watch::channel(Arc::default());
         let (own, own_seen) = watch::channel(settings.own.clone());
-        let (refresh, refresh_requested) = watch::channel(0);
+        let (answered, answered_seen) = watch::channel(0);
+        let (searches, searches_requested) = watch::channel(1);
         let (remember, to_remember) = mpsc::channel(4);
         let task = SourcesTask {
             settings,
             stop,
             hints,
+            answered,
             states,
             own: own_seen,
-            refresh: refresh_requested,
+            searches: searches_requested,
             remember: to_remember,
         };
-        (Self { hints: hints_seen, states: states_seen, own, refresh, remember }, task)
+        let (hints, answered, states) = (hints_seen, answered_seen, states_seen);
+        (Self { hints, answered, states, own, searches, remember }, task)
     }
 
     /// All addresses to dial now, without this node's own.
@@ -145,9 +155,16 @@ impl Sources {
         self.own.send_replace(own);
     }
 
-    /// Makes all sources query immediately instead of at the next interval.
-    pub fn refresh(&self) {
-        self.refresh.send_modify(|count| *count = count.wrapping_add(1));
+    /// Number of the latest search. The first one, 1, begins at the start. Increasing the number makes
+    /// all sources query immediately instead of at the next interval.
+    pub fn searches(&self) -> watch::Sender<u64> {
+        self.searches.clone()
+    }
+
+    /// Number of the last search that every source has answered, or failed to answer. All hints from
+    /// it are published before the number.
+    pub fn answered(&self) -> watch::Receiver<u64> {
+        self.answered.clone()
     }
 
     /// Replaces the peers on disk for the next start. Written asynchronously: a power cut may lose
@@ -160,12 +177,17 @@ impl Sources {
 impl SourcesTask {
     /// Runs every source until `stop`.
     pub async fn run(self) {
-        let Self { settings, stop, hints, states, mut own, refresh, remember } = self;
+        let Self { settings, stop, hints, answered, states, mut own, searches, remember } = self;
         let (reports, mut inbox) = mpsc::channel(16);
         let mut tasks = JoinSet::new();
-        let reporter =
-            |source| Reporter { source, reports: reports.clone(), refresh: refresh.clone() };
+        let reporter = |source| Reporter {
+            source,
+            reports: reports.clone(),
+            searches: searches.clone(),
+            answered: 0,
+        };
         spawn_sources(&mut tasks, &settings, remember, reporter);
+        let enabled = tasks.len();
         let mut known: BTreeMap<Source, SourceState> = BTreeMap::new();
         loop {
             tokio::select! {
@@ -188,6 +210,10 @@ impl SourcesTask {
                 }
                 differs
             });
+            if known.len() == enabled {
+                let all = known.values().map(|state| state.answered).min();
+                answered.send_if_modified(|old| std::mem::replace(old, all.unwrap_or(0)) != *old);
+            }
         }
         tasks.shutdown().await;
     }
@@ -245,33 +271,38 @@ fn is_dialable(address: &SocketAddr) -> bool {
 struct Reporter {
     source: Source,
     reports: mpsc::Sender<SourceState>,
-    refresh: watch::Receiver<u64>,
+    searches: watch::Receiver<u64>,
+    /// Number of the last search that the next report answers.
+    answered: u64,
 }
 
 impl Reporter {
     /// Replaces the report of this source.
     async fn report(&self, hints: BTreeSet<SocketAddr>, description: String, failing: bool) {
+        let Self { source, answered, .. } = *self;
+        let state = SourceState { source, hints, description, failing, answered };
         // The task outlives its sources: a failed send means that the task is ending.
-        self.reports
-            .send(SourceState { source: self.source, hints, description, failing })
-            .await
-            .ok();
+        self.reports.send(state).await.ok();
     }
 
-    /// Waits for `pause` or for a refresh request; returns true for the latter. Cancel safe.
+    /// Number of the latest search, which a query that begins now will answer.
+    fn latest_search(&mut self) -> u64 {
+        *self.searches.borrow_and_update()
+    }
+
+    /// Waits for `pause` or for a new search; returns true for the latter. Cancel safe.
     async fn wait(&mut self, pause: Duration) -> bool {
         tokio::select! {
             biased;
-            refresh_requested = self.refresh_requested() => refresh_requested,
+            () = self.next_search() => true,
             () = tokio::time::sleep(pause) => false,
         }
     }
 
-    /// Waits for a refresh request; never returns once all handles were dropped. Cancel safe.
-    async fn refresh_requested(&mut self) -> bool {
-        if self.refresh.changed().await.is_err() {
+    /// Waits for a new search; never returns once all handles were dropped. Cancel safe.
+    async fn next_search(&mut self) {
+        if self.searches.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        true
     }
 }

@@ -9,9 +9,15 @@
 //! cache. If that instance announces itself within the same second, the library never reports it.
 //! This happens when all nodes of a link are restarted at once. So this module browses again
 //! periodically, which makes the library report its whole cache.
+//!
+//! A responder does not repeat a multicast answer within one second (RFC 6762 section 6). So a node
+//! that has just started may hear other new nodes, which announce themselves, a second before those
+//! that have been there for long. `SEARCH_TIME` allows for that.
+//!
 //! (The library briefly joins the multicast group on every interface before the selection applies;
 //! it sends no mDNS message there.)
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
@@ -33,16 +39,26 @@ use super::{MAX_HINTS_PER_SOURCE, Reporter};
 pub const SERVICE: &str = "_muster._udp.local.";
 /// Version of the announcement format (TXT key `v`).
 const VERSION: &str = "1";
-/// Maximum number of instances: more than any link should have, few enough to keep in memory.
+/// Maximum number of instances to keep: more than any link should have, few enough for memory.
 const MAX_INSTANCES: usize = 256;
 /// Delay after a failure of the library.
 const RETRY: Duration = Duration::from_secs(5);
-/// Delay before browsing again after the start and after the link has come up. It doubles each
-/// time, up to the maximum.
+/// Time after which every responder on the link has been heard, by RFC 6762: up to 120 ms before the
+/// first query (section 5.2), one second in which a responder may not repeat its answer (section 6) and
+/// after which the query is repeated, and up to 120 ms before the answer (section 6).
+const ANSWER_TIME: Duration = Duration::from_millis(1240);
+/// Duration of a search: the library reports its whole cache at the end of [`ANSWER_TIME`].
+const SEARCH_TIME: Duration = Duration::from_millis(1300);
+/// Delay before browsing again after a search. It doubles each time, up to the maximum.
 const MIN_BROWSE_DELAY: Duration = Duration::from_secs(2);
 const MAX_BROWSE_DELAY: Duration = Duration::from_mins(2);
+/// Maximum number of multicast groups, and so of interfaces, that one IPv4 socket can join.
+const MEMBERSHIP_LIMIT: &str = "/proc/sys/net/ipv4/igmp_max_memberships";
 /// Interval at which the library polls interfaces: a link may come up after the node.
 const INTERFACES_EVERY_SECONDS: u32 = 2;
+
+/// Returns true if an address is to be announced on its interface, given by name.
+pub type InterfaceFilter = dyn Fn(&str, IpAddr) -> bool + Send + Sync;
 
 /// Settings of the announcement.
 #[derive(Clone)]
@@ -51,8 +67,10 @@ pub struct Settings {
     pub me: NodeId,
     /// The public id of the token the cluster is founded with.
     pub token_id: String,
-    /// Selects the addresses to announce, on their interfaces only.
-    pub address_filter: Arc<dyn Fn(IpAddr) -> bool + Send + Sync>,
+    /// Selects the addresses to announce, by interface and address. mDNS uses only their interfaces.
+    pub interface_filter: Arc<InterfaceFilter>,
+    /// Address of the interface that matters most, if the kernel does not allow all of them.
+    pub main_address: Option<IpAddr>,
 }
 
 impl fmt::Debug for Settings {
@@ -73,6 +91,7 @@ pub(super) async fn run(settings: Settings, port: u16, mut reporter: Reporter) {
     loop {
         if let Err(error) = run_once(&settings, port, &mut reporter).await {
             warn!(%error, retry_in = ?RETRY, "mDNS failed");
+            reporter.answered = reporter.latest_search();
             reporter.report(BTreeSet::new(), format!("mDNS failed: {error}"), true).await;
         }
         reporter.wait(RETRY).await;
@@ -89,10 +108,24 @@ async fn run_once(
     let interfaces = library.daemon.monitor()?;
     let mut events = library.browse()?;
     let mut link = LinkState::new(&settings.token_id, settings.me);
+    link.omitted = omitted_interfaces(settings);
+    if let Some(omitted) = &link.omitted {
+        warn!(omitted, "mDNS does not use all interfaces");
+    }
     let mut backoff = BrowseBackoff::new();
     let mut next_browse = Instant::now() + backoff.next();
+    let mut search = Some((reporter.latest_search(), Instant::now() + SEARCH_TIME));
     reporter.report(BTreeSet::new(), link.description(), false).await;
     loop {
+        let search_end = async {
+            match search {
+                Some((number, end)) => {
+                    sleep_until(end).await;
+                    number
+                }
+                None => std::future::pending().await,
+            }
+        };
         let changed = tokio::select! {
             biased;
             event = events.recv_async() => {
@@ -107,9 +140,10 @@ async fn run_once(
                 }
                 false
             }
-            _ = reporter.refresh_requested() => {
+            () = reporter.next_search() => {
                 backoff = BrowseBackoff::new();
                 next_browse = Instant::now();
+                search = Some((reporter.latest_search(), Instant::now() + SEARCH_TIME));
                 false
             }
             () = sleep_until(next_browse) => {
@@ -122,6 +156,11 @@ async fn run_once(
                 }
                 changed
             }
+            number = search_end => {
+                search = None;
+                reporter.answered = number;
+                true
+            }
         };
         if changed {
             reporter.report(link.hints(), link.description(), false).await;
@@ -129,17 +168,36 @@ async fn run_once(
     }
 }
 
-/// Delays between browse requests: each twice as long as the previous one.
+/// Describes the interfaces on which the kernel does not let one socket listen for multicast; `None` if
+/// there are none.
+fn omitted_interfaces(settings: &Settings) -> Option<String> {
+    let limit = std::fs::read_to_string(MEMBERSHIP_LIMIT).ok()?.trim().parse::<usize>().ok()?;
+    let interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
+    let selected = interfaces.filter(|one| (settings.interface_filter)(&one.name, one.ip()));
+    let selected: BTreeSet<_> = selected.map(|one| one.index).collect();
+    (selected.len() > limit).then(|| {
+        format!(
+            "{} of {} interfaces are not used, by the kernel's limit igmp_max_memberships; set \
+             machine.network.subnets to choose them",
+            selected.len() - limit,
+            selected.len()
+        )
+    })
+}
+
+/// Delays between browse requests: the first one ends a search, then each is twice as long as the
+/// previous one.
 struct BrowseBackoff(Duration);
 
 impl BrowseBackoff {
     fn new() -> Self {
-        Self(MIN_BROWSE_DELAY)
+        Self(ANSWER_TIME)
     }
 
     fn next(&mut self) -> Duration {
         let pause = self.0;
-        self.0 = (pause * 2).min(MAX_BROWSE_DELAY);
+        let is_first = pause < MIN_BROWSE_DELAY;
+        self.0 = if is_first { MIN_BROWSE_DELAY } else { (pause * 2).min(MAX_BROWSE_DELAY) };
         pause
     }
 }
@@ -159,9 +217,10 @@ impl Drop for Library {
 impl Library {
     /// Starts the library. Nothing is sent before the first [`Library::browse`].
     fn start(settings: &Settings, port: u16) -> Result<Self, mdns_sd::Error> {
-        let address_filter = Arc::clone(&settings.address_filter);
-        let here =
-            IfKind::Predicate(IfPredicate::new(move |interface| address_filter(interface.ip())));
+        let filter = Arc::clone(&settings.interface_filter);
+        let here = IfKind::Predicate(IfPredicate::new(move |interface| {
+            filter(&interface.name, interface.ip())
+        }));
         let short = settings.me.short();
         let host = format!("muster-{short}.local.");
         let txt = [("v", VERSION.to_owned()), ("t", token_tag(&settings.token_id))];
@@ -173,6 +232,9 @@ impl Library {
         me.set_requires_probe(false);
         let library = Self { daemon: ServiceDaemon::new()?, me };
         library.daemon.disable_interface(IfKind::All)?;
+        if let Some(address) = settings.main_address {
+            library.daemon.enable_interface(address)?;
+        }
         library.daemon.enable_interface(here)?;
         library.daemon.set_ip_check_interval(INTERFACES_EVERY_SECONDS)?;
         Ok(library)
@@ -187,12 +249,24 @@ impl Library {
     }
 }
 
-/// Instances announced on the link.
+/// Instances announced on the link. A neighbour can announce any number of them, so the latest ones
+/// take precedence: a node is dialled when it speaks, and then remembered by formation.
 struct LinkState {
     token_tag: String,
     me: String,
-    instances: BTreeMap<String, BTreeSet<SocketAddr>>,
+    instances: BTreeMap<String, Instance>,
     foreign: BTreeSet<String>,
+    /// Number of announcements so far.
+    announcements: u64,
+    /// Interfaces that mDNS does not use although it should, in words.
+    omitted: Option<String>,
+}
+
+/// A node with this node's token.
+struct Instance {
+    addresses: BTreeSet<SocketAddr>,
+    /// Number of its latest announcement.
+    latest: u64,
 }
 
 impl LinkState {
@@ -202,6 +276,8 @@ impl LinkState {
             me: format!("{}.{SERVICE}", me.short()),
             instances: BTreeMap::new(),
             foreign: BTreeSet::new(),
+            announcements: 0,
+            omitted: None,
         }
     }
 
@@ -218,16 +294,15 @@ impl LinkState {
 
     fn resolved(&mut self, service: &ResolvedService) -> bool {
         let name = service.get_fullname().to_owned();
-        let known = self.instances.contains_key(&name) || self.foreign.contains(&name);
-        let full = self.instances.len() + self.foreign.len() >= MAX_INSTANCES;
-        if name == self.me || (full && !known) {
+        if name == self.me {
             return false;
         }
         let ours = service.get_property_val_str("v") == Some(VERSION)
             && service.get_property_val_str("t") == Some(self.token_tag.as_str());
         if !ours {
             debug!(name, "another cluster on this link");
-            return self.foreign.insert(name.clone()) | self.instances.remove(&name).is_some();
+            let is_new = self.foreign.len() < MAX_INSTANCES && self.foreign.insert(name.clone());
+            return is_new | self.instances.remove(&name).is_some();
         }
         let addresses: BTreeSet<_> = service
             .get_addresses()
@@ -237,21 +312,42 @@ impl LinkState {
             .collect();
         self.foreign.remove(&name);
         debug!(name, ?addresses, "mDNS peer found");
-        self.instances.insert(name, addresses.clone()) != Some(addresses)
+        self.announced(name, addresses)
     }
 
+    /// Records the addresses of an instance, in place of the oldest one if there are too many.
+    fn announced(&mut self, name: String, addresses: BTreeSet<SocketAddr>) -> bool {
+        self.announcements += 1;
+        if self.instances.len() >= MAX_INSTANCES && !self.instances.contains_key(&name) {
+            let oldest = self.instances.iter().min_by_key(|(_, instance)| instance.latest);
+            let oldest = oldest.map(|(name, _)| name.clone());
+            oldest.and_then(|oldest| self.instances.remove(&oldest));
+        }
+        let instance = Instance { addresses, latest: self.announcements };
+        let addresses = instance.addresses.clone();
+        let before = self.instances.insert(name, instance);
+        before.is_none_or(|before| before.addresses != addresses)
+    }
+
+    /// Returns the addresses of the latest instances, one of each first.
     fn hints(&self) -> BTreeSet<SocketAddr> {
-        self.instances.values().flatten().copied().take(MAX_HINTS_PER_SOURCE).collect()
+        let mut latest: Vec<_> = self.instances.values().collect();
+        latest.sort_by_key(|instance| Reverse(instance.latest));
+        let nth = |n| latest.iter().filter_map(move |instance| instance.addresses.iter().nth(n));
+        let most = latest.iter().map(|instance| instance.addresses.len()).max().unwrap_or(0);
+        (0..most).flat_map(nth).copied().take(MAX_HINTS_PER_SOURCE).collect()
     }
 
     fn description(&self) -> String {
-        match (self.instances.len(), self.foreign.len()) {
+        let found = match (self.instances.len(), self.foreign.len()) {
             (0, 0) => "no other node announces itself on this link".to_owned(),
             (0, foreign) => {
                 format!("only nodes with another token on this link ({foreign})")
             }
             (nodes, _) => format!("{nodes} nodes on this link"),
-        }
+        };
+        let omitted = self.omitted.as_ref().map(|omitted| format!("; {omitted}"));
+        found + &omitted.unwrap_or_default()
     }
 }
 

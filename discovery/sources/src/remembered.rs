@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
-use super::{MAX_HINTS_PER_SOURCE, Reporter};
+use super::{ALL_SEARCHES, MAX_HINTS_PER_SOURCE, Reporter};
 use muster_files::{PRIVATE_MODE, replace};
 
 /// Format of the file that this build writes, and the newest it reads.
@@ -106,9 +106,15 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Returns the peers, control-plane nodes first, so that a limit omits workers.
+fn control_plane_first(peers: &[RememberedPeer]) -> impl Iterator<Item = &RememberedPeer> {
+    let of = move |role| peers.iter().filter(move |peer| peer.role == role);
+    of(Role::ControlPlane).chain(of(Role::Worker))
+}
+
 /// Encodes the file for `peers`.
 fn encode(peers: &[RememberedPeer]) -> serde_json::Result<Vec<u8>> {
-    let mut peers: Vec<RememberedPeer> = peers.iter().take(MAX_PEERS).cloned().collect();
+    let mut peers: Vec<_> = control_plane_first(peers).take(MAX_PEERS).cloned().collect();
     for peer in &mut peers {
         peer.addresses.truncate(MAX_ADDRESSES);
     }
@@ -138,13 +144,14 @@ fn load(path: &Path) -> (Vec<RememberedPeer>, Option<ReadError>) {
 /// Reports the remembered peers and writes updates until the task is aborted.
 pub(super) async fn run(
     path: PathBuf,
-    reporter: Reporter,
+    mut reporter: Reporter,
     mut inbox: mpsc::Receiver<Vec<RememberedPeer>>,
 ) {
     let file = path.clone();
     let (mut peers, error) = blocking(move || load(&file)).await.unwrap_or_default();
     let is_newer = matches!(error, Some(ReadError::Newer { .. }));
     let mut problem = error.map(|error| error.to_string());
+    reporter.answered = ALL_SEARCHES;
     loop {
         let description = match &problem {
             Some(text) => text.clone(),
@@ -153,6 +160,7 @@ pub(super) async fn run(
         };
         reporter.report(hints(&peers), description, problem.is_some()).await;
         let Some(latest) = inbox.recv().await else { return std::future::pending().await };
+        let latest: Vec<_> = control_plane_first(&latest).take(MAX_PEERS).cloned().collect();
         if is_newer || latest == peers && problem.is_none() {
             continue;
         }
@@ -175,7 +183,9 @@ pub(super) async fn run(
 /// Returns the addresses, one of each peer first, so that the limit never omits a peer in favour of
 /// another's many addresses.
 fn hints(peers: &[RememberedPeer]) -> BTreeSet<SocketAddr> {
-    let nth = |n: usize| peers.iter().filter_map(move |peer| peer.addresses.get(n)).copied();
+    let nth = |n: usize| {
+        control_plane_first(peers).filter_map(move |peer| peer.addresses.get(n)).copied()
+    };
     let mut hints = BTreeSet::new();
     for address in (0..MAX_ADDRESSES).flat_map(nth) {
         if hints.len() == MAX_HINTS_PER_SOURCE {
@@ -254,6 +264,25 @@ mod tests {
         assert!(kept.iter().all(|peer| peer.addresses.len() == MAX_ADDRESSES));
         fs::write(&path, vec![b' '; usize::try_from(MAX_BYTES).unwrap() + 1]).unwrap();
         assert!(matches!(read(&path), Err(ReadError::Size { .. })));
+    }
+
+    #[test]
+    fn of_ten_thousand_peers_the_control_plane_is_remembered() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("peers.json");
+        let longest: SocketAddr =
+            format!("[{}%4294967295]:65535", ["ffff"; 8].join(":")).parse().unwrap();
+        let largest = |n: u32| RememberedPeer {
+            id: NodeId::from_bytes([7; 32]),
+            name: format!("{n:0>63}").parse().unwrap(),
+            role: if n < 9_997 { Role::Worker } else { Role::ControlPlane },
+            addresses: vec![longest; MAX_ADDRESSES],
+        };
+        let peers: Vec<_> = (0..10_000).map(largest).collect();
+        write(&path, &peers).unwrap();
+        let kept = read(&path).unwrap();
+        assert_eq!(kept.len(), MAX_PEERS);
+        assert_eq!(kept[..3], peers[9_997..]);
     }
 
     #[test]

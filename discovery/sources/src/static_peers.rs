@@ -1,4 +1,5 @@
-//! Static peers from the config: addresses directly, host names through DNS.
+//! Static peers from the config: addresses directly, host names as this machine
+//! resolves them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +9,7 @@ use std::time::Duration;
 use muster_types::number::parse_digits;
 
 use super::dns::{Backoff, Resolver};
-use super::{MAX_HINTS_PER_SOURCE, Reporter};
+use super::{ALL_SEARCHES, MAX_HINTS_PER_SOURCE, Reporter};
 
 /// An entry of `discovery.static`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +98,9 @@ pub(super) async fn run(texts: Vec<String>, port: u16, resolver: Resolver, mut r
         Some(error) => error.to_string(),
         None => format!("{} addresses", addresses.len()),
     };
+    if names.is_empty() {
+        reporter.answered = ALL_SEARCHES;
+    }
     reporter.report(addresses.clone(), description, invalid.is_some()).await;
     if names.is_empty() {
         return std::future::pending().await;
@@ -104,6 +108,7 @@ pub(super) async fn run(texts: Vec<String>, port: u16, resolver: Resolver, mut r
     let mut backoff = Backoff::new();
     let mut known = vec![BTreeSet::new(); names.len()];
     loop {
+        let search = reporter.latest_search();
         let round = look_up(&names, &resolver, &mut known).await;
         let hints: BTreeSet<_> = addresses.iter().chain(known.iter().flatten()).copied().collect();
         let pause = match round.problem {
@@ -111,6 +116,7 @@ pub(super) async fn run(texts: Vec<String>, port: u16, resolver: Resolver, mut r
             Some(_) => backoff.on_empty(),
         };
         let description = round.problem.unwrap_or_else(|| format!("{} addresses", hints.len()));
+        reporter.answered = search;
         reporter.report(hints, description, round.failing).await;
         if reporter.wait(pause).await {
             backoff.reset();
@@ -132,7 +138,7 @@ async fn look_up(
 ) -> LookupRound {
     let mut round = LookupRound { ttl: Duration::MAX, problem: None, failing: false };
     for ((name, port), known) in names.iter().zip(known) {
-        match resolver.addresses(name, *port).await {
+        match resolver.host(name, *port).await {
             Ok(answer) => {
                 if answer.addresses.is_empty() {
                     round.problem.get_or_insert_with(|| format!("no address for {name}"));

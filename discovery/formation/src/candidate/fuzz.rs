@@ -30,6 +30,7 @@ fn hello() {
         cluster_id: Vec::new(),
         waiting_for: "2 more nodes".to_owned(),
         epoch: 1,
+        clock_ms: 1_900_000_000_000,
     };
     let peer = Hint {
         node_id: vec![1; 32],
@@ -39,7 +40,7 @@ fn hello() {
     let prove = ProveRequest { token_id: "abcdefghij".to_owned(), proof: vec![1; 32] };
     let seeds = [
         kind(0, &GreetRequest { candidate: Some(me.clone()), peers: vec![peer] }),
-        kind(1, &JoinRequest { candidate: Some(me) }),
+        kind(1, &JoinRequest { candidate: Some(me), feature_level: 1 }),
         kind(2, &prove),
     ];
     let key = PublicKey::from_bytes([1; 32]);
@@ -82,7 +83,7 @@ fn candidate(key: PublicKey, wire: Option<WireCandidate>) -> Verdict {
         Err(error) => refused(error),
         Ok(candidate) => {
             let said = candidate.to_wire("nothing".to_owned());
-            let join = JoinRequest { candidate: Some(said.clone()) };
+            let join = JoinRequest { candidate: Some(said.clone()), feature_level: 1 };
             if let Err(status) = validate::join(&join) {
                 panic!("our encoding of a candidate is rejected: {}", status.message());
             }

@@ -2,24 +2,30 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use muster_types::NodeId;
 
-use super::{
-    ADDRESS_GRACE, FormationPlanner, GREET_INTERVAL, MAX_DIALLED_ADDRESSES, PEER_TTL, REDIAL_DELAY,
-};
+use super::{FormationPlanner, GREET_INTERVAL, MAX_DIALLED_ADDRESSES, PEER_TTL, REDIAL_DELAY};
+
+/// Time for which an address is kept that only a peer names.
+const PEER_HINT_TTL: Duration = Duration::from_secs(3);
+
+/// Time after which a dial under way counts as lost when a search begins: its packets may have been
+/// sent before the link came up, and QUIC repeats them ever more rarely.
+const STALE_DIAL: Duration = Duration::from_millis(500);
 
 /// State of one address to dial.
 #[derive(Debug, Clone)]
 pub(super) struct AddressState {
-    /// Time when it was first seen.
-    pub(super) since: Instant,
     /// Time of the next dial.
     pub(super) next: Instant,
-    is_busy: bool,
+    /// Start of the dial under way.
+    dialled: Option<Instant>,
     /// True while a hint source names it.
     is_hinted: bool,
+    /// Time when an authenticated peer last named it.
+    named_by_peer: Option<Instant>,
     /// The node that answers there or announces the address; `None` if unknown.
     pub(super) node: Option<NodeId>,
     failure: Option<String>,
@@ -31,9 +37,13 @@ impl AddressState {
     /// Dials again immediately: the node there has just restarted. Packets sent before are lost,
     /// including those of a dial that is still under way.
     pub(super) fn dial_now(&mut self, now: Instant) {
-        self.is_busy = false;
+        self.dialled = None;
         self.next = now;
         self.failures = 0;
+    }
+
+    fn is_busy(&self) -> bool {
+        self.dialled.is_some()
     }
 }
 
@@ -44,6 +54,10 @@ impl FormationPlanner {
             entry.is_hinted = hints.contains(address);
         }
         for address in hints {
+            let is_full = self.addresses.len() >= MAX_DIALLED_ADDRESSES / 2;
+            if is_full && !self.addresses.contains_key(address) {
+                continue;
+            }
             if let Some(entry) = self.entry(*address, now) {
                 entry.is_hinted = true;
             }
@@ -52,8 +66,8 @@ impl FormationPlanner {
         let peers = &self.peers;
         self.addresses.retain(|_, entry| {
             entry.is_hinted
-                || entry.is_busy
-                || now.saturating_duration_since(entry.since) < ADDRESS_GRACE
+                || entry.is_busy()
+                || entry.named_by_peer.is_some_and(|at| now < at + PEER_HINT_TTL)
                 || entry.node.is_some_and(|node| peers.contains_key(&node))
         });
     }
@@ -61,8 +75,26 @@ impl FormationPlanner {
     /// Adds addresses that an authenticated peer announces for other nodes.
     pub fn on_peer_hints(&mut self, addresses: &[SocketAddr], now: Instant) {
         for address in addresses {
-            self.entry(*address, now);
+            if let Some(entry) = self.entry(*address, now) {
+                entry.named_by_peer = Some(now);
+            }
         }
+    }
+
+    /// Dials all addresses that have not answered, except where a dial has just begun.
+    pub(super) fn dial_unknown(&mut self, now: Instant) {
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < STALE_DIAL;
+        for entry in self.addresses.values_mut().filter(|entry| entry.node.is_none()) {
+            if !entry.dialled.is_some_and(is_recent) {
+                entry.dial_now(now);
+            }
+        }
+    }
+
+    /// An address that has not answered.
+    pub(super) fn unknown_address(&self) -> Option<SocketAddr> {
+        let mut unknown = self.addresses.iter().filter(|(_, entry)| entry.node.is_none());
+        unknown.next().map(|(address, _)| *address)
     }
 
     pub(super) fn entry(&mut self, address: SocketAddr, now: Instant) -> Option<&mut AddressState> {
@@ -74,10 +106,10 @@ impl FormationPlanner {
             return None;
         }
         Some(self.addresses.entry(address).or_insert(AddressState {
-            since: now,
             next: now,
-            is_busy: false,
+            dialled: None,
             is_hinted: false,
+            named_by_peer: None,
             node: None,
             failure: None,
             failures: 0,
@@ -89,7 +121,7 @@ impl FormationPlanner {
             entry.node = Some(id);
             entry.failure = None;
             entry.failures = 0;
-            entry.is_busy = false;
+            entry.dialled = None;
             entry.next = now + GREET_INTERVAL;
         }
     }
@@ -97,7 +129,7 @@ impl FormationPlanner {
     /// Records a failed dial: no answer, or a peer that does not hold the token.
     pub fn on_dial_failed(&mut self, address: SocketAddr, why: String, now: Instant) {
         if let Some(entry) = self.addresses.get_mut(&address) {
-            entry.is_busy = false;
+            entry.dialled = None;
             entry.failure = Some(why);
             entry.next = now + REDIAL_DELAY * (1 << entry.failures.min(2));
             entry.failures = entry.failures.saturating_add(1);
@@ -114,7 +146,7 @@ impl FormationPlanner {
     pub fn take_due(&mut self, now: Instant) -> Vec<SocketAddr> {
         let mut due = Vec::new();
         let mut busy_nodes: BTreeSet<NodeId> =
-            self.addresses.values().filter(|p| p.is_busy).filter_map(|p| p.node).collect();
+            self.addresses.values().filter(|p| p.is_busy()).filter_map(|p| p.node).collect();
         let recent: BTreeSet<NodeId> = self
             .peers
             .iter()
@@ -124,10 +156,10 @@ impl FormationPlanner {
         for (address, entry) in &mut self.addresses {
             let is_spared =
                 entry.node.is_some_and(|node| recent.contains(&node) || busy_nodes.contains(&node));
-            if entry.is_busy || now < entry.next || is_spared {
+            if entry.is_busy() || now < entry.next || is_spared {
                 continue;
             }
-            entry.is_busy = true;
+            entry.dialled = Some(now);
             busy_nodes.extend(entry.node);
             due.push(*address);
         }
@@ -140,10 +172,10 @@ impl FormationPlanner {
             let peer = entry.node.and_then(|node| self.peers.get(&node));
             peer.and_then(|peer| peer.last_reached).map(|at| at + GREET_INTERVAL)
         };
-        let is_busy = |node| self.addresses.values().any(|p| p.is_busy && p.node == Some(node));
+        let is_busy = |node| self.addresses.values().any(|p| p.is_busy() && p.node == Some(node));
         self.addresses
             .values()
-            .filter(|entry| !entry.is_busy && !entry.node.is_some_and(is_busy))
+            .filter(|entry| !entry.is_busy() && !entry.node.is_some_and(is_busy))
             .map(|entry| reached(entry).map_or(entry.next, |at| at.max(entry.next)))
             .min()
     }

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use muster_types::{NodeId, NodeName, Role};
+use muster_types::{NodeId, Role};
 
 use super::{
-    ADDRESS_GRACE, Action, BOUND_PEER_GRACE, DISCOVERY_DELAY, DISCOVERY_DELAY_ALONE,
-    FormationPlanner, LocalNode, PEER_TTL, Peer, RANK_DELAY, STABLE_TIME,
+    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, LocalNode, PEER_TTL, Peer, RANK_DELAY,
+    STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Founder};
 use crate::candidate::{Candidate, CandidateState};
@@ -19,7 +19,7 @@ impl FormationPlanner {
         let decision = self.decide_inner(record, now);
         self.next_decision_at = match &decision {
             Action::Wait { until, .. } => *until,
-            Action::Propose(_) | Action::Join(_) => None,
+            Action::Propose(_) | Action::Join(_) | Action::Search => None,
         };
         decision
     }
@@ -30,8 +30,8 @@ impl FormationPlanner {
     }
 
     fn decide_inner(&mut self, record: &BirthRecord, now: Instant) -> Action {
-        if let Some(duplicate) = self.duplicate_identity(now) {
-            return wait(duplicate, None);
+        if let Some(obstacle) = self.duplicate_identity(now).or_else(|| self.unset_clock()) {
+            return wait(obstacle, None);
         }
         let members = self.members(record, now);
         if !members.is_empty() {
@@ -43,12 +43,47 @@ impl FormationPlanner {
             return wait(reason, None);
         }
         if self.own.candidate.role == Role::Worker {
-            return wait(format!("a cluster to join{}", self.unreachable_addresses()), None);
+            let again = self.living_cluster(now);
+            let cluster = || format!("a cluster to join{}", self.unreachable_addresses());
+            return wait(again.unwrap_or_else(cluster), None);
         }
-        if let Some(reason) = self.config_difference(now).or_else(|| self.name_conflict(now)) {
+        if self.is_search_due(now) {
+            return Action::Search;
+        }
+        let obstacle = self.birth_obstacle(now);
+        let obstacle = obstacle.or_else(|| self.config_difference(now));
+        let conflict = obstacle.or_else(|| self.name_conflict(now));
+        if let Some(reason) = conflict.or_else(|| self.address_conflict(now)) {
             return wait(reason, None);
         }
         self.select_founders(now)
+    }
+
+    /// Returns the reason why this node takes part in no birth now, whichever node proposes it.
+    pub fn birth_obstacle(&self, now: Instant) -> Option<String> {
+        self.duplicate_identity(now)
+            .or_else(|| self.living_cluster(now))
+            .or_else(|| self.unset_clock())
+            .or_else(|| self.clock_difference(now))
+            .or_else(|| self.too_many_candidates(now))
+    }
+
+    /// With twice as many candidates as founders, two disjoint sets of them could each found a cluster.
+    fn too_many_candidates(&self, now: Instant) -> Option<String> {
+        let LocalNode { expect, founders, .. } = &self.own;
+        let is_candidate = |(_, peer): &(&NodeId, &Peer)| {
+            let is_member = matches!(peer.candidate.state, CandidateState::Member(_));
+            peer.candidate.role == Role::ControlPlane && !is_member
+        };
+        let found = 1 + self.present(now).filter(is_candidate).count();
+        let (limit, is_named) = (2 * expect, !founders.is_empty());
+        (found >= limit && !is_named).then(|| {
+            format!(
+                "{} of {found} control-plane machines to be stopped until the cluster exists: {limit} \
+                 or more (2 x cluster.expect) could found two clusters; or set cluster.founders on all",
+                found + 1 - limit
+            )
+        })
     }
 
     /// Members of a cluster that this node may join. Control-plane nodes come first, since workers
@@ -112,18 +147,33 @@ impl FormationPlanner {
         })
     }
 
+    /// Two machines that announce the same address first, such as that of a bridge: the others would
+    /// reach one of them, and each of the two itself.
+    fn address_conflict(&self, now: Instant) -> Option<String> {
+        let peers = self.present(now).map(|(_, peer)| &peer.candidate);
+        let mut owners = BTreeMap::new();
+        std::iter::once(&self.own.candidate).chain(peers).find_map(|candidate| {
+            let address = candidate.addresses.first()?;
+            let other = owners.insert(address, &candidate.name)?;
+            Some(format!(
+                "an address each: {other} and {} both announce {address}; set machine.network.subnets \
+                 on all nodes to the subnet that connects them",
+                candidate.name
+            ))
+        })
+    }
+
     /// Selects the founders to propose, or returns what is missing.
     fn select_founders(&mut self, now: Instant) -> Action {
         let LocalNode { candidate: own, expect, founders } = &self.own;
-        let is_meant = |name: &NodeName| founders.is_empty() || founders.contains(name);
-        if !is_meant(&own.name) {
+        if !self.own.may_found(&own.name) {
             return wait(format!("the founders {} to found the cluster", list(founders)), None);
         }
         let reached = |peer: &Peer| peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
         let mut candidates = vec![own];
         for (_, peer) in self.present(now) {
             let candidate = &peer.candidate;
-            let fits = candidate.role == Role::ControlPlane && is_meant(&candidate.name);
+            let fits = candidate.role == Role::ControlPlane && self.own.may_found(&candidate.name);
             if fits && candidate.state == CandidateState::Fresh && reached(peer) {
                 candidates.push(candidate);
             }
@@ -159,30 +209,25 @@ impl FormationPlanner {
             return wait(format!("the cluster that {names} are founding"), None);
         };
         let is_named = !self.own.founders.is_empty();
-        let discovery_delay =
-            if self.own.expect == 1 && !is_named { DISCOVERY_DELAY_ALONE } else { DISCOVERY_DELAY };
+        let alone_delay =
+            if self.own.expect == 1 && !is_named { ALONE_DELAY } else { Duration::ZERO };
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-        let mut until = (self.started + discovery_delay)
+        let mut until = (self.started + alone_delay)
             .max(self.selection.1 + STABLE_TIME)
+            .max(self.search_ended(now).unwrap_or(now))
             .max(self.not_before);
         let as_founders = if founders.len() == 1 { "the founder" } else { "founders" };
         let mut reason = format!("{} to propose {names} as {as_founders}", founders[0].name);
-        if !is_named {
-            let unknown = self.addresses.iter().filter(|(_, entry)| entry.node.is_none());
-            if let Some((address, entry)) = unknown.max_by_key(|(_, entry)| entry.since)
-                && until < entry.since + ADDRESS_GRACE
-                && now < entry.since + ADDRESS_GRACE
-            {
-                until = entry.since + ADDRESS_GRACE;
-                reason = format!("{address} to answer: it may belong to a cluster already");
-            }
-            let bound = self.present(now).filter_map(|(_, peer)| Some((peer, peer.bound_since?)));
-            if let Some((peer, since)) = bound.max_by_key(|(_, since)| *since)
-                && until < since + BOUND_PEER_GRACE
-            {
-                until = since + BOUND_PEER_GRACE;
-                reason = format!("the birth that {} takes part in", peer.candidate.name);
-            }
+        if let Some((pending, at)) = self.pending_search(now) {
+            (reason, until) = (pending, until.max(at));
+        }
+        let bound = self.present(now).filter_map(|(_, peer)| Some((peer, peer.bound_since?)));
+        if !is_named
+            && let Some((peer, since)) = bound.max_by_key(|(_, since)| *since)
+            && until < since + BOUND_PEER_GRACE
+        {
+            until = since + BOUND_PEER_GRACE;
+            reason = format!("the birth that {} takes part in", peer.candidate.name);
         }
         until += RANK_DELAY * rank;
         if now < until { wait(reason, Some(until)) } else { Action::Propose(founders) }

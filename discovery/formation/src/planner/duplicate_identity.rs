@@ -3,8 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use muster_types::limits::MAX_ADDRESSES;
-
 use super::{FormationPlanner, PEER_TTL};
 use crate::candidate::{Candidate, CandidateState};
 
@@ -25,10 +23,9 @@ impl FormationPlanner {
         let own = &self.own.candidate;
         let is_own = candidate.id() == own.id();
         let known = if is_own {
-            // This node's own description does not change while it looks for a cluster.
-            let at = &own.addresses[..own.addresses.len().min(MAX_ADDRESSES)];
-            let is_other = own.name != candidate.name
-                || !at.is_empty() && at != candidate.addresses.as_slice();
+            // This node's addresses may have changed since it sent this description to itself.
+            let shares = own.addresses.iter().any(|address| candidate.addresses.contains(address));
+            let is_other = own.name != candidate.name || !own.addresses.is_empty() && !shares;
             Some(own).filter(|_| is_other)
         } else {
             // A peer that restarts elsewhere this quickly is accepted at its next message.

@@ -1,13 +1,17 @@
 //! Known peers and addresses of a node without a cluster, and the decisions that follow. Pure: the
 //! time is an argument.
 //!
-//! A peer counts as a candidate only while this node reaches it. An address that has not answered
-//! is *unknown*, not *absent*: it delays a proposal for [`ADDRESS_GRACE`] after it was first seen, and no
-//! longer. If the config names the founders, unknown addresses do not matter.
+//! A peer counts as a candidate only while this node reaches it. An address that has not answered is
+//! *unknown*, not *absent*: it may belong to a member of a living cluster. So a [`search`] precedes
+//! every birth.
 
 mod addresses;
+mod clocks;
 mod decide;
 mod duplicate_identity;
+#[cfg(test)]
+mod late_members;
+pub mod search;
 #[cfg(test)]
 mod tests;
 
@@ -15,22 +19,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use muster_types::{ClusterId, NodeId, NodeName, Role};
+use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 
 use super::candidate::{Candidate, CandidateState};
 use crate::birth::Founder;
 
-/// Delay after the start before the first proposal, so that every source has been polled once.
-pub const DISCOVERY_DELAY: Duration = Duration::from_millis(300);
-
-/// [`DISCOVERY_DELAY`] of a node that would found alone: longer, since no other node has to agree.
-pub const DISCOVERY_DELAY_ALONE: Duration = Duration::from_millis(1500);
+/// Delay after the start before a node founds alone, since no other node has to agree.
+pub const ALONE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Time for which the set of founders must have been stable.
 pub const STABLE_TIME: Duration = Duration::from_millis(100);
-
-/// Maximum time for which an address that does not answer delays a proposal.
-pub const ADDRESS_GRACE: Duration = Duration::from_secs(3);
 
 /// Maximum time for which a peer bound by another birth delays a proposal without it.
 pub const BOUND_PEER_GRACE: Duration = Duration::from_secs(10);
@@ -48,8 +46,9 @@ pub const GREET_INTERVAL: Duration = Duration::from_millis(500);
 /// this.
 pub const REDIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of addresses to dial, from all sources.
-pub const MAX_DIALLED_ADDRESSES: usize = 512;
+/// Maximum number of addresses to dial. The discovery sources, which anyone on the link can fill, get
+/// at most half of them.
+pub const MAX_DIALLED_ADDRESSES: usize = 1024;
 
 /// Maximum number of known peers.
 pub const MAX_PEERS: usize = 512;
@@ -76,9 +75,18 @@ pub struct LocalNode {
     pub founders: Vec<NodeName>,
 }
 
+impl LocalNode {
+    /// Returns true if the config allows a machine of this name to be a founder.
+    fn may_found(&self, name: &NodeName) -> bool {
+        self.founders.is_empty() || self.founders.contains(name)
+    }
+}
+
 /// The next step of formation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
+    /// Begin a search of all sources; then decide again.
+    Search,
     /// Propose these founders, sorted by node id.
     Propose(Vec<Founder>),
     /// Request admission from these members.
@@ -91,6 +99,8 @@ pub enum Action {
 #[derive(Debug)]
 pub struct FormationPlanner {
     own: LocalNode,
+    /// This machine's wall clock.
+    clock: Option<UnixMillis>,
     started: Instant,
     addresses: BTreeMap<SocketAddr, addresses::AddressState>,
     peers: BTreeMap<NodeId, Peer>,
@@ -100,6 +110,10 @@ pub struct FormationPlanner {
     selection: (Vec<(NodeId, u64)>, Instant),
     /// No proposal before this time; set after an abandoned birth.
     not_before: Instant,
+    /// The latest search for a living cluster.
+    search: search::Search,
+    /// The last news of a living cluster for this token.
+    living_cluster: Option<search::LivingCluster>,
     /// Two machines seen with the same identity.
     duplicate_identity: Option<duplicate_identity::DuplicateIdentity>,
     /// Time at which to decide again.
@@ -110,12 +124,15 @@ impl FormationPlanner {
     pub fn new(own: LocalNode, now: Instant) -> Self {
         Self {
             own,
+            clock: None,
             started: now,
             addresses: BTreeMap::new(),
             peers: BTreeMap::new(),
             self_addresses: BTreeSet::new(),
             selection: (Vec::new(), now),
             not_before: now,
+            search: search::Search::first(now),
+            living_cluster: None,
             duplicate_identity: None,
             next_decision_at: None,
         }
@@ -173,6 +190,7 @@ impl FormationPlanner {
         let known = self.peers.get(&id);
         let is_new =
             known.is_none_or(|known| now.saturating_duration_since(known.last_seen) >= PEER_TTL);
+        self.search_after_news(&candidate, is_new, now);
         for address in addresses.into_iter().chain(via) {
             let Some(entry) = self.entry(address, now) else { continue };
             if *entry.node.get_or_insert(id) == id && is_new {
@@ -191,6 +209,11 @@ impl FormationPlanner {
         let reached = via.map(|_| now).or(before.and_then(|before| before.last_reached));
         self.peers
             .insert(id, Peer { candidate, last_seen: now, last_reached: reached, bound_since });
+    }
+
+    /// Updates this machine's wall clock. Called before each decision.
+    pub fn on_clock(&mut self, clock: UnixMillis) {
+        self.clock = Some(clock);
     }
 
     /// Updates this node's own addresses.

@@ -4,27 +4,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use muster_types::{ClusterId, PublicKey, Role};
+use muster_types::{ClusterId, PublicKey, Role, UnixMillis};
 
 use super::duplicate_identity::DUPLICATE_TTL;
+use super::search::{CLUSTER_TTL, SEARCH_TIMEOUT, SEARCH_TTL};
 use super::{
-    ADDRESS_GRACE, Action, BOUND_PEER_GRACE, DISCOVERY_DELAY, DISCOVERY_DELAY_ALONE,
-    FormationPlanner, LocalNode, PEER_TTL, RANK_DELAY, STABLE_TIME,
+    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, GREET_INTERVAL, LocalNode,
+    MAX_DIALLED_ADDRESSES, PEER_TTL, RANK_DELAY, STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Commitment};
 use crate::candidate::{Candidate, CandidateState};
+
+mod wrong_machine;
+
+/// Time from the start until the other machines are reached.
+const MET: Duration = Duration::from_millis(300);
 
 /// One millisecond before `moment`.
 fn before(moment: Duration) -> Duration {
     moment.saturating_sub(Duration::from_millis(1))
 }
 
-fn address(n: usize) -> SocketAddr {
+pub(super) fn address(n: usize) -> SocketAddr {
     format!("192.0.2.{n}:50000").parse().unwrap()
 }
 
 /// Candidates sorted by node id.
-fn candidates(count: usize) -> Vec<Candidate> {
+pub(super) fn candidates(count: usize) -> Vec<Candidate> {
     let candidate = |n: usize| Candidate {
         public_key: PublicKey::from_bytes([u8::try_from(n).unwrap() + 1; 32]),
         name: "x".parse().unwrap(),
@@ -33,6 +39,7 @@ fn candidates(count: usize) -> Vec<Candidate> {
         epoch: 0,
         state: CandidateState::Fresh,
         birth_fields: BTreeMap::new(),
+        clock: None,
     };
     let mut candidates: Vec<_> = (0..count).map(candidate).collect();
     candidates.sort_by_key(Candidate::id);
@@ -47,14 +54,18 @@ struct Scenario {
     planner: FormationPlanner,
     start: Instant,
     all: Vec<Candidate>,
+    searches: u64,
 }
 
 impl Scenario {
-    /// A scenario of machine `me` among `count` machines, with three founders.
+    /// A scenario of machine `me` among `count` machines, with three founders. All sources answer at
+    /// once.
     fn of(me: usize, count: usize) -> Self {
         let (start, all) = (Instant::now(), candidates(count));
         let own = LocalNode { candidate: all[me].clone(), expect: 3, founders: Vec::new() };
-        Self { planner: FormationPlanner::new(own, start), start, all }
+        let mut planner = FormationPlanner::new(own, start);
+        planner.on_search_answered(u64::MAX);
+        Self { planner, start, all, searches: 1 }
     }
 
     fn reaches(&mut self, others: &[usize], after: Duration) {
@@ -64,8 +75,25 @@ impl Scenario {
         }
     }
 
+    /// Greets these machines until `to`, as often as a node does.
+    fn greets(&mut self, others: &[usize], from: Duration, to: Duration) {
+        let mut at = from;
+        while at < to {
+            self.reaches(others, at);
+            at += GREET_INTERVAL;
+        }
+        self.reaches(others, to);
+    }
+
     fn decide(&mut self, after: Duration) -> Action {
-        self.planner.decide(&BirthRecord::NEW, self.start + after)
+        let now = self.start + after;
+        let action = self.planner.decide(&BirthRecord::NEW, now);
+        if action != Action::Search {
+            return action;
+        }
+        self.searches += 1;
+        self.planner.on_search_started(self.searches, now);
+        self.planner.decide(&BirthRecord::NEW, now)
     }
 
     fn waits(&mut self, after: Duration) -> String {
@@ -87,85 +115,198 @@ impl Scenario {
 #[test]
 fn the_lowest_of_the_lowest_three_proposes_once_their_number_is_stable() {
     let mut scenario = Scenario::of(0, 5);
-    scenario.reaches(&[4, 2, 3], DISCOVERY_DELAY);
-    assert_eq!(scenario.waits(DISCOVERY_DELAY), "m0 to propose m0, m2, m3 as founders");
-    scenario.reaches(&[1], before(DISCOVERY_DELAY + STABLE_TIME));
-    scenario.waits(DISCOVERY_DELAY + STABLE_TIME);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + STABLE_TIME * 2), ["m0", "m1", "m2"]);
+    scenario.reaches(&[4, 2, 3], MET);
+    assert_eq!(scenario.waits(MET), "m0 to propose m0, m2, m3 as founders");
+    scenario.reaches(&[1], before(MET + STABLE_TIME));
+    scenario.waits(MET + STABLE_TIME);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME * 2), ["m0", "m1", "m2"]);
 }
 
 #[test]
 fn a_node_outside_the_lowest_three_waits_for_their_cluster() {
     let mut scenario = Scenario::of(3, 4);
-    scenario.reaches(&[0, 1, 2], DISCOVERY_DELAY);
-    assert_eq!(
-        scenario.waits(DISCOVERY_DELAY + STABLE_TIME),
-        "the cluster that m0, m1, m2 are founding"
-    );
+    scenario.reaches(&[0, 1, 2], MET);
+    assert_eq!(scenario.waits(MET + STABLE_TIME), "the cluster that m0, m1, m2 are founding");
 }
 
 #[test]
 fn the_second_proposes_when_the_first_does_not() {
     let mut scenario = Scenario::of(1, 3);
-    scenario.reaches(&[0, 2], DISCOVERY_DELAY);
-    scenario.waits(DISCOVERY_DELAY);
+    scenario.reaches(&[0, 2], MET);
+    scenario.waits(MET);
     scenario.reaches(&[0, 2], RANK_DELAY);
-    scenario.waits(before(DISCOVERY_DELAY + STABLE_TIME + RANK_DELAY));
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + STABLE_TIME + RANK_DELAY), ["m0", "m1", "m2"]);
+    scenario.waits(before(MET + STABLE_TIME + RANK_DELAY));
+    assert_eq!(scenario.proposes(MET + STABLE_TIME + RANK_DELAY), ["m0", "m1", "m2"]);
 }
 
 #[test]
 fn a_peer_that_greets_us_is_no_candidate_until_we_reach_it() {
     let mut scenario = Scenario::of(0, 3);
-    scenario.reaches(&[1], DISCOVERY_DELAY);
+    scenario.reaches(&[1], MET);
     let other = scenario.all[2].clone();
-    scenario.planner.on_peer(other, None, scenario.start + DISCOVERY_DELAY);
-    assert!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME).starts_with("1 more of 3 founders"));
+    scenario.planner.on_peer(other, None, scenario.start + MET);
+    assert!(scenario.waits(MET + STABLE_TIME).starts_with("1 more of 3 founders"));
+}
+
+/// The bug: each address that a neighbour made up delayed a birth by its own three seconds, so that one
+/// new address every few seconds delayed it indefinitely.
+#[test]
+fn unknown_addresses_delay_a_birth_until_the_search_ends_however_many_appear() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.reaches(&[1, 2], MET);
+    scenario.planner.on_hints(&BTreeSet::from([address(9)]), scenario.start + MET);
+    assert!(scenario.waits(MET).contains("192.0.2.9:50000 to answer"));
+    let mut last = MET;
+    for n in 10..12 {
+        let at = last + Duration::from_secs(1);
+        scenario.greets(&[1, 2], last, at);
+        last = at;
+        scenario.planner.on_hints(&BTreeSet::from([address(n)]), scenario.start + at);
+        assert!(scenario.waits(at).contains("to answer"));
+    }
+    let end = MET + SEARCH_TIMEOUT;
+    scenario.greets(&[1, 2], last, end);
+    scenario.waits(before(end));
+    scenario.planner.on_hints(&BTreeSet::from([address(20)]), scenario.start + end);
+    assert_eq!(scenario.proposes(end).len(), 3);
 }
 
 #[test]
-fn an_unknown_address_holds_back_for_its_grace_only() {
+fn a_source_that_does_not_answer_delays_a_birth_until_the_search_ends() {
     let mut scenario = Scenario::of(0, 3);
-    scenario.planner.on_hints(&BTreeSet::from([address(9)]), scenario.start);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
-    scenario.planner.on_dial_failed(
-        address(9),
-        "cannot dial 192.0.2.9:50000: no answer".to_owned(),
-        scenario.start + DISCOVERY_DELAY,
-    );
-    assert!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME).contains("192.0.2.9"));
-    scenario.waits(before(ADDRESS_GRACE));
-    scenario.reaches(&[1, 2], ADDRESS_GRACE);
-    assert_eq!(scenario.proposes(ADDRESS_GRACE).len(), 3);
+    scenario.planner.on_search_answered(1);
+    scenario.reaches(&[1, 2], MET);
+    assert_eq!(scenario.waits(MET), "the search for an existing cluster to end");
+    let end = MET + SEARCH_TIMEOUT;
+    scenario.greets(&[1, 2], MET, end);
+    scenario.waits(before(end));
+    assert_eq!(scenario.proposes(end).len(), 3);
+}
+
+/// The set of founders was complete for long, but something else prevented the birth.
+#[test]
+fn an_old_search_is_repeated_before_a_birth() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.all[2].name = scenario.all[1].name.clone();
+    scenario.greets(&[1, 2], MET, MET + SEARCH_TTL);
+    scenario.waits(MET);
+    let searches = scenario.searches;
+    scenario.waits(before(MET + SEARCH_TTL));
+    assert_eq!(scenario.searches, searches);
+    scenario.waits(MET + SEARCH_TTL);
+    assert_eq!(scenario.searches, searches + 1);
+}
+
+#[test]
+fn made_up_hints_leave_room_for_the_addresses_of_candidates() {
+    let mut scenario = Scenario::of(0, 3);
+    let made_up = |n: usize| SocketAddr::from(([10, 0, 0, 1], u16::try_from(n + 1).unwrap()));
+    for change in 0..10 {
+        let hints = (0..256).map(|n| made_up(change * 256 + n)).collect();
+        scenario.planner.on_hints(&hints, scenario.start);
+        assert!(!scenario.planner.take_due(scenario.start).is_empty() || change > 1);
+    }
+    scenario.planner.on_peer(scenario.all[1].clone(), None, scenario.start);
+    assert_eq!(scenario.planner.take_due(scenario.start), [address(1)]);
+    assert!(scenario.planner.addresses.len() <= MAX_DIALLED_ADDRESSES / 2 + 1);
 }
 
 #[test]
 fn a_peer_bound_by_another_birth_holds_back_longer() {
     let mut scenario = Scenario::of(0, 4);
     scenario.all[3].state = CandidateState::Bound;
-    scenario.reaches(&[1, 2, 3], DISCOVERY_DELAY);
-    assert_eq!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME), "the birth that m3 takes part in");
-    scenario.reaches(&[1, 2, 3], DISCOVERY_DELAY + BOUND_PEER_GRACE);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + BOUND_PEER_GRACE).len(), 3);
+    scenario.reaches(&[1, 2, 3], MET);
+    assert_eq!(scenario.waits(MET + STABLE_TIME), "the birth that m3 takes part in");
+    scenario.greets(&[1, 2, 3], MET, MET + BOUND_PEER_GRACE);
+    assert_eq!(scenario.proposes(MET + BOUND_PEER_GRACE).len(), 3);
 }
 
 #[test]
 fn a_member_is_joined_by_all_but_those_of_another_cluster() {
     let mut scenario = Scenario::of(0, 4);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
+    scenario.reaches(&[1, 2], MET);
     scenario.all[3].state = CandidateState::Member(ClusterId::from_bytes([7; 32]));
-    scenario.reaches(&[3], DISCOVERY_DELAY);
+    scenario.reaches(&[3], MET);
     let id = scenario.all[3].id();
-    assert_eq!(scenario.decide(DISCOVERY_DELAY + STABLE_TIME), Action::Join(vec![id]));
+    assert_eq!(scenario.decide(MET + STABLE_TIME), Action::Join(vec![id]));
     let elsewhere =
         BirthRecord { epoch: 1, commitment: Commitment::Joined(ClusterId::from_bytes([8; 32])) };
-    let decision =
-        scenario.planner.decide(&elsewhere, scenario.start + DISCOVERY_DELAY + STABLE_TIME);
+    let decision = scenario.planner.decide(&elsewhere, scenario.start + MET + STABLE_TIME);
     assert!(matches!(decision, Action::Wait { .. }), "{decision:?}");
-    // A member that has gone does not delay the birth.
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY + PEER_TTL);
-    scenario.waits(DISCOVERY_DELAY + PEER_TTL);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + PEER_TTL + STABLE_TIME).len(), 3);
+}
+
+/// The bug: three seconds after the last message of the only member, such as during its restart, the
+/// machines that waited for admission founded another cluster.
+#[test]
+fn a_cluster_that_was_there_recently_prevents_a_birth() {
+    let mut scenario = Scenario::of(0, 4);
+    scenario.all[3].state = CandidateState::Member(ClusterId::from_bytes([7; 32]));
+    scenario.reaches(&[1, 2, 3], MET);
+    let gone = MET + CLUSTER_TTL;
+    scenario.greets(&[1, 2], MET, gone);
+    for after in [MET + PEER_TTL, before(gone)] {
+        let waits = scenario.waits(after);
+        assert!(
+            waits.contains("which m3 belongs to") && waits.contains("restart musterd"),
+            "{waits}"
+        );
+        assert!(scenario.planner.birth_obstacle(scenario.start + after).is_some());
+    }
+    scenario.waits(gone);
+    assert_eq!(scenario.proposes(gone + STABLE_TIME).len(), 3);
+}
+
+#[test]
+fn a_worker_that_names_its_control_plane_prevents_a_birth_and_the_control_plane_is_dialled() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.reaches(&[1, 2], MET);
+    let now = scenario.start + MET;
+    scenario.planner.on_redirected("a worker answers".to_owned(), &[address(9)], now);
+    assert!(scenario.planner.take_due(now).contains(&address(9)));
+    scenario.greets(&[1, 2], MET, MET + SEARCH_TIMEOUT);
+    let waits = scenario.waits(MET + SEARCH_TIMEOUT);
+    assert_eq!(waits, "a control-plane node to answer: a worker answers");
+}
+
+/// The bug: machines whose token had been revoked founded a cluster next to the one that refused them.
+#[test]
+fn a_member_that_refuses_the_token_prevents_a_birth() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.reaches(&[1, 2], MET);
+    scenario.planner.on_token_refused("it was revoked".to_owned(), scenario.start + MET);
+    scenario.greets(&[1, 2], MET, MET + SEARCH_TIMEOUT);
+    assert_eq!(scenario.waits(MET + SEARCH_TIMEOUT), "a valid token: it was revoked");
+}
+
+/// Six machines of which three are founders: any three could found a cluster, and the others another.
+#[test]
+fn twice_as_many_candidates_as_founders_wait_and_report_the_rule() {
+    let mut scenario = Scenario::of(0, 7);
+    scenario.all[6].role = Role::Worker;
+    scenario.reaches(&[1, 2, 3, 4, 6], MET);
+    scenario.waits(MET);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
+    scenario.reaches(&[5], MET + STABLE_TIME);
+    assert_eq!(
+        scenario.waits(MET + STABLE_TIME),
+        "1 of 6 control-plane machines to be stopped until the cluster exists: 6 or more (2 x \
+         cluster.expect) could found two clusters; or set cluster.founders on all"
+    );
+    scenario.planner.own.founders = ["m0", "m1", "m2"].map(|name| name.parse().unwrap()).into();
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
+}
+
+/// The sixth identity is that of a machine that was wiped and has returned; the old one is silent.
+#[test]
+fn a_wiped_machine_counts_once() {
+    let mut scenario = Scenario::of(0, 6);
+    scenario.reaches(&[1, 2, 3, 4], MET);
+    let back = MET + PEER_TTL;
+    scenario.all[5].name = scenario.all[4].name.clone();
+    scenario.greets(&[1, 2, 3], MET, back);
+    scenario.reaches(&[5], back);
+    scenario.waits(back);
+    assert_eq!(scenario.proposes(back + STABLE_TIME).len(), 3);
 }
 
 /// A worker has no etcd to restore, so it does not get the snapshot that all founders get.
@@ -177,20 +318,20 @@ fn fields_that_a_worker_omits_do_not_prevent_a_birth() {
     }
     scenario.planner.own.candidate = scenario.all[0].clone();
     scenario.all[3].role = Role::Worker;
-    scenario.reaches(&[1, 2, 3], DISCOVERY_DELAY);
-    scenario.waits(DISCOVERY_DELAY);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + STABLE_TIME).len(), 3);
+    scenario.reaches(&[1, 2, 3], MET);
+    scenario.waits(MET);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
     scenario.all[3].birth_fields.insert("cluster.clusterName".to_owned(), "other".to_owned());
-    scenario.reaches(&[1, 2, 3], DISCOVERY_DELAY + STABLE_TIME);
-    assert!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME).contains("cluster.clusterName"));
+    scenario.reaches(&[1, 2, 3], MET + STABLE_TIME);
+    assert!(scenario.waits(MET + STABLE_TIME).contains("cluster.clusterName"));
 }
 
 #[test]
 fn two_nodes_of_one_name_found_nothing() {
     let mut scenario = Scenario::of(0, 3);
     scenario.all[2].name = scenario.all[1].name.clone();
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
-    assert!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME).contains("are both called m1"));
+    scenario.reaches(&[1, 2], MET);
+    assert!(scenario.waits(MET + STABLE_TIME).contains("are both called m1"));
 }
 
 #[test]
@@ -198,24 +339,23 @@ fn no_node_founds_alone_before_a_longer_discovery() {
     let mut scenario = Scenario::of(0, 1);
     scenario.planner.own.expect = 1;
     scenario.waits(STABLE_TIME);
-    scenario.waits(before(DISCOVERY_DELAY_ALONE));
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY_ALONE), ["m0"]);
+    scenario.waits(before(ALONE_DELAY));
+    assert_eq!(scenario.proposes(ALONE_DELAY), ["m0"]);
 }
 
 #[test]
 fn after_an_abandoned_birth_all_peers_are_greeted_again() {
     let mut scenario = Scenario::of(0, 3);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
-    scenario.waits(DISCOVERY_DELAY);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + STABLE_TIME).len(), 3);
+    scenario.reaches(&[1, 2], MET);
+    scenario.waits(MET);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
     let pause = STABLE_TIME * 3;
-    scenario.planner.start_epoch(1, pause, scenario.start + DISCOVERY_DELAY * 2);
-    scenario.waits(DISCOVERY_DELAY * 2 + pause);
+    scenario.planner.start_epoch(1, pause, scenario.start + MET * 2);
+    scenario.waits(MET * 2 + pause);
     scenario.all[1].epoch = 4;
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY * 3 + pause);
-    scenario.waits(DISCOVERY_DELAY * 3 + pause);
-    let Action::Propose(founders) = scenario.decide(DISCOVERY_DELAY * 3 + pause + STABLE_TIME)
-    else {
+    scenario.reaches(&[1, 2], MET * 3 + pause);
+    scenario.waits(MET * 3 + pause);
+    let Action::Propose(founders) = scenario.decide(MET * 3 + pause + STABLE_TIME) else {
         panic!()
     };
     assert_eq!(founders.iter().map(|founder| founder.epoch).collect::<Vec<_>>(), [1, 4, 0]);
@@ -271,12 +411,12 @@ fn a_copy_of_this_nodes_disk_keeps_it_from_founding_and_joining() {
     scenario.planner.on_hints(&BTreeSet::from([address(9)]), scenario.start);
     assert_eq!(scenario.planner.take_due(scenario.start), [address(9)]);
     scenario.planner.on_peer(copy, Some(address(9)), scenario.start);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
-    let waits = scenario.waits(DISCOVERY_DELAY + STABLE_TIME);
+    scenario.reaches(&[1, 2], MET);
+    let waits = scenario.waits(MET + STABLE_TIME);
     assert!(waits.starts_with("m0 (192.0.2.0:50000) and m0 (192.0.2.9:50000)"), "{waits}");
     scenario.all[3].state = CandidateState::Member(ClusterId::from_bytes([7; 32]));
-    scenario.reaches(&[3], DISCOVERY_DELAY + STABLE_TIME);
-    assert_eq!(scenario.waits(DISCOVERY_DELAY + STABLE_TIME), waits);
+    scenario.reaches(&[3], MET + STABLE_TIME);
+    assert_eq!(scenario.waits(MET + STABLE_TIME), waits);
     // The address is dialled again, and the duplicate is dropped once the copy is gone.
     assert!(scenario.planner.take_due(scenario.start + PEER_TTL).contains(&address(9)));
     scenario.reaches(&[3], DUPLICATE_TTL);
@@ -286,19 +426,19 @@ fn a_copy_of_this_nodes_disk_keeps_it_from_founding_and_joining() {
 #[test]
 fn two_others_with_one_identity_keep_this_node_from_founding() {
     let mut scenario = Scenario::of(0, 4);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
+    scenario.reaches(&[1, 2], MET);
     scenario.all[2] = Candidate { addresses: vec![address(9)], ..scenario.all[2].clone() };
-    scenario.reaches(&[2], DISCOVERY_DELAY + STABLE_TIME);
-    let waits = scenario.waits(DISCOVERY_DELAY + STABLE_TIME);
+    scenario.reaches(&[2], MET + STABLE_TIME);
+    let waits = scenario.waits(MET + STABLE_TIME);
     assert!(waits.starts_with("m2 (192.0.2.2:50000) and m2 (192.0.2.9:50000)"), "{waits}");
 }
 
 #[test]
 fn a_peer_that_returns_elsewhere_is_no_duplicate() {
     let mut scenario = Scenario::of(0, 3);
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY);
+    scenario.reaches(&[1, 2], MET);
     scenario.all[2].addresses = vec![address(9)];
-    scenario.reaches(&[1, 2], DISCOVERY_DELAY + PEER_TTL);
-    scenario.waits(DISCOVERY_DELAY + PEER_TTL);
-    assert_eq!(scenario.proposes(DISCOVERY_DELAY + PEER_TTL + STABLE_TIME).len(), 3);
+    scenario.reaches(&[1, 2], MET + PEER_TTL);
+    scenario.waits(MET + PEER_TTL);
+    assert_eq!(scenario.proposes(MET + PEER_TTL + STABLE_TIME).len(), 3);
 }

@@ -17,7 +17,8 @@ use crate::birth::{BirthRecord, Commitment, Draft, Founder, Message, Proposal};
 use crate::network::Network;
 use crate::{FormationError, jobs};
 
-/// Maximum random pause after an abandoned birth.
+/// Maximum random pause after an abandoned birth. It doubles with each of the first five, so that
+/// another founder proposes if this one's births fail.
 const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 impl<N: Network> FormationTask<N> {
@@ -104,8 +105,12 @@ impl<N: Network> FormationTask<N> {
             Commitment::None => {
                 info!(epoch = record.epoch, "birth abandoned");
                 self.settle_deadline = None;
-                self.abandoned_births = self.abandoned_births.saturating_add(1);
-                self.planner.start_epoch(record.epoch, random_up_to(MAX_PAUSE), now);
+                let pause = random_up_to(MAX_PAUSE * (1 << self.abandoned_births.min(5)));
+                // Not if a peer's inquiry has ended an epoch in which this node promised nothing.
+                if before.promise().is_some() {
+                    self.abandoned_births = self.abandoned_births.saturating_add(1);
+                }
+                self.planner.start_epoch(record.epoch, pause, now);
             }
             Commitment::Born(_) | Commitment::Joined(_) => self.settle_deadline = None,
         }
@@ -160,21 +165,5 @@ impl<N: Network> FormationTask<N> {
             self.send(from, message);
         }
         Ok(())
-    }
-
-    /// Rejects a proposal while this node sees an existing cluster or a duplicate identity.
-    pub(super) fn refuse_proposal(&self, message: &Message, now: Instant) -> Option<Message> {
-        let Message::Propose(proposal) = message else { return None };
-        if !self.birth.record().is_uncommitted() {
-            return None;
-        }
-        if let Some(duplicate) = self.planner.duplicate_identity(now) {
-            let reason = format!("this node waits for {duplicate}");
-            return Some(Message::Refuse { proposal: proposal.id(), reason });
-        }
-        let (_, living) = self.planner.cluster_members(proposal.cluster_id(), now);
-        let peer = self.planner.peer(living.first()?)?;
-        let reason = format!("{} belongs to a cluster for this token", peer.candidate.name);
-        Some(Message::Refuse { proposal: proposal.id(), reason })
     }
 }

@@ -42,7 +42,10 @@ impl<N: Network> FormationTask<N> {
             .peer(&asked)
             .map_or_else(Vec::new, |peer| peer.candidate.addresses.clone());
         let route = jobs::Route { to: asked, session: self.session(&asked), addresses };
-        let request = JoinRequest { candidate: Some(self.candidate.borrow().clone()) };
+        let request = JoinRequest {
+            candidate: Some(self.candidate.borrow().clone()),
+            feature_level: self.inputs.feature_level.into(),
+        };
         self.jobs.spawn(jobs::join(Arc::clone(&self.network), route, request));
     }
 
@@ -58,6 +61,7 @@ impl<N: Network> FormationTask<N> {
             Ok(Some(Outcome::Refused(refusal))) => {
                 let why = sanitize(&refusal.message);
                 match refusal.reason() {
+                    Reason::Outdated => return Err(FormationError::Outdated(why)),
                     Reason::NotNow | Reason::Unspecified => JoinResult::Failed(why),
                     _ => JoinResult::Refused(why),
                 }

@@ -4,17 +4,19 @@
 mod birth;
 mod join;
 mod join_retry;
+mod requests;
+mod signing;
 mod timing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_messages::hello::{self, GreetReply, GreetRequest, Hint};
 use muster_pki::identity;
-use muster_types::NodeId;
 use muster_types::limits::MAX_HINTS;
+use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
@@ -22,14 +24,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::candidate::{self, Candidate, CandidateState};
-use super::network::{Network, Session as _};
+use super::network::{Network, Session as _, Unreachable};
 use super::planner::{Action, FormationPlanner};
-use super::{FormationError, Formed, Request, jobs};
+use super::{Discovery, FormationError, Formed, Request, jobs};
 use crate::birth::Commitment;
 use crate::birth::driver::BirthDriver;
 use crate::birth::step::Event;
 use jobs::{JobOutcome, JobResult};
 use join_retry::JoinRetry;
+use requests::{BirthRequest, PeerRequests};
 use timing::{clock, restart_settle_timeout};
 
 /// Wake-up interval when nothing else is pending.
@@ -38,9 +41,11 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Inputs of the task.
 pub(super) struct Inputs {
     pub(super) inbox: mpsc::Receiver<Request>,
-    pub(super) hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    pub(super) discovery: Discovery,
     /// This node's own addresses.
     pub(super) addresses: watch::Receiver<Vec<SocketAddr>>,
+    pub(super) feature_level: FeatureLevel,
+    pub(super) wall_clock: fn() -> UnixMillis,
 }
 
 /// Task of formation; see [`FormationTask::run`].
@@ -57,6 +62,7 @@ pub struct FormationTask<N: Network> {
     /// networks are not abandoned repeatedly.
     abandoned_births: u32,
     joining: JoinRetry,
+    peer_requests: PeerRequests,
     waiting_for: String,
     pub(super) candidate: watch::Sender<hello::Candidate>,
     pub(super) formed: watch::Sender<Option<Formed>>,
@@ -89,6 +95,7 @@ impl<N: Network> FormationTask<N> {
             settle_deadline,
             abandoned_births: 0,
             joining: JoinRetry::new(now),
+            peer_requests: PeerRequests::new(),
             waiting_for,
             candidate: watch::Sender::new(candidate),
             formed: watch::Sender::new(None),
@@ -103,7 +110,8 @@ impl<N: Network> FormationTask<N> {
     /// birth.
     ///
     /// # Errors
-    /// When a promise could not be written to disk. The node must stop.
+    /// When a promise could not be written to disk, or when the cluster has refused this version. The
+    /// node must stop.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), FormationError> {
         loop {
             self.run_due().await?;
@@ -119,7 +127,8 @@ impl<N: Network> FormationTask<N> {
                     Err(_) => {}
                 },
                 Some(request) = self.inputs.inbox.recv() => self.on_request(request).await?,
-                Ok(()) = self.inputs.hints.changed() => {}
+                Ok(()) = self.inputs.discovery.hints.changed() => {}
+                Ok(()) = self.inputs.discovery.answered.changed() => {}
                 Ok(()) = self.inputs.addresses.changed() => self.on_address_change(),
                 () = sleep_until(wake) => {}
             }
@@ -138,8 +147,12 @@ impl<N: Network> FormationTask<N> {
         if self.is_formed() {
             return idle;
         }
-        let waits =
-            [self.settle_deadline, self.planner.next_due(), self.planner.next_decision(now)];
+        let waits = [
+            self.settle_deadline,
+            self.planner.next_due(),
+            self.planner.next_decision(now),
+            self.next_retry(now),
+        ];
         let joining = (!self.joining.is_busy).then_some(self.joining.next).filter(|at| *at > now);
         waits.into_iter().flatten().chain(joining).min().unwrap_or(idle).min(idle)
     }
@@ -150,14 +163,19 @@ impl<N: Network> FormationTask<N> {
             return Ok(());
         }
         let now = clock();
-        let hints = Arc::clone(&self.inputs.hints.borrow_and_update());
+        self.planner.on_clock((self.inputs.wall_clock)());
+        // Read in this order: the hints are published before the number of their search.
+        let answered = *self.inputs.discovery.answered.borrow_and_update();
+        let hints = Arc::clone(&self.inputs.discovery.hints.borrow_and_update());
         self.planner.on_hints(&hints, now);
+        self.planner.on_search_answered(answered);
         for address in self.planner.take_due(now) {
             let session = self.planner.node_at(&address).and_then(|node| self.session(&node));
             let request = self.greeting(now);
             let network = Arc::clone(&self.network);
             self.jobs.spawn(jobs::greet(network, address, session, request));
         }
+        self.retry_held().await?;
         if self.birth.record().promise().is_some() {
             self.await_settlement(now).await?;
         } else {
@@ -174,7 +192,13 @@ impl<N: Network> FormationTask<N> {
             self.formed.send_replace(Some(Formed::Born(Arc::clone(certificate))));
             return Ok(());
         }
-        match self.planner.decide(self.birth.record(), now) {
+        let mut action = self.planner.decide(self.birth.record(), now);
+        if action == Action::Search {
+            self.planner.on_search_started(self.inputs.discovery.search(), now);
+            action = self.planner.decide(self.birth.record(), now);
+        }
+        match action {
+            Action::Search => {}
             Action::Wait { reason, .. } => self.waiting_for = reason,
             Action::Join(members) => self.request_admission(&members, now),
             Action::Propose(founders) => {
@@ -210,6 +234,13 @@ impl<N: Network> FormationTask<N> {
         match done.answer {
             JobOutcome::Greeted { address, reply: Err(why) } => {
                 self.planner.on_dial_failed(address, why.to_string(), now);
+                match why {
+                    Unreachable::Failed(_) => {}
+                    Unreachable::TokenRefused(why) => self.planner.on_token_refused(why, now),
+                    Unreachable::Redirected { why, to } => {
+                        self.planner.on_redirected(why, &to, now);
+                    }
+                }
             }
             JobOutcome::Greeted { address, reply: Ok((key, reply)) } => {
                 match Candidate::from_wire(key, reply.candidate) {
@@ -246,13 +277,8 @@ impl<N: Network> FormationTask<N> {
                 reply.send(GreetReply { candidate: me, peers }).ok();
             }
             Request::Birth { from, message, reply } => {
-                let replies = if let Some(refusal) = self.refuse_proposal(&message, now) {
-                    vec![refusal]
-                } else {
-                    let from = identity::node_id(&from);
-                    self.handle(Event::Received { from, message }).await?
-                };
-                reply.send(replies).ok();
+                let from = identity::node_id(&from);
+                self.on_birth_request(BirthRequest { from, message, reply, since: now }).await?;
             }
         }
         Ok(())
@@ -265,7 +291,9 @@ impl<N: Network> FormationTask<N> {
             reachable,
         };
         let peers = self.planner.announced_peers(now).take(MAX_HINTS).map(hint).collect();
-        GreetRequest { candidate: Some(self.candidate.borrow().clone()), peers }
+        let clock_ms = (self.inputs.wall_clock)().as_millis();
+        let candidate = hello::Candidate { clock_ms, ..self.candidate.borrow().clone() };
+        GreetRequest { candidate: Some(candidate), peers }
     }
 
     /// Publishes this node's current description.

@@ -11,7 +11,7 @@ use muster_messages::hello::{
     candidate::State, join_reply::Outcome,
 };
 use muster_pki::identity::Identity;
-use muster_types::{ClusterId, PublicKey, Role};
+use muster_types::{ClusterId, FeatureLevel, PublicKey, Role, UnixMillis};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -21,7 +21,10 @@ use tokio_util::sync::CancellationToken;
 use muster_formation::birth::PromiseStore;
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_formation::network::{Network, Session, Unreachable};
-use muster_formation::{Formation, FormationError, Formed, Settings, prepare};
+use muster_formation::{Discovery, Formation, FormationError, Formed, Settings, prepare};
+
+/// A clock of this program's time. It stands still: machines are compared within seconds.
+pub(super) const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
 
 /// One-way latency of the network.
 const LATENCY: Duration = Duration::from_millis(1);
@@ -48,7 +51,7 @@ impl SimNetwork {
         let inner = self.0.lock().unwrap();
         let is_cut = inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from));
         let peer = inner.machines.get(&to).filter(|_| !is_cut).cloned();
-        peer.ok_or_else(|| Unreachable(format!("cannot dial {to}: no answer")))
+        peer.ok_or_else(|| Unreachable::Failed(format!("cannot dial {to}: no answer")))
     }
 
     pub(super) fn cut(&self, a: usize, b: usize) {
@@ -105,11 +108,15 @@ impl SimSession {
     async fn across(&self) -> Result<Formation, Unreachable> {
         sleep(LATENCY).await;
         let (key, handle) = self.network.peer(self.own.1, self.remote)?;
-        if key == self.peer { Ok(handle) } else { Err(Unreachable("another machine".to_owned())) }
+        if key == self.peer {
+            Ok(handle)
+        } else {
+            Err(Unreachable::Failed("another machine".to_owned()))
+        }
     }
 
     fn unreachable(&self) -> Unreachable {
-        Unreachable(format!("{} went away", self.remote))
+        Unreachable::Failed(format!("{} went away", self.remote))
     }
 }
 
@@ -161,8 +168,13 @@ pub(super) struct Config {
     pub(super) expect: usize,
     pub(super) founders: Vec<usize>,
     pub(super) role: Role,
+    /// Machines whose addresses are known from the start.
     pub(super) hints: Vec<usize>,
+    /// Machines whose addresses each search finds at its end, and the duration of a search.
+    pub(super) late_hints: Vec<usize>,
+    pub(super) search_time: Duration,
     pub(super) fields: BTreeMap<String, String>,
+    pub(super) wall_clock: fn() -> UnixMillis,
     pub(super) hook: FailPointHook,
 }
 
@@ -175,8 +187,10 @@ impl Config {
     pub(super) fn new(expect: usize, hints: usize) -> Self {
         let fields = BTreeMap::from([("cluster.expect".to_owned(), expect.to_string())]);
         let (founders, role) = (Vec::new(), Role::ControlPlane);
-        let hints = (0..hints).collect();
-        Self { expect, founders, role, hints, fields, hook: FailPointHook::noop() }
+        let (hints, late_hints) = ((0..hints).collect(), Vec::new());
+        let (search_time, hook) = (Duration::ZERO, FailPointHook::noop());
+        let wall_clock = || TODAY;
+        Self { expect, founders, role, hints, late_hints, search_time, fields, wall_clock, hook }
     }
 }
 
@@ -313,11 +327,18 @@ pub(super) fn cluster(formed: &Formed) -> ClusterId {
 }
 
 impl Machine {
+    pub(super) fn public_key(&self) -> PublicKey {
+        self.identity.public_key()
+    }
+
+    /// Waits until the machine's formation ends by itself.
+    pub(super) async fn ended(&mut self) -> Result<(), FormationError> {
+        self.task.join_next().await.expect("it was started").expect("it does not panic")
+    }
+
     fn start(&mut self, network: &SimNetwork, config: &Config) {
-        let Config { expect, founders, role, hints, fields, hook } = config.clone();
-        let hints: BTreeSet<_> = hints.into_iter().map(address).filter(|a| *a != self.at).collect();
-        // The sender is dropped: these hints never change.
-        let (_, hints) = watch::channel(Arc::new(hints));
+        let Config { expect, founders, role, fields, wall_clock, hook, .. } = config.clone();
+        let discovery = self.discover(config);
         let (store, _) = PromiseStore::open(self.disk.path(), self.identity.node_id()).unwrap();
         let settings = Settings {
             identity: Arc::clone(&self.identity),
@@ -328,15 +349,43 @@ impl Machine {
             expect,
             founders: founders.into_iter().map(|n| name(n).parse().unwrap()).collect(),
             birth_fields: fields,
+            feature_level: FeatureLevel::FIRST,
+            wall_clock,
             hook,
         };
         let key = self.identity.public_key();
         let port = SimEndpoint { network: network.clone(), key, address: self.at };
-        let (handle, task) = prepare(settings, store, port, hints).unwrap();
+        let (handle, task) = prepare(settings, store, port, discovery).unwrap();
         network.0.lock().unwrap().machines.insert(self.at, (key, handle.clone()));
         self.handle = Some(handle);
         self.stop = CancellationToken::new();
         self.task.spawn(task.run(self.stop.clone()));
+    }
+
+    /// Starts a source that answers each search after the configured time.
+    fn discover(&mut self, config: &Config) -> Discovery {
+        let own = self.at;
+        let addresses = |machines: &[usize]| -> BTreeSet<SocketAddr> {
+            machines.iter().map(|machine| address(*machine)).filter(|at| *at != own).collect()
+        };
+        let first = addresses(&config.hints);
+        let all = &first | &addresses(&config.late_hints);
+        let (hints, hints_seen) = watch::channel(Arc::new(first));
+        let (answered, answered_seen) = watch::channel(0);
+        let (searches, mut requested) = watch::channel(1);
+        let search_time = config.search_time;
+        self.task.spawn(async move {
+            loop {
+                let search = *requested.borrow_and_update();
+                sleep(search_time).await;
+                hints.send_replace(Arc::new(all.clone()));
+                answered.send_replace(search);
+                if requested.changed().await.is_err() {
+                    return Ok(());
+                }
+            }
+        });
+        Discovery { hints: hints_seen, searches, answered: answered_seen }
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use muster_messages::hello::Refusal;
 use muster_messages::hello::refusal::Reason;
 use muster_types::Role;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::lab::{Config, Lab, address, cluster, crashes_at, name, timed};
 use muster_formation::Formed;
-use muster_formation::planner::ADDRESS_GRACE;
+use muster_formation::planner::search::SEARCH_TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOON: Duration = Duration::from_mins(1);
@@ -153,14 +153,7 @@ async fn an_address_that_does_not_answer_delays_a_birth_but_not_indefinitely() {
     let mut lab = Lab::new(3);
     lab.start_all(&Config::new(3, 4));
     let (_, took) = timed(lab.one_cluster(&[0, 1, 2], SOON)).await;
-    assert!(took >= ADDRESS_GRACE && took < ADDRESS_GRACE + SECOND, "{took:?}");
-
-    let mut lab = Lab::new(3);
-    let mut named = Config::new(3, 4);
-    named.founders = vec![0, 1, 2];
-    lab.start_all(&named);
-    let (_, took) = timed(lab.one_cluster(&[0, 1, 2], SOON)).await;
-    assert!(took < SECOND, "{took:?}");
+    assert!(took >= SEARCH_TIMEOUT && took < SEARCH_TIMEOUT + SECOND, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,6 +168,83 @@ async fn newcomers_join_the_cluster_that_is_there() {
         lab.start(machine, &config);
     }
     assert_eq!(lab.one_cluster(&[0, 1, 2], SOON).await, cluster);
+}
+
+/// The bug: new machines announce themselves at once and heard each other within 300 ms. The members of
+/// the living cluster had answered another query less than a second before, so mDNS did not let them
+/// answer again yet. The new machines founded a second cluster.
+#[tokio::test(start_paused = true)]
+async fn new_machines_that_hear_the_living_cluster_last_join_it() {
+    for search_time in [0, 100, 1300, 2500].map(Duration::from_millis) {
+        let mut lab = Lab::new(6);
+        for machine in 3..6 {
+            lab.start(machine, &Config::new(3, 6));
+        }
+        let cluster = lab.one_cluster(&[3, 4, 5], SOON).await;
+        let mut new = Config::new(3, 3);
+        new.late_hints = vec![3, 4, 5];
+        new.search_time = search_time;
+        for machine in 0..3 {
+            lab.start(machine, &new);
+        }
+        assert_eq!(lab.one_cluster(&[0, 1, 2], SOON).await, cluster, "{search_time:?}");
+    }
+}
+
+/// A switch that starts last: the new machines have known every address for a minute, and none answered.
+#[tokio::test(start_paused = true)]
+async fn new_machines_whose_link_comes_up_late_join_the_living_cluster() {
+    let mut lab = Lab::new(6);
+    let config = Config::new(3, 6);
+    for machine in 3..6 {
+        lab.start(machine, &config);
+    }
+    let cluster = lab.one_cluster(&[3, 4, 5], SOON).await;
+    for new in 0..3 {
+        for other in (0..6).filter(|other| *other != new) {
+            lab.network.cut(new, other);
+        }
+    }
+    for machine in 0..3 {
+        lab.start(machine, &config);
+        sleep(SECOND * 7).await;
+    }
+    lab.network.heal();
+    assert_eq!(lab.one_cluster(&[0, 1, 2], SOON).await, cluster);
+}
+
+/// The only member restarts while a machine waits for admission.
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_waits_for_a_cluster_founds_none_while_its_only_member_restarts() {
+    let mut lab = Lab::new(2);
+    let config = Config::new(1, 2);
+    lab.start(0, &config);
+    let cluster = lab.one_cluster(&[0], SOON).await;
+    let message = "the name m1 is taken".to_owned();
+    lab.network.refuse(Some(Refusal { reason: Reason::NameTaken.into(), message }));
+    lab.start(1, &config);
+    sleep(SECOND * 5).await;
+    lab.kill(0).await;
+    sleep(SECOND * 60).await;
+    assert!(lab.waiting_for(1).contains("which m0 belongs to"), "{}", lab.waiting_for(1));
+    lab.network.refuse(None);
+    lab.start(0, &config);
+    assert_eq!(lab.one_cluster(&[0, 1], SOON).await, cluster);
+}
+
+#[tokio::test(start_paused = true)]
+async fn six_candidates_wait_until_one_is_stopped_and_then_make_one_cluster() {
+    let mut lab = Lab::new(6);
+    lab.start_all(&Config::new(3, 6));
+    sleep(SECOND * 60).await;
+    for machine in 0..6 {
+        let waiting_for = lab.waiting_for(machine);
+        assert!(waiting_for.starts_with("1 of 6 control-plane machines to be stopped"));
+    }
+    lab.kill(4).await;
+    let cluster = lab.one_cluster(&[0, 1, 2, 3, 5], SOON).await;
+    lab.start(4, &Config::new(3, 6));
+    assert_eq!(lab.one_cluster(&[4], SOON).await, cluster);
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,6 +265,22 @@ async fn a_refused_admission_is_shown_and_asked_for_again() {
     assert!((4..=8).contains(&lab.network.refused()), "asked {} times", lab.network.refused());
     lab.network.refuse(None);
     assert_eq!(lab.one_cluster(&[3], SOON).await, cluster);
+}
+
+/// Waiting does not help: the machine needs another version of Muster.
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_is_too_old_for_the_cluster_stops() {
+    let mut lab = Lab::new(4);
+    let config = Config::new(3, 4);
+    for machine in 0..3 {
+        lab.start(machine, &config);
+    }
+    lab.one_cluster(&[0, 1, 2], SOON).await;
+    let message = "install musterd 0.2.0".to_owned();
+    lab.network.refuse(Some(Refusal { reason: Reason::Outdated.into(), message }));
+    lab.start(3, &config);
+    let ended = timeout(SOON, lab.machines[3].ended()).await.expect("it stops");
+    assert_eq!(ended.unwrap_err().to_string(), "this node cannot join: install musterd 0.2.0");
 }
 
 #[tokio::test(start_paused = true)]

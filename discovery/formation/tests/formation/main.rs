@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod insider;
 mod lab;
 mod machines;
 mod quic;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use muster_formation::birth::PromiseStore;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_formation::{self, Formation, Formed, QuicNetwork, Settings};
+use muster_formation::{self, Discovery, Formation, Formed, QuicNetwork, Settings};
 use muster_messages::hello::{
     AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
 };
@@ -16,7 +16,7 @@ use muster_pki::token::{Token, TokenId, Verifier};
 use muster_services::node::node_server::NodeServer;
 use muster_transport::endpoint::{self, Bind, Caller, Endpoint, Trust};
 use muster_transport::hello::{self, AuthenticatedPeer, HelloHandler, Rejection};
-use muster_types::Role;
+use muster_types::{FeatureLevel, Role, UnixMillis};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,8 +32,8 @@ struct FormationHandler {
 
 #[tonic::async_trait]
 impl HelloHandler for FormationHandler {
-    async fn verifier(&self, token: &TokenId) -> Option<Verifier> {
-        (token == self.token.id()).then(|| self.token.verifier())
+    async fn verifier(&self, _: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
+        Ok((token == self.token.id()).then(|| self.token.verifier()))
     }
 
     async fn greet(
@@ -91,6 +91,8 @@ impl Node {
         let disk = tempfile::tempdir().unwrap();
         let store = PromiseStore::create(disk.path(), identity.node_id()).unwrap();
         let (hints, seen) = watch::channel(Arc::default());
+        let (searches, answered) = (watch::Sender::new(1), watch::channel(u64::MAX).1);
+        let discovery = Discovery { hints: seen, searches, answered };
         let settings = Settings {
             identity,
             name: format!("cp-{number}").parse().unwrap(),
@@ -100,16 +102,19 @@ impl Node {
             expect: 3,
             founders: Vec::new(),
             birth_fields: BTreeMap::new(),
+            feature_level: FeatureLevel::FIRST,
+            wall_clock: || UnixMillis::from_millis(1_900_000_000_000),
             hook: FailPointHook::noop(),
         };
         let network = QuicNetwork::new(endpoint, token.clone());
-        let (handle, task) = muster_formation::prepare(settings, store, network, seen).unwrap();
+        let (handle, task) =
+            muster_formation::prepare(settings, store, network, discovery).unwrap();
         let handler = FormationHandler { token: token.clone(), formation: handle.clone() };
         let hello = hello::Server::new(Arc::new(handler)).service();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let (ended, running) = (stop.clone(), stop.clone());
-        let node = endpoint::service(NodeServer::new(muster_kit::Echo));
+        let node = endpoint::service(NodeServer::new(muster_kit::Echo::default()));
         tasks.spawn(async move { listener.run(hello, node, ended).await });
         tasks.spawn(async move { task.run(running).await.unwrap() });
         Self { handle, address, hints, stop, _tasks: tasks, _disk: disk, _trust: trusting }

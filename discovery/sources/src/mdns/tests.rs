@@ -70,7 +70,8 @@ impl Node {
             mdns: Some(Settings {
                 me: NodeId::from_bytes([n; 32]),
                 token_id: token_id.to_owned(),
-                address_filter: Arc::new(on_first_link),
+                interface_filter: Arc::new(|_, address| on_first_link(address)),
+                main_address: None,
             }),
             remembered: directory.path().join("peers.json"),
         };
@@ -127,7 +128,53 @@ fn the_tag_differs_between_tokens_and_reveals_neither() {
 fn the_browse_delays_double_up_to_the_maximum() {
     let mut backoff = BrowseBackoff::new();
     let seconds: Vec<_> = (0..8).map(|_| backoff.next().as_secs()).collect();
-    assert_eq!(seconds, [2, 4, 8, 16, 32, 64, 120, 120]);
+    assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 64, 120]);
+}
+
+/// The bug: instances were offered in the order of their names, and more than 256 were ignored. So fake
+/// ones with low names hid the real ones.
+#[test]
+fn a_flood_of_made_up_instances_does_not_hide_a_node_that_announces_itself() {
+    let mut link = LinkState::new("token", NodeId::from_bytes([1; 32]));
+    let flood = |n: u16| (0..64).map(|i| SocketAddr::from(([10, 0, 0, i], n + 1))).collect();
+    for n in 0..1000 {
+        link.announced(format!("a{n:04}"), flood(n));
+    }
+    let real: SocketAddr = "192.0.2.7:50000".parse().unwrap();
+    assert!(link.announced("zzzz".to_owned(), BTreeSet::from([real])));
+    assert!(link.hints().contains(&real));
+    for n in 1000..1030 {
+        link.announced(format!("a{n:04}"), flood(n));
+    }
+    assert!(link.hints().contains(&real));
+    assert_eq!((link.instances.len(), link.hints().len()), (MAX_INSTANCES, MAX_HINTS_PER_SOURCE));
+}
+
+/// The bug: a node that had just started heard the other new ones, but not one whose answer to another
+/// query was less than a second old (RFC 6762 section 6).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_search_finds_a_node_that_has_just_answered_another_query() {
+    if !in_namespace("a_search_finds_a_node_that_has_just_answered_another_query") {
+        return;
+    }
+    let old = Node::start(1, "token");
+    let witness = Node::start(2, "token");
+    tokio::join!(old.sees(&[2]), witness.sees(&[1]));
+    for pause in [200, 500, 800] {
+        // Makes the old node answer by multicast now.
+        witness.sources.searches().send_modify(|search| *search += 1);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let new = Node::start(3, "token");
+        let mut answered = new.sources.answered();
+        let search = answered.wait_for(|search| *search == 1);
+        tokio::time::timeout(TIMEOUT, search).await.expect("the search ends").unwrap();
+        let found = new.sources.hints().borrow().clone();
+        assert!(found.iter().any(|address| address.port() == 4001), "{pause} ms: {found:?}");
+        new.end().await;
+        old.sees(&[2]).await;
+    }
+    old.end().await;
+    witness.end().await;
 }
 
 /// Prints the durations (with `--nocapture`). On an idle machine the first node sees the other
@@ -253,7 +300,7 @@ async fn only_the_chosen_link_carries_the_announcement() {
     let a = Node::start(1, "token");
     let b = Node::start(2, "token");
     tokio::join!(a.sees(&[2]), b.sees(&[1]));
-    a.sources.refresh();
+    a.sources.searches().send_modify(|search| *search += 1);
     a.end().await;
     b.sees(&[]).await; // its goodbye was received
     b.end().await;

@@ -133,7 +133,7 @@ async fn an_answer_found_once_survives_a_dns_outage() {
     fixture.hints(&["192.0.2.3:50000"]).await;
     server.shutdown_gracefully().await.unwrap();
     drop(server);
-    fixture.sources.refresh();
+    fixture.sources.searches().send_modify(|search| *search += 1);
     fixture.description(Source::Dns, |state| state.failing).await;
     fixture.hints(&["192.0.2.3:50000"]).await;
     fixture.end().await;

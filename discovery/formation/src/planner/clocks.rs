@@ -1,0 +1,68 @@
+//! Wrong clocks before a birth. The founders accept each other's certificates only if their clocks
+//! agree, and the cluster's authorities are dated by them.
+
+use std::time::{Duration, Instant};
+
+use muster_pki::leaf::BACKDATE;
+use muster_types::Role;
+
+use super::{FormationPlanner, Peer};
+use crate::candidate::CandidateState;
+
+impl FormationPlanner {
+    /// Returns what is wrong if this machine's clock was never set. It neither founds nor joins a cluster
+    /// then: no certificate would be valid for it.
+    pub(super) fn unset_clock(&self) -> Option<String> {
+        let own = &self.own.candidate.name;
+        self.clock.filter(|clock| !clock.is_plausible()).map(|_| {
+            format!(
+                "the right time: the clock of {own} shows a date before this version was built; set it \
+                 with `date` or NTP"
+            )
+        })
+    }
+
+    /// Names the machine whose clock differs from the others' by more than certificates are backdated.
+    pub(super) fn clock_difference(&self, now: Instant) -> Option<String> {
+        let is_candidate = |peer: &Peer| {
+            let is_member = matches!(peer.candidate.state, CandidateState::Member(_));
+            peer.candidate.role == Role::ControlPlane
+                && !is_member
+                && self.own.may_found(&peer.candidate.name)
+        };
+        let of_peer = |peer: &Peer| {
+            let elapsed = now.saturating_duration_since(peer.last_seen);
+            peer.candidate.clock.map(|clock| clock.saturating_add(elapsed))
+        };
+        let mut clocks = vec![(self.clock?, &self.own.candidate.name)];
+        let peers = self.present(now).map(|(_, peer)| peer).filter(|peer| is_candidate(peer));
+        clocks.extend(peers.filter_map(|peer| Some((of_peer(peer)?, &peer.candidate.name))));
+        clocks.sort_unstable();
+        let ((first, earliest), (last, latest)) = (clocks[0], clocks[clocks.len() - 1]);
+        let difference = last.saturating_duration_since(first);
+        if difference <= BACKDATE {
+            return None;
+        }
+        let (median, _) = clocks[clocks.len() / 2];
+        let is_behind =
+            median.saturating_duration_since(first) > last.saturating_duration_since(median);
+        let (wrong, side, other) =
+            if is_behind { (earliest, "behind", latest) } else { (latest, "ahead of", earliest) };
+        Some(format!(
+            "the right time on {wrong}: its clock is {} {side} that of {other}, and certificates allow {}; \
+             set it with `date` or NTP",
+            in_words(difference),
+            in_words(BACKDATE)
+        ))
+    }
+}
+
+/// To the nearest minute: the difference includes the time of a message.
+fn in_words(duration: Duration) -> String {
+    let minutes = (duration.as_secs() + 30) / 60;
+    match (minutes / (24 * 60), minutes / 60, minutes % 60) {
+        (0 | 1, hours, 0) => format!("{hours} h"),
+        (0 | 1, hours, minutes) => format!("{hours} h {minutes} min"),
+        (days, ..) => format!("{days} days"),
+    }
+}

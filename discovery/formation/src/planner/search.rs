@@ -1,0 +1,144 @@
+//! The search for a living cluster, which precedes every birth.
+//!
+//! One event may bring both the candidates and the members of a living cluster into sight: machines
+//! start, a link comes up, a partition heals. The members may be heard later than the candidates. So a
+//! node searches again each time a candidate appears, and neither proposes nor signs before that search
+//! is over. It is over once every source has answered and every address has been reached, and after
+//! [`SEARCH_TIMEOUT`] at the latest.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use muster_types::{ClusterId, NodeName, Role};
+
+use super::FormationPlanner;
+use crate::candidate::{Candidate, CandidateState};
+
+/// Time limit of a search, for all sources and addresses together. Sources that do not answer and
+/// addresses that a neighbour makes up delay a birth by this much, however many they are.
+pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for which a search counts. A birth that something else has prevented for longer needs
+/// another one.
+pub(super) const SEARCH_TTL: Duration = Duration::from_secs(30);
+
+/// Time for which a living cluster prevents a birth after its last sign of life: longer than a machine
+/// takes to restart.
+pub const CLUSTER_TTL: Duration = Duration::from_mins(5);
+
+/// One search of all sources.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Search {
+    began: Instant,
+    /// Its number with the sources.
+    number: u64,
+    /// Number of the last search that all sources have answered.
+    answered: u64,
+    /// Time when it was over.
+    ended: Option<Instant>,
+    /// True if another one must begin.
+    is_due: bool,
+}
+
+impl Search {
+    /// The search that the sources begin by themselves at the start.
+    pub(super) fn first(now: Instant) -> Self {
+        Self { began: now, number: 1, answered: 0, ended: None, is_due: false }
+    }
+}
+
+/// A cluster for this node's token, with its last sign of life.
+#[derive(Debug)]
+pub(super) struct LivingCluster {
+    sign: Sign,
+    last_seen: Instant,
+}
+
+#[derive(Debug)]
+enum Sign {
+    /// A member described itself.
+    Member(ClusterId, NodeName),
+    /// A member refused this node's token, for this reason.
+    TokenRefused(String),
+    /// A worker named the control plane of its cluster, in these words.
+    Redirected(String),
+}
+
+impl FormationPlanner {
+    /// Reacts to a peer's description: a new candidate needs a new search, and a member is remembered.
+    pub(super) fn search_after_news(&mut self, peer: &Candidate, is_new: bool, now: Instant) {
+        if let CandidateState::Member(cluster) = peer.state {
+            let sign = Sign::Member(cluster, peer.name.clone());
+            self.living_cluster = Some(LivingCluster { sign, last_seen: now });
+        } else if is_new && peer.role == Role::ControlPlane {
+            self.search.is_due = true;
+        }
+    }
+
+    /// Records that a member of a cluster of this node's token has refused the token.
+    pub fn on_token_refused(&mut self, why: String, now: Instant) {
+        self.living_cluster = Some(LivingCluster { sign: Sign::TokenRefused(why), last_seen: now });
+    }
+
+    /// Records that a worker has named control-plane nodes of a cluster of this node's token.
+    pub fn on_redirected(&mut self, why: String, to: &[SocketAddr], now: Instant) {
+        self.on_peer_hints(to, now);
+        self.living_cluster = Some(LivingCluster { sign: Sign::Redirected(why), last_seen: now });
+    }
+
+    /// Records a search that has begun. All addresses that have not answered are dialled again.
+    pub fn on_search_started(&mut self, number: u64, now: Instant) {
+        let answered = self.search.answered;
+        self.search = Search { began: now, number, answered, ended: None, is_due: false };
+        self.dial_unknown(now);
+    }
+
+    /// Records the number of the last search that all sources have answered.
+    pub fn on_search_answered(&mut self, number: u64) {
+        self.search.answered = number;
+    }
+
+    /// Returns true if a search must begin before the next birth.
+    pub(super) fn is_search_due(&self, now: Instant) -> bool {
+        self.search.is_due || now >= self.search.began + SEARCH_TTL
+    }
+
+    /// Returns what the search still waits for, and the time at which it ends.
+    pub fn pending_search(&self, now: Instant) -> Option<(String, Instant)> {
+        let until = self.search.began + SEARCH_TIMEOUT;
+        let reason = if self.is_search_due(now) {
+            "the search for an existing cluster to begin".to_owned()
+        } else if now >= until {
+            return None;
+        } else if self.search.answered < self.search.number {
+            "the search for an existing cluster to end".to_owned()
+        } else {
+            let address = self.unknown_address()?;
+            format!("{address} to answer: it may belong to a cluster already")
+        };
+        Some((reason, until.max(now)))
+    }
+
+    /// Returns the time since which the search has been over; `None` while it is not.
+    pub(super) fn search_ended(&mut self, now: Instant) -> Option<Instant> {
+        let is_over = self.pending_search(now).is_none();
+        is_over.then(|| *self.search.ended.get_or_insert(now))
+    }
+
+    /// Describes a living cluster that was seen recently.
+    pub(super) fn living_cluster(&self, now: Instant) -> Option<String> {
+        let seen = self.living_cluster.as_ref()?;
+        if now.saturating_duration_since(seen.last_seen) >= CLUSTER_TTL {
+            return None;
+        }
+        Some(match &seen.sign {
+            Sign::Member(cluster, member) => format!(
+                "cluster {} to answer again, which {member} belongs to; if it no longer exists, \
+                 restart musterd on this machine",
+                cluster.short()
+            ),
+            Sign::TokenRefused(why) => format!("a valid token: {why}"),
+            Sign::Redirected(why) => format!("a control-plane node to answer: {why}"),
+        })
+    }
+}

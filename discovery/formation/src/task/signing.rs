@@ -1,0 +1,115 @@
+//! Peers' birth messages that would commit this node: to a proposal, or to the end of an epoch.
+//!
+//! A founder signs only when it would take part in a birth by itself. So two clusters for one token need
+//! *every* founder of the second one to have missed the first. A proposal that arrives during this node's
+//! search is held until the search is over.
+
+use std::time::{Duration, Instant};
+
+use super::FormationTask;
+use super::requests::{BirthRequest, PeerRequests};
+use super::timing::clock;
+use crate::FormationError;
+use crate::birth::step::Event;
+use crate::birth::{Message, Proposal};
+use crate::network::Network;
+
+/// Time for which a proposal is held; then it is refused. The proposer waits as long for the reply.
+const HOLD_TIME: Duration = Duration::from_secs(3);
+
+/// Decision on a request.
+enum Verdict {
+    /// The protocol answers.
+    Handle,
+    Hold,
+    Answer(Vec<Message>),
+}
+
+impl<N: Network> FormationTask<N> {
+    /// Answers a birth message of a peer, now or later.
+    pub(super) async fn on_birth_request(
+        &mut self,
+        request: BirthRequest,
+    ) -> Result<(), FormationError> {
+        let now = clock();
+        let replies = match self.judge(&request, now) {
+            Verdict::Answer(replies) => replies,
+            Verdict::Hold => {
+                self.peer_requests.hold(request);
+                return Ok(());
+            }
+            Verdict::Handle => {
+                let BirthRequest { from, message, .. } = request;
+                let before = self.birth.record().clone();
+                let replies = self.handle(Event::Received { from, message }).await?;
+                if before.is_uncommitted() {
+                    self.peer_requests.count(from, &before, self.birth.record(), now);
+                }
+                replies
+            }
+        };
+        // The peer may have disconnected.
+        request.reply.send(replies).ok();
+        Ok(())
+    }
+
+    /// Decides again on the proposals held, except those whose proposer has given up.
+    pub(super) async fn retry_held(&mut self) -> Result<(), FormationError> {
+        for request in std::mem::take(&mut self.peer_requests.held) {
+            if !request.reply.is_closed() {
+                self.on_birth_request(request).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Time at which a proposal held is decided on without further events.
+    pub(super) fn next_retry(&self, now: Instant) -> Option<Instant> {
+        let refused = self.peer_requests.held.iter().map(|held| held.since + HOLD_TIME).min()?;
+        let search = self.planner.pending_search(now).map(|(_, until)| until);
+        Some(search.map_or(refused, |until| until.min(refused)))
+    }
+
+    fn judge(&self, request: &BirthRequest, now: Instant) -> Verdict {
+        let BirthRequest { from, message, since, .. } = request;
+        let record = self.birth.record();
+        let PeerRequests { promises, ended_epochs, .. } = &self.peer_requests;
+        let proposal = match message {
+            _ if !record.is_uncommitted() => return Verdict::Handle,
+            Message::Inquire { .. } if ended_epochs.is_limited(from, now) => {
+                return Verdict::Answer(Vec::new());
+            }
+            Message::Propose(proposal) => proposal,
+            _ => return Verdict::Handle,
+        };
+        let own = proposal.founder(&self.birth.params().me);
+        if own.is_none_or(|own| own.epoch != record.epoch) {
+            return Verdict::Handle;
+        }
+        let refuse = |reason: String| {
+            Verdict::Answer(vec![Message::Refuse { proposal: proposal.id(), reason }])
+        };
+        if promises.is_limited(from, now) {
+            return refuse("too many births of this proposer have failed".to_owned());
+        }
+        if let Some(obstacle) = self.planner.birth_obstacle(now) {
+            return refuse(format!("this node waits for {obstacle}"));
+        }
+        let search = self.planner.pending_search(now).map(|(reason, _)| reason);
+        match search.or_else(|| self.unknown_founder(proposal, now)) {
+            None => Verdict::Handle,
+            Some(_) if now < *since + HOLD_TIME => Verdict::Hold,
+            Some(reason) => refuse(format!("this node waits for {reason}")),
+        }
+    }
+
+    /// Describes a founder that this node has not met. A proposal that names machines that do not
+    /// exist would commit this node indefinitely.
+    fn unknown_founder(&self, proposal: &Proposal, now: Instant) -> Option<String> {
+        let me = self.birth.params().me;
+        let is_known =
+            |id| id == me || self.planner.present(now).any(|(present, _)| *present == id);
+        let unknown = proposal.founders().iter().find(|founder| !is_known(founder.id()))?;
+        Some(format!("{} to greet it", unknown.name))
+    }
+}
