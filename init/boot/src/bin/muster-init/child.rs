@@ -1,0 +1,142 @@
+//! One run of `musterd`, from its start to its end.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus};
+use std::time::{Duration, Instant};
+
+use muster_boot::{Event, PLANNED_RESTART, Slot};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::signals::Signals;
+
+/// Time between SIGTERM and SIGKILL for a program that was not confirmed.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Exit code of a program that is killed by signal N: this and N, as shells have it.
+const KILLED: i32 = 128;
+
+/// Exit code of `musterd` when another start cannot help (`EX_CONFIG`).
+const UNFIT: i32 = 78;
+
+/// Exit code when `musterd` cannot be started: a later start may succeed (`EX_TEMPFAIL`).
+const NOT_STARTED: u8 = 75;
+
+/// End of a run.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// `muster-init` was asked to stop, and the program has stopped.
+    Requested { code: u8 },
+    /// The program wants to be started again.
+    Restart,
+    /// The program has ended without a request, did not start, or was stopped because its time was up.
+    Failed { code: u8, event: Event },
+}
+
+impl End {
+    /// The system cannot execute the program in the slot.
+    pub(crate) fn unusable(slot: Slot, reason: String) -> Self {
+        Self::Failed { code: NOT_STARTED, event: Event::Unusable { slot, reason } }
+    }
+}
+
+/// Runs a program to its end. When `limit` is over, `is_confirmed` decides whether it may go on.
+pub(crate) fn run(
+    command: &mut Command,
+    (slot, limit): (Slot, Option<Duration>),
+    signals: &mut Signals,
+    is_confirmed: impl Fn() -> bool,
+) -> io::Result<End> {
+    let started = Instant::now();
+    let mut child = match command.spawn() {
+        Ok(child) => child,
+        Err(error) => return Ok(not_started(slot, command, &error)),
+    };
+    let mut until = limit.map(|limit| started + limit);
+    let mut is_requested = false;
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok(end_of(slot, status, is_requested, started.elapsed()));
+        }
+        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+        if left.is_some_and(|left| left.is_zero()) {
+            if !is_confirmed() {
+                let ran = started.elapsed();
+                let is_requested = stop(&mut child, signals)?;
+                return Ok(if is_requested {
+                    End::Requested { code: 0 }
+                } else {
+                    timed_out(slot, ran)
+                });
+            }
+            until = None;
+        } else if let Some(signal) = signals.wait(left)? {
+            // The service manager has a time limit of its own.
+            (is_requested, until) = (true, None);
+            send(&child, signal);
+        }
+    }
+}
+
+/// Stops a program whose time is up. Returns true if `muster-init` was asked to stop meanwhile.
+fn stop(child: &mut Child, signals: &mut Signals) -> io::Result<bool> {
+    let until = Instant::now() + GRACE_PERIOD;
+    let mut is_requested = false;
+    send(child, Signal::TERM);
+    while child.try_wait()?.is_none() {
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            child.kill()?;
+            child.wait()?;
+        } else {
+            is_requested |= signals.wait(Some(left))?.is_some();
+        }
+    }
+    Ok(is_requested)
+}
+
+/// Sends a signal. The child was not waited for, so its id belongs to no other process.
+fn send(child: &Child, signal: Signal) {
+    // It fails only if the child has just ended.
+    kill_process(Pid::from_child(child), signal).ok();
+}
+
+fn timed_out(slot: Slot, ran: Duration) -> End {
+    let reason = "the cluster did not confirm it in time".to_owned();
+    End::Failed { code: 0, event: Event::Ended { slot, ran, reason, is_final: true } }
+}
+
+fn not_started(slot: Slot, command: &Command, error: &io::Error) -> End {
+    let program = Path::new(command.get_program());
+    let reason = format!("cannot start {}: {error}", program.display());
+    let errno = Errno::from_io_error(error);
+    let is_unusable = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
+        || matches!(errno, Some(Errno::ISDIR | Errno::NOTDIR | Errno::LOOP));
+    if is_unusable {
+        return End::unusable(slot, reason);
+    }
+    let event = Event::Ended { slot, ran: Duration::ZERO, reason, is_final: false };
+    End::Failed { code: NOT_STARTED, event }
+}
+
+fn end_of(slot: Slot, status: ExitStatus, is_requested: bool, ran: Duration) -> End {
+    let signal = status.signal();
+    let code = status.code().unwrap_or_else(|| KILLED + signal.unwrap_or_default());
+    let is_final = code == UNFIT;
+    let code = u8::try_from(code).unwrap_or(u8::MAX);
+    if is_requested {
+        // The signal may arrive before the program handles it.
+        return End::Requested { code: if signal.is_some() { 0 } else { code } };
+    }
+    if code == PLANNED_RESTART {
+        return End::Restart;
+    }
+    let how = match signal {
+        Some(signal) => format!("signal {signal}"),
+        None => format!("exit code {code}"),
+    };
+    let reason = format!("it ended with {how} after {} s", ran.as_secs());
+    End::Failed { code, event: Event::Ended { slot, ran, reason, is_final } }
+}

@@ -1,0 +1,112 @@
+//! Runs `musterd` as the boot record says, until it ends without a successor.
+
+use std::io;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use muster_boot::{
+    Action, Digest, Environment, Event, Facts, MUSTERD, Slot, SlotDirectory, kill_with_parent,
+    state_format, step,
+};
+use muster_types::FeatureLevel;
+use muster_types::error::chain;
+
+use crate::args::Args;
+use crate::child::{self, End};
+use crate::report::report;
+use crate::signals::Signals;
+
+/// Pause before the next start after a failed one: a port or a disk may need a moment.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The guard of one `musterd`.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    args: Args,
+    slots: SlotDirectory,
+    signals: Signals,
+}
+
+impl Guard {
+    pub(crate) fn new(args: Args) -> io::Result<Self> {
+        let slots = SlotDirectory::of(&args.state_dir);
+        Ok(Self { args, slots, signals: Signals::install()? })
+    }
+
+    /// Runs programs until one ends that is not on trial, or until a signal asks to stop. Returns the exit
+    /// code.
+    pub(crate) fn run(mut self) -> io::Result<u8> {
+        let mut action = self.decide(Event::Start, true);
+        let mut code = 0;
+        while let Action::Run { slot, limit } = action {
+            action = match self.run_slot(slot, limit)? {
+                End::Requested { code } => return Ok(code),
+                End::Restart => self.decide(Event::Start, true),
+                End::Failed { code: its_code, event } => {
+                    code = its_code;
+                    let failure = format!("musterd in slot {slot}: {event}");
+                    let is_unusable = matches!(event, Event::Unusable { .. });
+                    let next = self.decide(event, limit.is_some());
+                    if let Action::Run { slot, .. } = next {
+                        report(&format!("{failure}; next is slot {slot}"));
+                        if self.signals.wait(Some(PAUSE))?.is_some() {
+                            return Ok(0);
+                        }
+                    } else if is_unusable {
+                        report(&failure);
+                    }
+                    next
+                }
+            };
+        }
+        Ok(code)
+    }
+
+    /// Decides by the boot record. If that cannot be read or written, the last good program runs
+    /// (`must_run`), because an attempt that is not on disk could be repeated indefinitely.
+    fn decide(&self, event: Event, must_run: bool) -> Action {
+        let facts = self.facts();
+        match self.slots.update(|record| step(record, event, &facts)) {
+            Ok(action) => action,
+            Err(error) => {
+                report(&chain(&error));
+                let slot = self.slots.read().map(|record| record.good()).unwrap_or_default();
+                if must_run { Action::Run { slot, limit: None } } else { Action::Exit }
+            }
+        }
+    }
+
+    fn facts(&self) -> Facts {
+        #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
+        let now = SystemTime::now().into();
+        // Read only if it is compared: the file is large.
+        let is_known = self.slots.read().is_ok_and(|record| record.knows_installed());
+        let installed = is_known.then(|| Digest::of_file(&self.args.program).ok()).flatten();
+        let data_level = state_format::read_feature_level(&self.args.state_dir);
+        Facts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
+    }
+
+    fn run_slot(&mut self, slot: Slot, limit: Option<Duration>) -> io::Result<End> {
+        let program = match slot {
+            Slot::Installed => self.args.program.clone(),
+            slot => {
+                if let Err(error) = self.slots.check_musterd(slot) {
+                    return Ok(End::unusable(slot, chain(&error)));
+                }
+                self.slots.program(slot, MUSTERD)
+            }
+        };
+        let environment = Environment {
+            state_dir: self.args.state_dir.clone(),
+            slot,
+            installed: self.args.program.clone(),
+        };
+        let mut command = Command::new(&program);
+        command.args(&self.args.arguments).envs(environment.variables());
+        kill_with_parent(&mut command);
+        let slots = &self.slots;
+        // An unreadable record is no reason to kill a program that may be confirmed.
+        let is_confirmed = || !slots.read().is_ok_and(|record| record.is_on_trial(slot));
+        child::run(&mut command, (slot, limit), &mut self.signals, is_confirmed)
+    }
+}

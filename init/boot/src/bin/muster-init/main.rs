@@ -1,0 +1,49 @@
+//! `muster-init` starts the `musterd` of the chosen slot, and returns to the last good one when a new release
+//! fails. It does nothing else, so that it rarely needs a new version.
+
+mod args;
+mod child;
+mod guard;
+mod report;
+mod signals;
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+
+use muster_types::error::chain;
+
+use crate::args::{Command, HELP};
+use crate::guard::Guard;
+use crate::report::report;
+
+/// Exit code of a wrong command line, as that of `musterd`.
+const USAGE: u8 = 2;
+
+/// Exit code when the system refuses a resource (`EX_OSERR`), as that of `musterd`.
+const SYSTEM: u8 = 71;
+
+fn main() -> ExitCode {
+    let args = match Command::parse(std::env::args_os().skip(1)) {
+        Ok(Command::Run(args)) => args,
+        Ok(Command::Help) => return print(HELP),
+        Ok(Command::Version) => return print(&format!("muster-init {}", muster_types::VERSION)),
+        Err(error) => {
+            report(&chain(&error));
+            return ExitCode::from(USAGE);
+        }
+    };
+    match Guard::new(args).and_then(Guard::run) {
+        Ok(code) => ExitCode::from(code),
+        Err(error) => {
+            report(&format!("cannot watch musterd: {error}"));
+            ExitCode::from(SYSTEM)
+        }
+    }
+}
+
+fn print(text: &str) -> ExitCode {
+    match writeln!(io::stdout(), "{text}") {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
+}

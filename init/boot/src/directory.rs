@@ -1,0 +1,133 @@
+//! The directory `slots` of a state directory: the boot record, its lock, and a directory for each slot.
+//! Absent until the first release is installed.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_files::{PRIVATE_MODE, WriteError};
+use rustix::fs::{FlockOperation, flock};
+
+use crate::MUSTERD;
+use crate::digest::Digest;
+use crate::record::{BootRecord, Slot};
+use crate::record_file::{MAX_RECORD, ParseError, encode, parse};
+
+/// Error of reading or writing the boot record.
+#[derive(Debug, thiserror::Error)]
+pub enum SlotError {
+    #[error("cannot read {}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("cannot use {}", path.display())]
+    Parse { path: PathBuf, source: ParseError },
+    #[error("cannot lock {}", path.display())]
+    Lock { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// Reason why an installed program must not run.
+#[derive(Debug, thiserror::Error)]
+pub enum ProgramError {
+    #[error("cannot read {}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{} is damaged; install the release again", path.display())]
+    Damaged { path: PathBuf },
+}
+
+/// Compares a program with its digest.
+pub(crate) fn check_program(path: PathBuf, digest: &Digest) -> Result<(), ProgramError> {
+    match Digest::of_file(&path) {
+        Ok(found) if found == *digest => Ok(()),
+        Ok(_) => Err(ProgramError::Damaged { path }),
+        Err(source) => Err(ProgramError::Read { path, source }),
+    }
+}
+
+/// The slots of a state directory on disk.
+#[derive(Debug, Clone)]
+pub struct SlotDirectory(PathBuf);
+
+/// Exclusive access to the boot record. Released on drop, and by the kernel when the process ends.
+#[derive(Debug)]
+pub(crate) struct RecordLock(#[expect(dead_code, reason = "holds the lock")] File);
+
+impl SlotDirectory {
+    /// The slots of this state directory. Changes nothing.
+    pub fn of(state_dir: &Path) -> Self {
+        Self(state_dir.join("slots"))
+    }
+
+    /// Directory of a slot for releases.
+    pub(crate) fn slot(&self, slot: Slot) -> PathBuf {
+        self.0.join(slot.as_str())
+    }
+
+    /// Path of a program in a slot for releases.
+    pub fn program(&self, slot: Slot, name: &str) -> PathBuf {
+        self.slot(slot).join(name)
+    }
+
+    /// Checks the `musterd` of a slot for releases before its start. The C library would pass a damaged
+    /// program to a shell. Without a readable record there is nothing to compare with.
+    pub fn check_musterd(&self, slot: Slot) -> Result<(), ProgramError> {
+        let record = self.read().unwrap_or_default();
+        let digest = record.content.get(&slot).and_then(|content| content.programs.get(MUSTERD));
+        digest.map_or(Ok(()), |digest| check_program(self.program(slot, MUSTERD), digest))
+    }
+
+    fn record(&self) -> PathBuf {
+        self.0.join("boot.json")
+    }
+
+    /// Creates the directory if it does not exist, and waits until no other process changes the record.
+    pub(crate) fn lock(&self) -> Result<RecordLock, SlotError> {
+        muster_files::create_private_directory(&self.0)?;
+        let path = self.0.join("lock");
+        let opened = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(PRIVATE_MODE)
+            .open(&path);
+        let locked = opened.and_then(|file| {
+            flock(&file, FlockOperation::LockExclusive)?;
+            Ok(RecordLock(file))
+        });
+        locked.map_err(|source| SlotError::Lock { path, source })
+    }
+
+    /// Reads the record; the empty one if there is none.
+    pub fn read(&self) -> Result<BootRecord, SlotError> {
+        let path = self.record();
+        let mut bytes = Vec::new();
+        let limit = MAX_RECORD as u64 + 1;
+        match File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
+            Ok(_) => parse(&bytes).map_err(|source| SlotError::Parse { path, source }),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(BootRecord::default()),
+            Err(source) => Err(SlotError::Read { path, source }),
+        }
+    }
+
+    /// Replaces the record. Once this returns, it survives a power cut.
+    pub(crate) fn write(&self, record: &BootRecord, _: &RecordLock) -> Result<(), SlotError> {
+        Ok(muster_files::replace(&self.record(), &encode(record), PRIVATE_MODE)?)
+    }
+
+    /// Changes the record under its lock. Writes it if it differs, before this returns. Without a record,
+    /// `change` gets the empty one, and must leave it so.
+    pub fn update<T>(&self, change: impl FnOnce(&mut BootRecord) -> T) -> Result<T, SlotError> {
+        if !self.record().exists() {
+            return Ok(change(&mut BootRecord::default()));
+        }
+        let lock = self.lock()?;
+        let before = self.read()?;
+        let mut record = before.clone();
+        let outcome = change(&mut record);
+        if record != before {
+            self.write(&record, &lock)?;
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,31 @@
+//! Releases of `musterd` on one machine: two slots for them, the switch between them, and the return to the
+//! last good one.
+//!
+//! `muster-init` (the program of this crate) starts the `musterd` of one slot and watches it. `musterd`
+//! installs releases, asks for a switch and confirms it with [`Slots`]. They share one file, the boot record.
+//! [`step()`] decides what is started. No code here knows other machines.
+
+mod death_signal;
+mod digest;
+mod directory;
+mod environment;
+mod record;
+mod record_file;
+mod slots;
+pub mod state_format;
+mod step;
+
+pub use death_signal::kill_with_parent;
+pub use digest::{Digest, DigestError};
+pub use directory::{ProgramError, SlotDirectory, SlotError};
+pub use environment::Environment;
+pub use record::{BootRecord, Fallback, Release, Slot, SwitchRefusal, TrialLimits};
+pub use slots::{InstallError, NoSlots, Phase, Program, Slots, Status, SwitchError};
+pub use step::{Action, Event, Facts, step};
+
+/// Exit code with which `musterd` asks for a planned restart: `muster-init` starts it again at once, and
+/// another release if one was switched to.
+pub const PLANNED_RESTART: u8 = 85;
+
+/// Name of the program that a slot must have.
+pub const MUSTERD: &str = "musterd";

@@ -1,0 +1,278 @@
+//! The boot record: the content of the slots, the last good one, and the switch that is being tried.
+
+#[cfg(test)]
+mod compat;
+#[cfg(test)]
+mod fuzz;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use muster_types::time::whole_millis;
+use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Digest;
+
+/// Format of the record that this build writes, and the newest it reads.
+pub(crate) const FORMAT: u32 = 1;
+
+/// Place of a `musterd` that can run.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum Slot {
+    /// The program that a package or an administrator has installed.
+    #[default]
+    Installed,
+    A,
+    B,
+}
+
+impl Slot {
+    /// Slots that releases are installed into.
+    pub(crate) const FOR_RELEASES: [Self; 2] = [Self::A, Self::B];
+
+    /// Name of the slot, and of its directory.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Installed => "installed",
+            Self::A => "a",
+            Self::B => "b",
+        }
+    }
+}
+
+impl fmt::Display for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Error of parsing the name of a [`Slot`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a slot is installed, a or b")]
+pub struct SlotNameError;
+
+impl FromStr for Slot {
+    type Err = SlotNameError;
+
+    fn from_str(text: &str) -> Result<Self, SlotNameError> {
+        let mut all = [Self::Installed, Self::A, Self::B].into_iter();
+        all.find(|slot| slot.as_str() == text).ok_or(SlotNameError)
+    }
+}
+
+/// A release of Muster, as this node knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Release {
+    pub version: String,
+    /// Identifies the release. Of an installed program: the digest of `musterd`.
+    pub digest: Digest,
+    /// Highest feature level that it supports.
+    pub feature_level: FeatureLevel,
+}
+
+/// Content of a slot.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Content {
+    pub(crate) release: Release,
+    /// Digest of each program.
+    pub(crate) programs: BTreeMap<String, Digest>,
+    /// The cluster has once confirmed it on this node.
+    pub(crate) is_proven: bool,
+}
+
+/// A switch that is not confirmed yet.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Trial {
+    pub(crate) slot: Slot,
+    pub(crate) attempts_left: u32,
+    /// Running time that is left for the confirmation. Time while the machine is off does not count.
+    #[serde(rename = "leftMs")]
+    pub(crate) left: DurationMillis,
+    pub(crate) last_failure: Option<String>,
+}
+
+/// A release that this node has given up, and the reason.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Fallback {
+    pub release: Release,
+    pub reason: String,
+    #[serde(rename = "atMs")]
+    pub at: UnixMillis,
+    /// The release is not tried again until an operator allows it, or another release was tried.
+    pub is_denied: bool,
+}
+
+/// Limits of a switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TrialLimits {
+    /// Number of starts. Every start counts, also one after a power cut.
+    pub attempts: u32,
+    /// Running time until the cluster must have confirmed the node.
+    pub deadline: Duration,
+}
+
+impl Default for TrialLimits {
+    fn default() -> Self {
+        Self { attempts: 3, deadline: Duration::from_mins(5) }
+    }
+}
+
+/// Reason for refusing a switch.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SwitchRefusal {
+    #[error("release {} is not installed on this node", .0.short())]
+    NotInstalled(Digest),
+    #[error("release {0} runs already")]
+    Current(String),
+    #[error("release {0}, which runs, is not confirmed yet")]
+    OnTrial(String),
+    #[error(
+        "release {version} has failed on this node: {reason}; it is tried again only if that is allowed"
+    )]
+    Denied { version: String, reason: String },
+    #[error(
+        "release {version} supports feature level {supported}, and this node's data needs {needed}; \
+         switch to a newer release"
+    )]
+    TooOld { version: String, supported: FeatureLevel, needed: FeatureLevel },
+}
+
+/// The durable state of the slots of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BootRecord {
+    pub(crate) format: u32,
+    /// The last good slot. It runs unless another is on trial, and is never written.
+    pub(crate) good: Slot,
+    /// Of the installed program: as it was when a release was switched to.
+    pub(crate) content: BTreeMap<Slot, Content>,
+    pub(crate) trial: Option<Trial>,
+    pub(crate) fallback: Option<Fallback>,
+}
+
+impl Default for BootRecord {
+    fn default() -> Self {
+        let (good, content) = (Slot::default(), BTreeMap::new());
+        Self { format: FORMAT, good, content, trial: None, fallback: None }
+    }
+}
+
+impl BootRecord {
+    /// Returns the last good slot.
+    pub const fn good(&self) -> Slot {
+        self.good
+    }
+
+    /// Returns true if the slot is not confirmed yet.
+    pub fn is_on_trial(&self, slot: Slot) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.slot == slot)
+    }
+
+    /// Returns true if a changed installed program would be noticed.
+    pub fn knows_installed(&self) -> bool {
+        self.content.contains_key(&Slot::Installed)
+    }
+
+    /// Returns the slot for the next release: neither the last good one nor the one on trial. An empty one
+    /// is preferred.
+    pub(crate) fn idle(&self) -> Option<Slot> {
+        let idle = Slot::FOR_RELEASES.into_iter().filter(|slot| self.is_idle(*slot));
+        idle.min_by_key(|slot| self.content.contains_key(slot))
+    }
+
+    /// Returns true if a release may be written into the slot.
+    pub(crate) fn is_idle(&self, slot: Slot) -> bool {
+        Slot::FOR_RELEASES.contains(&slot) && slot != self.good && !self.is_on_trial(slot)
+    }
+
+    /// Returns the slot with this release. A copy of the last good one, made to repair it, is preferred.
+    pub(crate) fn find(&self, digest: &Digest) -> Option<Slot> {
+        let has = |slot: &Slot| self.content[slot].release.digest == *digest;
+        self.content.keys().copied().filter(has).max_by_key(|slot| *slot != self.good)
+    }
+
+    /// Returns true if the program in the slot can read data of this level. Unknown programs are assumed to.
+    pub(crate) fn supports(&self, slot: Slot, level: FeatureLevel) -> bool {
+        self.content.get(&slot).is_none_or(|content| content.release.feature_level >= level)
+    }
+
+    /// Asks for a switch to a release at the next start. `running`: the slot of the caller.
+    pub(crate) fn switch(
+        &mut self,
+        digest: &Digest,
+        limits: TrialLimits,
+        (running, data_level): (Slot, FeatureLevel),
+    ) -> Result<(), SwitchRefusal> {
+        let slot = self.find(digest).ok_or(SwitchRefusal::NotInstalled(*digest))?;
+        let release = &self.content[&slot].release;
+        let version = release.version.clone();
+        if self.is_on_trial(running) {
+            let running = self.content[&running].release.version.clone();
+            return Err(SwitchRefusal::OnTrial(running));
+        }
+        if slot == self.good {
+            return Err(SwitchRefusal::Current(version));
+        }
+        if let Some(fallback) = &self.fallback
+            && fallback.is_denied
+            && fallback.release.digest == *digest
+        {
+            return Err(SwitchRefusal::Denied { version, reason: fallback.reason.clone() });
+        }
+        if release.feature_level < data_level {
+            let (supported, needed) = (release.feature_level, data_level);
+            return Err(SwitchRefusal::TooOld { version, supported, needed });
+        }
+        self.fallback = None;
+        self.trial = Some(Trial {
+            slot,
+            attempts_left: limits.attempts,
+            left: DurationMillis::from_millis(whole_millis(limits.deadline)),
+            last_failure: None,
+        });
+        Ok(())
+    }
+
+    /// Makes the running slot the last good one. A switch that waits for its restart is not confirmed.
+    pub(crate) fn confirm(&mut self, running: Slot) {
+        if self.is_on_trial(running) {
+            self.trial = None;
+            self.good = running;
+            if let Some(content) = self.content.get_mut(&running) {
+                content.is_proven = true;
+            }
+        }
+    }
+
+    /// Withdraws a switch that waits for its restart.
+    pub(crate) fn cancel_switch(&mut self, running: Slot) {
+        if !self.is_on_trial(running) {
+            self.trial = None;
+        }
+    }
+
+    /// Allows the release that has failed to be tried again.
+    pub(crate) fn clear_denied(&mut self) {
+        if let Some(fallback) = &mut self.fallback {
+            fallback.is_denied = false;
+        }
+    }
+
+    /// Returns true if every slot that the record names has content.
+    pub(crate) fn is_consistent(&self) -> bool {
+        let has_program = |slot| slot == Slot::Installed || self.content.contains_key(&slot);
+        let trial = self.trial.as_ref().map(|trial| trial.slot);
+        has_program(self.good)
+            && trial.is_none_or(|slot| slot != self.good && self.content.contains_key(&slot))
+    }
+}

@@ -1,0 +1,67 @@
+//! Encoded sample of the boot record. See `muster_compat`.
+
+use std::collections::BTreeMap;
+
+use muster_compat::{check, with_new_fields_json};
+use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
+
+use super::{BootRecord, Content, Fallback, Release, Slot, Trial};
+use crate::MUSTERD;
+use crate::digest::Digest;
+use crate::record_file::{ParseError, encode, parse, seal, unseal};
+
+pub(super) fn record() -> BootRecord {
+    let release = |version: &str| Release {
+        version: version.to_owned(),
+        digest: Digest::of(version.as_bytes()),
+        feature_level: FeatureLevel(2),
+    };
+    let content = |version: &str, is_proven| Content {
+        release: release(version),
+        programs: [(MUSTERD.to_owned(), Digest::of(b"program"))].into(),
+        is_proven,
+    };
+    BootRecord {
+        good: Slot::A,
+        content: BTreeMap::from([
+            (Slot::Installed, content("0.1.0", true)),
+            (Slot::A, content("0.2.0", true)),
+            (Slot::B, content("0.3.1", false)),
+        ]),
+        trial: Some(Trial {
+            slot: Slot::B,
+            attempts_left: 2,
+            left: DurationMillis::from_millis(299_000),
+            last_failure: Some("it ended after 1 s with exit code 1".to_owned()),
+        }),
+        fallback: Some(Fallback {
+            release: release("0.3.0"),
+            reason: "the cluster did not confirm it in time".to_owned(),
+            at: UnixMillis::from_millis(1_700_000_000_000),
+            is_denied: true,
+        }),
+        ..BootRecord::default()
+    }
+}
+
+#[test]
+fn a_record_is_read_as_it_was_written() {
+    let sample = check("boot/record.json", &encode(&record()));
+    assert_eq!(parse(&sample).unwrap(), record());
+    let maps = ["content", "programs"];
+    let extended = seal(&with_new_fields_json(&unseal(&sample).unwrap(), &maps));
+    assert_ne!(extended, sample);
+    assert_eq!(parse(&extended).unwrap(), record());
+    let newer = parse(&seal(br#"{"format":2,"everythingElse":"differs"}"#)).unwrap_err();
+    assert!(matches!(newer, ParseError::Newer(_)), "{newer}");
+}
+
+#[test]
+fn a_flipped_bit_is_damage_and_not_another_record() {
+    let sound = encode(&record());
+    for at in 0..sound.len() {
+        let mut damaged = sound.clone();
+        damaged[at] ^= 1;
+        assert!(matches!(parse(&damaged), Err(ParseError::Damaged(_))), "byte {at}");
+    }
+}

@@ -1,0 +1,197 @@
+//! The slots as the running `musterd` uses them. All calls block: they read and write files.
+
+mod install;
+
+use std::env;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_types::FeatureLevel;
+
+pub use self::install::{InstallError, Program};
+use crate::MUSTERD;
+use crate::digest::Digest;
+use crate::directory::{ProgramError, SlotDirectory, SlotError, check_program};
+use crate::environment::Environment;
+use crate::record::{BootRecord, Content, Fallback, Release, Slot, SwitchRefusal, TrialLimits};
+use crate::state_format::{self, read_feature_level};
+
+/// Reason why this node cannot switch releases.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoSlots {
+    #[error(
+        "musterd was started without muster-init, so this node cannot switch releases; begin ExecStart of \
+         its service with muster-init, as deploy/musterd.service does"
+    )]
+    NotUnderInit,
+    #[error(
+        "muster-init uses {}, and musterd {}; start muster-init with --state-dir {}",
+        init.display(), musterd.display(), musterd.display()
+    )]
+    OtherStateDir { init: PathBuf, musterd: PathBuf },
+}
+
+/// Error of a switch.
+#[derive(Debug, thiserror::Error)]
+pub enum SwitchError {
+    #[error(transparent)]
+    Refused(#[from] SwitchRefusal),
+    #[error(transparent)]
+    Slots(#[from] SlotError),
+    #[error("cannot read {}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+}
+
+/// State of the running program.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Phase {
+    /// It is the last good one, and no switch is requested.
+    Good,
+    /// It must be confirmed. `attempts_left`: without the present one.
+    OnTrial { attempts_left: u32 },
+    /// It has been asked to switch to this release, which a restart does.
+    WaitsForRestart { to: Release },
+}
+
+/// The running release, and the end of the last switch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    pub slot: Slot,
+    /// The running release. Of an installed program, the digest is that of `musterd`, and absent until a
+    /// release was switched to.
+    pub version: String,
+    pub digest: Option<Digest>,
+    pub phase: Phase,
+    /// The release that this node has given up since the last requested switch.
+    pub fallback: Option<Fallback>,
+    /// Releases that [`Slots::switch`] accepts without an installation.
+    pub others: Vec<Release>,
+}
+
+/// The slots of this node.
+#[derive(Debug, Clone)]
+pub struct Slots {
+    directory: SlotDirectory,
+    environment: Environment,
+    version: String,
+    feature_level: FeatureLevel,
+}
+
+impl Slots {
+    /// Opens the slots that the `muster-init` of this process has named. `version` and `feature_level` are
+    /// those of this program.
+    pub fn of_this_process(
+        state_dir: &Path,
+        version: &str,
+        feature_level: FeatureLevel,
+    ) -> Result<Self, NoSlots> {
+        let environment = Environment::read(env::var_os);
+        Self::open(environment.ok_or(NoSlots::NotUnderInit)?, state_dir, version, feature_level)
+    }
+
+    /// Opens the slots that `environment` describes.
+    pub fn open(
+        environment: Environment,
+        state_dir: &Path,
+        version: &str,
+        feature_level: FeatureLevel,
+    ) -> Result<Self, NoSlots> {
+        let is_same = |other: &Path| match (other.canonicalize(), state_dir.canonicalize()) {
+            (Ok(other), Ok(ours)) => other == ours,
+            _ => other == state_dir,
+        };
+        if !is_same(&environment.state_dir) {
+            let (init, musterd) = (environment.state_dir, state_dir.to_owned());
+            return Err(NoSlots::OtherStateDir { init, musterd });
+        }
+        let directory = SlotDirectory::of(&environment.state_dir);
+        Ok(Self { directory, environment, version: version.to_owned(), feature_level })
+    }
+
+    /// Returns what runs, and how the last switch has ended.
+    pub fn status(&self) -> Result<Status, SlotError> {
+        let record = self.directory.read()?;
+        let running = self.environment.slot;
+        let phase = match &record.trial {
+            None => Phase::Good,
+            Some(trial) if trial.slot == running => {
+                Phase::OnTrial { attempts_left: trial.attempts_left }
+            }
+            Some(trial) => {
+                Phase::WaitsForRestart { to: record.content[&trial.slot].release.clone() }
+            }
+        };
+        let others = record.content.iter().filter(|(slot, _)| **slot != running);
+        Ok(Status {
+            slot: running,
+            version: self.version.clone(),
+            digest: record.content.get(&running).map(|content| content.release.digest),
+            phase,
+            others: others.map(|(_, content)| content.release.clone()).collect(),
+            fallback: record.fallback,
+        })
+    }
+
+    /// Asks for a switch to an installed release. It happens at the next start of `musterd`, for which it
+    /// ends with [`crate::PLANNED_RESTART`].
+    pub fn switch(&self, release: &Digest, limits: TrialLimits) -> Result<(), SwitchError> {
+        let lock = self.directory.lock()?;
+        let mut record = self.directory.read()?;
+        let state_dir = &self.environment.state_dir;
+        let data_level = read_feature_level(state_dir).map_err(|source| SwitchError::Read {
+            path: state_dir.join(state_format::FILE),
+            source,
+        })?;
+        let running = self.environment.slot;
+        record.switch(release, limits, (running, data_level))?;
+        self.verify(&record)?;
+        if running == Slot::Installed {
+            self.note_installed(&mut record)?;
+        }
+        Ok(self.directory.write(&record, &lock)?)
+    }
+
+    /// Confirms that the cluster accepts this node with the running release, which is the last good one
+    /// from now on.
+    pub fn confirm(&self) -> Result<(), SlotError> {
+        self.directory.update(|record| record.confirm(self.environment.slot))
+    }
+
+    /// Withdraws a switch that waits for its restart.
+    pub fn cancel_switch(&self) -> Result<(), SlotError> {
+        self.directory.update(|record| record.cancel_switch(self.environment.slot))
+    }
+
+    /// Allows the release that has failed on this node to be tried again.
+    pub fn clear_denied(&self) -> Result<(), SlotError> {
+        self.directory.update(BootRecord::clear_denied)
+    }
+
+    /// Checks the programs that a switch was requested to: the disk may have damaged them since their
+    /// installation.
+    fn verify(&self, record: &BootRecord) -> Result<(), ProgramError> {
+        let Some(trial) = &record.trial else { return Ok(()) };
+        for (name, digest) in &record.content[&trial.slot].programs {
+            let path = match trial.slot {
+                Slot::Installed => self.environment.installed.clone(),
+                slot => self.directory.program(slot, name),
+            };
+            check_program(path, digest)?;
+        }
+        Ok(())
+    }
+
+    /// Records the installed program, which runs. If it changes, an administrator has replaced it.
+    fn note_installed(&self, record: &mut BootRecord) -> Result<(), SwitchError> {
+        let path = &self.environment.installed;
+        let digest = Digest::of_file(path)
+            .map_err(|source| SwitchError::Read { path: path.clone(), source })?;
+        let (version, feature_level) = (self.version.clone(), self.feature_level);
+        let release = Release { version, digest, feature_level };
+        let programs = [(MUSTERD.to_owned(), digest)].into();
+        record.content.insert(Slot::Installed, Content { release, programs, is_proven: true });
+        Ok(())
+    }
+}

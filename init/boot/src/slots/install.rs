@@ -1,0 +1,162 @@
+//! Installation of a release into the idle slot.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use muster_files::{PendingFile, WriteError};
+use muster_types::limits::MAX_VERSION;
+use rustix::fs::{Access, Advice, access, fadvise};
+
+use super::Slots;
+use crate::MUSTERD;
+use crate::digest::Digest;
+use crate::directory::{SlotError, check_program};
+use crate::record::{Content, Release, Slot};
+
+/// Mode of an installed program.
+const PROGRAM_MODE: u32 = 0o700;
+
+/// Bytes that are copied at a time.
+const PIECE: usize = 256 << 10;
+
+/// Most programs of a release. It bounds the boot record, with [`MAX_NAME`].
+const MAX_PROGRAMS: usize = 16;
+
+/// Longest name of a program, in bytes.
+const MAX_NAME: usize = 32;
+
+/// A program of a release.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Program {
+    /// Name in the slot, such as `musterd`.
+    pub name: String,
+    /// File to copy.
+    pub path: PathBuf,
+    pub digest: Digest,
+}
+
+/// Error of [`Slots::install`]. The last good release and the running one are untouched.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    #[error("the release cannot be installed: {0}")]
+    Invalid(&'static str),
+    #[error(
+        "both slots are in use until the running release is confirmed, or the requested switch cancelled"
+    )]
+    NoIdleSlot,
+    #[error("cannot read {}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{} has digest {found}, expected {expected}", path.display())]
+    Digest { path: PathBuf, found: Digest, expected: Digest },
+    #[error(
+        "{} cannot be executed; mount the state directory without noexec",
+        path.display()
+    )]
+    NotExecutable { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error("cannot remove {}", path.display())]
+    Remove { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Slots(#[from] SlotError),
+}
+
+impl Slots {
+    /// Copies a release into the idle slot and checks the copies. One that is installed already is only
+    /// checked. Replaces the release that was good before the last one.
+    pub fn install(&self, release: &Release, programs: &[Program]) -> Result<(), InstallError> {
+        check(release, programs)?;
+        let lock = self.directory.lock()?;
+        let mut record = self.directory.read()?;
+        let expected: BTreeMap<_, _> =
+            programs.iter().map(|program| (program.name.clone(), program.digest)).collect();
+        let known = record.find(&release.digest);
+        if let Some(slot) = known
+            && record.content[&slot].programs == expected
+            && slot != Slot::Installed
+            && programs.iter().all(|program| {
+                let path = self.directory.program(slot, &program.name);
+                check_program(path, &program.digest).is_ok()
+            })
+        {
+            return Ok(());
+        }
+        let idle = known.filter(|slot| record.is_idle(*slot)).or_else(|| record.idle());
+        let slot = idle.ok_or(InstallError::NoIdleSlot)?;
+        // First, so that no record ever names a slot that is being written.
+        if record.content.remove(&slot).is_some() {
+            self.directory.write(&record, &lock)?;
+        }
+        let directory = self.directory.slot(slot);
+        muster_files::create_private_directory(&directory)?;
+        clear(&directory)?;
+        for program in programs {
+            copy(program, &directory.join(&program.name))?;
+        }
+        let content = Content { release: release.clone(), programs: expected, is_proven: false };
+        record.content.insert(slot, content);
+        Ok(self.directory.write(&record, &lock)?)
+    }
+}
+
+fn check(release: &Release, programs: &[Program]) -> Result<(), InstallError> {
+    let is_name = |name: &str| {
+        name.len() <= MAX_NAME
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let problem = if release.version.is_empty() || release.version.len() > MAX_VERSION {
+        "its version has no text, or too much"
+    } else if programs.len() > MAX_PROGRAMS {
+        "it has too many programs"
+    } else if !programs.iter().all(|program| is_name(&program.name)) {
+        "a program has no valid name"
+    } else if !programs.iter().any(|program| program.name == MUSTERD) {
+        "it has no musterd"
+    } else {
+        return Ok(());
+    };
+    Err(InstallError::Invalid(problem))
+}
+
+/// Removes the files of the release that was in the slot, which also frees their space.
+fn clear(directory: &Path) -> Result<(), InstallError> {
+    let failed = |source| InstallError::Remove { path: directory.to_owned(), source };
+    for entry in fs::read_dir(directory).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        fs::remove_file(&path).map_err(|source| InstallError::Remove { path, source })?;
+    }
+    Ok(())
+}
+
+/// Copies a program and reads the copy back from the disk.
+fn copy(program: &Program, to: &Path) -> Result<(), InstallError> {
+    let failed = |source| InstallError::Read { path: program.path.clone(), source };
+    let mut source = File::open(&program.path).map_err(failed)?;
+    let mut copy = PendingFile::create(to, PROGRAM_MODE)?;
+    let mut piece = vec![0; PIECE];
+    loop {
+        match source.read(&mut piece).map_err(failed)? {
+            0 => break,
+            read => copy.write(&piece[..read])?,
+        }
+    }
+    copy.commit()?;
+    let path = to.to_owned();
+    match read_back(to) {
+        Ok(found) if found == program.digest => {}
+        Ok(found) => return Err(InstallError::Digest { path, found, expected: program.digest }),
+        Err(source) => return Err(InstallError::Read { path, source }),
+    }
+    access(to, Access::EXEC_OK)
+        .map_err(|error| InstallError::NotExecutable { path, source: error.into() })
+}
+
+fn read_back(path: &Path) -> io::Result<Digest> {
+    let file = File::open(path)?;
+    // Without its pages in memory, which would hide a fault of the disk. Only a hint.
+    fadvise(&file, 0, None, Advice::DontNeed).ok();
+    Digest::read(file)
+}

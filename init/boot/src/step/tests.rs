@@ -1,0 +1,161 @@
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::record::{Content, Release, SwitchRefusal, TrialLimits};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn facts() -> Facts {
+    let now = UnixMillis::from_millis(1_700_000_000_000);
+    Facts { now, data_level: FeatureLevel::FIRST, installed: Some(Digest::of(b"installed")) }
+}
+
+fn release(version: &str, level: u8) -> Release {
+    let (version, digest) = (version.to_owned(), Digest::of(version.as_bytes()));
+    Release { version, digest, feature_level: FeatureLevel(level) }
+}
+
+fn content(version: &str, level: u8, is_proven: bool) -> Content {
+    Content { release: release(version, level), programs: BTreeMap::new(), is_proven }
+}
+
+/// The installed program runs, and a release is in slot A.
+fn one_release() -> BootRecord {
+    let content =
+        [(Slot::Installed, content("installed", 1, true)), (Slot::A, content("2", 2, false))];
+    BootRecord { content: content.into(), ..BootRecord::default() }
+}
+
+fn switch(record: &mut BootRecord, version: &str, running: Slot) -> Result<(), SwitchRefusal> {
+    let digest = Digest::of(version.as_bytes());
+    record.switch(&digest, TrialLimits::default(), (running, FeatureLevel::FIRST))
+}
+
+fn ended(slot: Slot, ran: Duration) -> Event {
+    Event::Ended { slot, ran, reason: format!("it ended after {ran:?}"), is_final: false }
+}
+
+const fn run(slot: Slot) -> Action {
+    Action::Run { slot, limit: None }
+}
+
+const fn on_trial(slot: Slot, seconds: u64) -> Action {
+    Action::Run { slot, limit: Some(Duration::from_secs(seconds)) }
+}
+
+#[test]
+fn a_node_without_releases_runs_the_installed_program() {
+    let mut record = BootRecord::default();
+    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, ended(Slot::Installed, SECOND), &facts()), Action::Exit);
+    assert_eq!(record, BootRecord::default());
+}
+
+#[test]
+fn a_confirmed_release_is_the_good_one_from_then_on() {
+    let mut record = one_release();
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    record.confirm(Slot::Installed);
+    assert!(record.is_on_trial(Slot::A), "the old program cannot confirm the new one");
+    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+    assert_eq!(record.idle(), Some(Slot::B));
+    record.confirm(Slot::A);
+    assert_eq!((record.good(), record.idle()), (Slot::A, Some(Slot::B)));
+    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), Action::Exit);
+    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::A));
+    assert_eq!(switch(&mut record, "2", Slot::A), Err(SwitchRefusal::Current("2".to_owned())));
+    // Back to the program before it.
+    switch(&mut record, "installed", Slot::A).unwrap();
+    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::Installed, 300));
+}
+
+#[test]
+fn three_failed_starts_end_a_trial_and_the_reason_is_kept() {
+    let mut record = one_release();
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), on_trial(Slot::A, 299));
+    // The power fails here: only the attempt counts.
+    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 299));
+    assert_eq!(step(&mut record, ended(Slot::A, 2 * SECOND), &facts()), run(Slot::Installed));
+    let fallback = record.fallback.clone().unwrap();
+    assert_eq!((fallback.release.version.as_str(), fallback.at), ("2", facts().now));
+    assert_eq!(fallback.reason, "it ended after 2s");
+    assert!(matches!(switch(&mut record, "2", Slot::Installed), Err(SwitchRefusal::Denied { .. })));
+    record.clear_denied();
+    assert!(record.fallback.is_some());
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    assert_eq!(record.fallback, None);
+}
+
+/// A machine that resets itself never reported a failure.
+#[test]
+fn power_cuts_alone_end_a_trial_too() {
+    let mut record = one_release();
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    for _ in 0..3 {
+        assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+    }
+    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::Installed));
+    assert!(record.fallback.unwrap().reason.contains("as often as allowed"));
+}
+
+#[test]
+fn a_program_that_nothing_can_help_or_whose_time_is_up_is_not_started_again() {
+    for (ran, is_final) in [(SECOND, true), (300 * SECOND, false)] {
+        let mut record = one_release();
+        switch(&mut record, "2", Slot::Installed).unwrap();
+        step(&mut record, Event::Start, &facts());
+        let event = Event::Ended { slot: Slot::A, ran, reason: "it ended".to_owned(), is_final };
+        assert_eq!(step(&mut record, event, &facts()), run(Slot::Installed));
+    }
+}
+
+/// A package was upgraded, and the node went on with the release from before.
+#[test]
+fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
+    let mut record = one_release();
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    step(&mut record, Event::Start, &facts());
+    record.confirm(Slot::A);
+    let unreadable = Facts { installed: None, ..facts() };
+    assert_eq!(step(&mut record, Event::Start, &unreadable), run(Slot::A));
+    let replaced = Facts { installed: Some(Digest::of(b"another")), ..facts() };
+    assert_eq!(step(&mut record, Event::Start, &replaced), run(Slot::Installed));
+    assert_eq!(step(&mut record, Event::Start, &replaced), run(Slot::Installed));
+    switch(&mut record, "2", Slot::Installed).unwrap();
+}
+
+#[test]
+fn a_damaged_good_release_is_replaced_by_the_one_before_or_the_installed_program() {
+    let mut record = one_release();
+    record.content.insert(Slot::B, content("3", 2, true));
+    record.good = Slot::A;
+    let unusable = |slot| Event::Unusable { slot, reason: "no such file".to_owned() };
+    assert_eq!(step(&mut record, unusable(Slot::A), &facts()), run(Slot::B));
+    assert!(!record.fallback.as_ref().unwrap().is_denied, "installing it again repairs it");
+    assert_eq!(step(&mut record, unusable(Slot::B), &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, unusable(Slot::Installed), &facts()), Action::Exit);
+}
+
+#[test]
+fn a_release_older_than_the_data_is_no_target() {
+    let mut record = one_release();
+    let (digest, limits) = (Digest::of(b"2"), TrialLimits::default());
+    let refused = record.switch(&digest, limits, (Slot::Installed, FeatureLevel(3))).unwrap_err();
+    assert!(matches!(refused, SwitchRefusal::TooOld { .. }), "{refused}");
+    assert_eq!(record, one_release());
+}
+
+/// The last good release would have refused to start, and the node stayed off.
+#[test]
+fn a_node_never_returns_to_a_release_that_cannot_read_its_data() {
+    let mut record = one_release();
+    switch(&mut record, "2", Slot::Installed).unwrap();
+    step(&mut record, Event::Start, &facts());
+    let raised = Facts { data_level: FeatureLevel(2), ..facts() };
+    let event =
+        Event::Ended { slot: Slot::A, ran: SECOND, reason: "it ended".to_owned(), is_final: true };
+    assert_eq!(step(&mut record, event, &raised), run(Slot::A));
+    assert_eq!((record.good(), record.fallback), (Slot::A, None));
+}

@@ -1,0 +1,8 @@
+//! `muster-init` with real programs as releases: good ones, and ones that fail in each way. The tests use the
+//! slots as `musterd` does.
+
+#![allow(clippy::unwrap_used, reason = "these are tests")]
+
+mod machine;
+mod process;
+mod trials;
