@@ -1,0 +1,32 @@
+//! Encoded samples of the manifest, a signature and the file of a release. See `muster_compat`.
+
+use muster_compat::{BLESS, check, sample, with_new_fields_json, write_once};
+
+use crate::testing::{PROGRAMS, archive, key, manifest, read};
+use crate::{ArchiveReader, Manifest, PublicKey, TrustedKeys, Version, write_archive};
+
+#[test]
+fn a_manifest_is_read_as_it_was_written() {
+    let mut manifest = manifest(&PROGRAMS);
+    manifest.blocked = vec![Version::new(0, 1, 3)];
+    let stored = check("release/manifest.json", &manifest.to_bytes().unwrap());
+    assert_eq!(Manifest::parse(&stored).unwrap(), manifest);
+    assert_eq!(Manifest::parse(&with_new_fields_json(&stored, &[])).unwrap(), manifest);
+}
+
+/// A released file stays valid: its form, its key and its signature.
+#[test]
+fn a_release_is_read_as_it_was_written() {
+    if std::env::var_os(BLESS).is_some() {
+        write_once("release/muster.release", &archive(&PROGRAMS, &[1]));
+        write_once("release/key.txt", key(1).public().as_str().as_bytes());
+    }
+    let stored = sample("release/muster.release");
+    let signed = ArchiveReader::new(&stored[..]).unwrap().signed().clone();
+    let public = String::from_utf8(sample("release/key.txt")).unwrap();
+    let public: PublicKey = public.parse().unwrap();
+    signed.verify(&TrustedKeys::new(vec![public], 1).unwrap()).unwrap();
+    let mut again = Vec::new();
+    write_archive(&mut again, &signed, |chunk, bytes| read(&PROGRAMS, chunk, bytes)).unwrap();
+    assert!(again == stored, "this build writes another form");
+}

@@ -1,0 +1,30 @@
+//! Signed releases: the manifest, its signatures, and the file that has both and the programs. Reads and
+//! verifies bytes; knows neither the network nor the directories of a node.
+//!
+//! A release is identified by the [`Digest`] of its manifest. The manifest has the digest of each chunk of
+//! each program, so a signature of the manifest covers everything, and any chunk is verified by itself.
+
+mod archive;
+mod chunk_set;
+mod chunks;
+#[cfg(test)]
+mod compat;
+mod digest;
+#[cfg(test)]
+mod fuzz;
+mod manifest;
+mod signature;
+mod signed;
+#[cfg(test)]
+mod testing;
+
+pub use archive::{ArchiveError, ArchiveReader, MAX_HEAD, write_archive};
+pub use chunk_set::ChunkSet;
+pub use chunks::{CHUNK, ChunkHasher};
+pub use digest::{Digest, DigestError};
+pub use manifest::{
+    Architecture, Chunk, Component, ComponentName, Manifest, ManifestError, NameError,
+};
+pub use semver::Version;
+pub use signature::{KeyId, MAX_KEYS, PublicKey, PublicKeyError, Signature, SignatureError};
+pub use signed::{SignedManifest, TrustedKeys, TrustedKeysError, VerifyError};

@@ -1,0 +1,386 @@
+//! The manifest: the contents of a release, and the versions that may be upgraded to it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use muster_types::FeatureLevel;
+use muster_types::format::{self, NewerFormat, RecordError};
+use muster_types::limits::MAX_VERSION;
+use semver::Version;
+use serde::{Deserialize, Serialize};
+
+use crate::Digest;
+use crate::chunks::{CHUNK, ChunkHasher};
+
+/// Format of the manifest that this build writes, and the newest it reads.
+const FORMAT: u32 = 1;
+
+/// Bytes of a manifest. The largest one, with [`MAX_SIZE`] of programs, has about 90 KiB.
+pub(crate) const MAX_MANIFEST: usize = 128 << 10;
+
+/// Components of a release.
+const MAX_COMPONENTS: usize = 16;
+
+/// Bytes of all components. A release is some 100 MiB, and each node keeps several.
+const MAX_SIZE: u64 = 1 << 30;
+
+/// Versions that a release blocks.
+const MAX_BLOCKED: usize = 64;
+
+/// Bytes of a component's name.
+const MAX_COMPONENT_NAME: usize = 32;
+
+/// The component that every release has.
+const MUSTERD: &str = "musterd";
+
+/// The contents of a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Manifest {
+    format: u32,
+    pub version: Version,
+    pub architecture: Architecture,
+    /// The highest feature level that its `musterd` supports.
+    pub feature_level: FeatureLevel,
+    /// The oldest version that may be upgraded to this one.
+    pub upgrade_from: Version,
+    /// Later versions that may not be upgraded to this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<Version>,
+    components: Vec<Component>,
+}
+
+/// A program of a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Component {
+    pub name: ComponentName,
+    /// Size in bytes.
+    pub size: u64,
+    pub digest: Digest,
+    /// Digests of its pieces of [`CHUNK`] bytes.
+    chunks: Vec<Digest>,
+}
+
+/// A chunk of a release: its place and the digest of its bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Chunk<'a> {
+    pub component: &'a Component,
+    /// Position in the component, in bytes.
+    pub offset: u64,
+    pub size: usize,
+    pub digest: Digest,
+}
+
+impl Chunk<'_> {
+    /// Returns true if these are the bytes of the chunk.
+    pub fn has(&self, bytes: &[u8]) -> bool {
+        bytes.len() == self.size && Digest::of(bytes) == self.digest
+    }
+}
+
+/// The name of a component: that of its program.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ComponentName(String);
+
+/// Processor architecture of a release, by Rust's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Architecture {
+    #[serde(rename = "x86_64")]
+    X86_64,
+    #[serde(rename = "aarch64")]
+    Aarch64,
+}
+
+/// Error of parsing a [`ComponentName`] or an [`Architecture`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NameError {
+    #[error(
+        "a component's name has 1 to {MAX_COMPONENT_NAME} lower-case letters, digits and '-', and begins with a letter"
+    )]
+    Component,
+    #[error("the architecture is none of x86_64 and aarch64")]
+    Architecture,
+}
+
+/// Reason why bytes are not a manifest that this version can use.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    #[error("the manifest has more than {MAX_MANIFEST} bytes")]
+    TooLarge,
+    #[error("the manifest was {0}")]
+    Newer(NewerFormat),
+    #[error("the manifest is malformed")]
+    Malformed(#[source] serde_json::Error),
+    #[error("the manifest is wrong: {0}")]
+    Invalid(String),
+}
+
+impl Component {
+    /// Describes a program whose bytes have passed the hasher.
+    pub fn new(name: ComponentName, hasher: ChunkHasher) -> Self {
+        let (size, digest, chunks) = hasher.finish();
+        Self { name, size, digest, chunks }
+    }
+
+    /// Returns the chunks in their order.
+    pub fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
+        self.chunks.iter().zip(0_u64..).map(|(digest, number)| {
+            let offset = number * CHUNK as u64;
+            let left = self.size.saturating_sub(offset);
+            let size = usize::try_from(left).unwrap_or(CHUNK).min(CHUNK);
+            Chunk { component: self, offset, size, digest: *digest }
+        })
+    }
+}
+
+impl Manifest {
+    /// Creates a manifest. The rest of its fields allow every upgrade.
+    pub fn new(
+        (version, architecture): (Version, Architecture),
+        feature_level: FeatureLevel,
+        upgrade_from: Version,
+        components: Vec<Component>,
+    ) -> Self {
+        let (format, blocked) = (FORMAT, Vec::new());
+        Self { format, version, architecture, feature_level, upgrade_from, blocked, components }
+    }
+
+    /// Parses and checks a manifest.
+    pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
+        if bytes.len() > MAX_MANIFEST {
+            return Err(ManifestError::TooLarge);
+        }
+        let parsed = format::parse(
+            FORMAT,
+            || serde_json::from_slice(bytes),
+            || serde_json::from_slice::<Self>(bytes),
+        );
+        let manifest = parsed.map_err(|error| match error {
+            RecordError::Newer(newer) => ManifestError::Newer(newer),
+            RecordError::Malformed(source) => ManifestError::Malformed(source),
+        })?;
+        manifest.problem().map_or(Ok(manifest), |problem| Err(ManifestError::Invalid(problem)))
+    }
+
+    /// Encodes the manifest, in lines for people.
+    pub fn to_bytes(&self) -> Result<Vec<u8>, ManifestError> {
+        let mut bytes = serde_json::to_vec_pretty(self).map_err(ManifestError::Malformed)?;
+        bytes.push(b'\n');
+        // All limits are checked in one place.
+        Self::parse(&bytes)?;
+        Ok(bytes)
+    }
+
+    /// Returns the first rule that the manifest breaks.
+    fn problem(&self) -> Option<String> {
+        let versions = [&self.version, &self.upgrade_from].into_iter().chain(&self.blocked);
+        if versions.into_iter().any(|version| version.to_string().len() > MAX_VERSION) {
+            return Some(format!("a version has more than {MAX_VERSION} bytes"));
+        }
+        if self.blocked.len() > MAX_BLOCKED {
+            return Some(format!("it blocks more than {MAX_BLOCKED} versions"));
+        }
+        if self.components.len() > MAX_COMPONENTS {
+            return Some(format!("it has more than {MAX_COMPONENTS} components"));
+        }
+        let mut names = BTreeSet::new();
+        for Component { name, size, chunks, .. } in &self.components {
+            if !names.insert(name.as_str()) {
+                return Some(format!("it has {name} twice"));
+            }
+            if *size == 0 || *size > MAX_SIZE {
+                return Some(format!("the size of {name} is not between 1 and {MAX_SIZE} bytes"));
+            }
+            if size.div_ceil(CHUNK as u64) != chunks.len() as u64 {
+                return Some(format!("the number of chunks of {name} does not fit its size"));
+            }
+        }
+        if !names.contains(MUSTERD) {
+            return Some(format!("it has no {MUSTERD}"));
+        }
+        (self.size() > MAX_SIZE).then(|| format!("its programs have more than {MAX_SIZE} bytes"))
+    }
+
+    /// Returns the bytes of all programs.
+    pub fn size(&self) -> u64 {
+        self.components.iter().map(|component| component.size).sum()
+    }
+
+    /// Returns the programs.
+    pub fn components(&self) -> &[Component] {
+        &self.components
+    }
+
+    /// Returns the program of this name.
+    pub fn component(&self, name: &str) -> Option<&Component> {
+        self.components.iter().find(|component| component.name.as_str() == name)
+    }
+
+    /// Returns the chunks of all programs. A chunk's number is its position here.
+    pub fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
+        self.components.iter().flat_map(Component::chunks)
+    }
+}
+
+impl ComponentName {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for ComponentName {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        let fits = text.len() <= MAX_COMPONENT_NAME
+            && text.starts_with(|first: char| first.is_ascii_lowercase())
+            && text.bytes().all(is_allowed);
+        if fits { Ok(Self(text.to_owned())) } else { Err(NameError::Component) }
+    }
+}
+
+impl TryFrom<String> for ComponentName {
+    type Error = NameError;
+
+    fn try_from(text: String) -> Result<Self, NameError> {
+        text.parse()
+    }
+}
+
+impl From<ComponentName> for String {
+    fn from(name: ComponentName) -> Self {
+        name.0
+    }
+}
+
+impl fmt::Display for ComponentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+impl Architecture {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::X86_64 => "x86_64",
+            Self::Aarch64 => "aarch64",
+        }
+    }
+
+    /// Returns the architecture of this build. `None` on one that has no releases.
+    pub fn of_this_build() -> Option<Self> {
+        std::env::consts::ARCH.parse().ok()
+    }
+
+    /// Returns the architecture of an ELF program by its first 20 bytes. `None` for other files, such as
+    /// scripts.
+    ///
+    /// # Errors
+    /// If it is a program for another architecture.
+    pub fn of_program(start: &[u8]) -> Result<Option<Self>, NameError> {
+        // `e_machine` is the 16-bit number at byte 18; both architectures are little-endian.
+        match start {
+            [0x7f, b'E', b'L', b'F', .., 62, 0] if start.len() == 20 => Ok(Some(Self::X86_64)),
+            [0x7f, b'E', b'L', b'F', .., 183, 0] if start.len() == 20 => Ok(Some(Self::Aarch64)),
+            [0x7f, b'E', b'L', b'F', ..] => Err(NameError::Architecture),
+            _ => Ok(None),
+        }
+    }
+}
+
+impl fmt::Display for Architecture {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for Architecture {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let mut all = [Self::X86_64, Self::Aarch64].into_iter();
+        all.find(|one| one.as_str() == text).ok_or(NameError::Architecture)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::testing::{PROGRAMS, manifest};
+
+    #[test]
+    fn a_manifest_that_breaks_a_rule_is_refused_with_the_rule() {
+        let good: Value = serde_json::from_slice(&manifest(&PROGRAMS).to_bytes().unwrap()).unwrap();
+        let digest = Digest::of(b"").to_string();
+        let long = format!("1.0.0-{}", "x".repeat(60));
+        for (field, value, reason) in [
+            ("/components", json!([]), "no musterd"),
+            ("/components/0/name", json!("../musterd"), "lower-case letters"),
+            ("/components/0/name", json!("musterctl"), "musterctl twice"),
+            ("/components/0/size", json!(0), "between 1 and"),
+            ("/components/0/size", json!(1_u64 << 40), "between 1 and"),
+            ("/components/0/size", json!(CHUNK + 1), "does not fit its size"),
+            ("/components/0/chunks", json!([digest, digest]), "does not fit its size"),
+            ("/components/0/digest", json!("00"), "64 lower-case"),
+            ("/version", json!("1.0"), "minor version"),
+            ("/version", json!(long), "more than 64 bytes"),
+            ("/blocked", json!(vec!["1.0.0"; 65]), "more than 64 versions"),
+            ("/architecture", json!("riscv64"), "riscv64"),
+            ("/format", json!(2), "written by a newer Muster"),
+        ] {
+            let mut changed = good.clone();
+            match changed.pointer_mut(field) {
+                Some(field) => *field = value,
+                None => changed[field.trim_start_matches('/')] = value,
+            }
+            let error = Manifest::parse(&serde_json::to_vec(&changed).unwrap()).unwrap_err();
+            let text = muster_types::error::chain(&error);
+            assert!(text.contains(reason), "{field}: {text}");
+        }
+        let large = vec![b' '; MAX_MANIFEST + 1];
+        assert!(matches!(Manifest::parse(&large), Err(ManifestError::TooLarge)));
+    }
+
+    #[test]
+    fn the_largest_release_has_a_manifest_within_the_limit() {
+        let size = MAX_SIZE / MAX_COMPONENTS as u64;
+        let chunks = vec![Digest::of(b""); usize::try_from(size).unwrap() / CHUNK];
+        let component = |number: usize| Component {
+            name: if number == 0 { MUSTERD.to_owned() } else { format!("{number:a>32}") }
+                .parse()
+                .unwrap(),
+            size,
+            digest: Digest::of(b""),
+            chunks: chunks.clone(),
+        };
+        let mut largest = manifest(&PROGRAMS);
+        largest.components = (0..MAX_COMPONENTS).map(component).collect();
+        largest.blocked = vec![Version::new(1, 0, 0); MAX_BLOCKED];
+        assert!(largest.to_bytes().unwrap().len() > MAX_MANIFEST / 2);
+        assert_eq!(largest.chunks().count(), 1024);
+        largest.components[0].size += 1;
+        largest.components[0].chunks.push(Digest::of(b""));
+        assert!(matches!(largest.to_bytes(), Err(ManifestError::Invalid(_))));
+    }
+
+    #[test]
+    fn the_architecture_is_that_of_the_program() {
+        let elf = |machine: u8| {
+            let mut start = [0_u8; 20];
+            start[..4].copy_from_slice(b"\x7fELF");
+            start[18] = machine;
+            start
+        };
+        let own = std::fs::read(std::env::current_exe().unwrap()).unwrap();
+        assert_eq!(Architecture::of_program(&own[..20]), Ok(Architecture::of_this_build()));
+        assert_eq!(Architecture::of_program(&elf(183)), Ok(Some(Architecture::Aarch64)));
+        assert_eq!(Architecture::of_program(&elf(3)), Err(NameError::Architecture));
+        assert_eq!(Architecture::of_program(b"#!/bin/sh\nexec true\n"), Ok(None));
+        assert_eq!(Architecture::of_program(b""), Ok(None));
+    }
+}

@@ -1,0 +1,155 @@
+//! Releases of Muster on this node's disk, complete or in part. Verifies every byte that it takes and gives.
+//! Knows no peer and no catalogue: others decide which releases are kept. All calls block.
+//!
+//! A release has a directory with the name of its digest, with the manifest, the signatures and the
+//! programs. The programs have their full size from the beginning, so that the disk cannot become full while
+//! they are fetched. There is no record of the chunks that are there: after a start each is verified.
+
+mod stored;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_files::WriteError;
+use muster_release::{ArchiveError, Digest, SignedManifest, VerifyError};
+use rustix::fs::statvfs;
+
+pub use stored::StoredRelease;
+
+/// Failure to keep or use a release.
+#[derive(Debug, thiserror::Error)]
+pub enum ReleaseError {
+    #[error("the releases on the disk are still being checked; retry later")]
+    NotLoaded,
+    #[error(
+        "the disk has {} MiB free, and the release needs {} MiB of them: free some space below {}",
+        free >> 20, needed >> 20, directory.display()
+    )]
+    DiskFull { directory: PathBuf, free: u64, needed: u64 },
+    #[error("the node does not have release {0}")]
+    Unknown(String),
+    #[error("the node has only a part of release {0}")]
+    Incomplete(String),
+    #[error("the release has no {0}")]
+    NoProgram(String),
+    #[error("chunk {0} does not have the digest of the manifest")]
+    WrongChunk(usize),
+    #[error("the release is not trusted")]
+    NotTrusted(#[from] VerifyError),
+    #[error("cannot {action} {}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error("cannot read the manifest of the release")]
+    Manifest(#[from] ArchiveError),
+}
+
+impl ReleaseError {
+    fn on(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_owned(), source }
+    }
+}
+
+/// Handle to the releases of this node.
+#[derive(Debug, Clone)]
+pub struct ReleaseStore(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    directory: PathBuf,
+    /// Bytes that stay free for everything else on the disk.
+    reserve: u64,
+    /// `None` until they have been checked.
+    releases: Mutex<Option<BTreeMap<Digest, Arc<StoredRelease>>>>,
+    /// Held while a release is created, so that two do not count the same free space.
+    creating: Mutex<()>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ReleaseStore {
+    /// Creates the handle. [`Self::load`] reads the directory. `reserve`: bytes of the disk that releases
+    /// leave free.
+    pub fn new(directory: PathBuf, reserve: u64) -> Self {
+        let (releases, creating) = (Mutex::new(None), Mutex::new(()));
+        Self(Arc::new(Shared { directory, reserve, releases, creating }))
+    }
+
+    /// Reads the releases and verifies their chunks. Deletes what is no release, such as an interrupted
+    /// creation.
+    pub fn load(&self) -> Result<(), ReleaseError> {
+        let directory = &self.0.directory;
+        muster_files::create_private_directory(directory)?;
+        let mut releases = BTreeMap::new();
+        let failed = ReleaseError::on("list", directory);
+        for entry in fs::read_dir(directory).map_err(&failed)? {
+            let path = entry.map_err(&failed)?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let digest = name.parse::<Digest>().ok();
+            match digest.and_then(|digest| StoredRelease::open(&path, digest).ok()) {
+                Some(release) => drop(releases.insert(release.digest(), Arc::new(release))),
+                None => delete(&path)?,
+            }
+        }
+        *lock(&self.0.releases) = Some(releases);
+        Ok(())
+    }
+
+    /// Returns a release of which the node has the manifest.
+    pub fn get(&self, release: &Digest) -> Option<Arc<StoredRelease>> {
+        lock(&self.0.releases).as_ref()?.get(release).cloned()
+    }
+
+    /// Returns all releases; none before they are loaded.
+    pub fn all(&self) -> Vec<Arc<StoredRelease>> {
+        lock(&self.0.releases).iter().flat_map(BTreeMap::values).cloned().collect()
+    }
+
+    /// Begins to keep a release, or returns the one that is there. The caller has verified the signatures.
+    pub fn create(&self, signed: &SignedManifest) -> Result<Arc<StoredRelease>, ReleaseError> {
+        let _creating = lock(&self.0.creating);
+        let (digest, directory) = (signed.digest(), &self.0.directory);
+        if lock(&self.0.releases).is_none() {
+            return Err(ReleaseError::NotLoaded);
+        }
+        if let Some(known) = self.get(&digest) {
+            return Ok(known);
+        }
+        let disk =
+            statvfs(directory).map_err(|e| ReleaseError::on("inspect", directory)(e.into()))?;
+        let (free, needed) =
+            (disk.f_bavail.saturating_mul(disk.f_frsize), signed.manifest().size());
+        if free < needed.saturating_add(self.0.reserve) {
+            let needed = needed.saturating_add(self.0.reserve);
+            return Err(ReleaseError::DiskFull { directory: directory.clone(), free, needed });
+        }
+        let release = Arc::new(StoredRelease::create(&directory.join(digest.to_string()), signed)?);
+        lock(&self.0.releases).get_or_insert_default().insert(digest, Arc::clone(&release));
+        Ok(release)
+    }
+
+    /// Deletes a release.
+    pub fn remove(&self, release: &Digest) -> Result<(), ReleaseError> {
+        let _creating = lock(&self.0.creating);
+        let removed = lock(&self.0.releases).as_mut().and_then(|releases| releases.remove(release));
+        removed.map_or(Ok(()), |_| delete(&self.0.directory.join(release.to_string())))
+    }
+}
+
+fn delete(path: &Path) -> Result<(), ReleaseError> {
+    let deleted = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match deleted {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(ReleaseError::on("delete", path)(error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,102 @@
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt as _;
+
+use muster_release::{
+    Architecture, CHUNK, ChunkHasher, Component, Manifest, Signature, TrustedKeys, Version,
+};
+use muster_types::FeatureLevel;
+
+use super::*;
+
+/// A release with two programs of three chunks, its bytes, and the key that signed it.
+struct Built {
+    signed: SignedManifest,
+    chunks: Vec<Vec<u8>>,
+    trusted: TrustedKeys,
+}
+
+fn build() -> Built {
+    let programs = [("musterd", vec![1; CHUNK + 5]), ("etcd", vec![2; 7])];
+    let components = programs.iter().map(|(name, bytes)| {
+        let mut hasher = ChunkHasher::default();
+        hasher.update(bytes);
+        Component::new(name.parse().unwrap(), hasher)
+    });
+    let of = (Version::new(0, 2, 0), Architecture::X86_64);
+    let manifest = Manifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), components.collect());
+    let mut signed = SignedManifest::unsigned(manifest).unwrap();
+    let key = minisign::KeyPair::generate_unencrypted_keypair().unwrap();
+    let signature = minisign::sign(None, &key.sk, signed.as_bytes(), None, None).unwrap();
+    signed.add(Signature::parse(signature.into_string().as_bytes()).unwrap()).unwrap();
+    let chunks = programs.iter().flat_map(|(_, bytes)| bytes.chunks(CHUNK)).map(<[u8]>::to_vec);
+    let trusted = TrustedKeys::new(vec![key.pk.to_base64().parse().unwrap()], 1).unwrap();
+    Built { chunks: chunks.collect(), signed, trusted }
+}
+
+fn store(directory: &Path) -> ReleaseStore {
+    let store = ReleaseStore::new(directory.join("releases"), 0);
+    store.load().unwrap();
+    store
+}
+
+#[test]
+fn a_release_is_continued_after_a_restart_and_used_only_when_complete() {
+    let directory = tempfile::tempdir().unwrap();
+    let Built { signed, chunks, trusted } = build();
+    let release = store(directory.path()).create(&signed).unwrap();
+    release.write(1, &chunks[1]).unwrap();
+    assert!(matches!(release.write(0, &chunks[1]), Err(ReleaseError::WrongChunk(0))));
+    assert!(matches!(release.write(3, &chunks[1]), Err(ReleaseError::WrongChunk(3))));
+    assert!(release.program("musterd", &trusted).is_err());
+    // What an interrupted creation leaves is deleted.
+    let left = directory.path().join("releases/.x.new");
+    fs::create_dir(&left).unwrap();
+
+    let again = store(directory.path());
+    assert!(!left.exists());
+    let release = again.get(&signed.digest()).unwrap();
+    assert_eq!(release.held().missing().collect::<Vec<_>>(), [0, 2]);
+    assert_eq!((release.held_bytes(), release.is_complete()), (5, false));
+    release.write(0, &chunks[0]).unwrap();
+    release.write(2, &chunks[2]).unwrap();
+    assert!(release.is_complete() && release.read(0).unwrap() == chunks[0]);
+    let program = release.program("musterd", &trusted).unwrap();
+    assert!(fs::read(program).unwrap() == chunks[..2].concat());
+    assert!(matches!(release.program("musterctl", &trusted), Err(ReleaseError::NoProgram(_))));
+    assert!(matches!(release.program("etcd", &build().trusted), Err(ReleaseError::NotTrusted(_))));
+    assert!(store(directory.path()).get(&signed.digest()).unwrap().is_complete());
+
+    again.remove(&signed.digest()).unwrap();
+    assert!(again.get(&signed.digest()).is_none());
+    assert_eq!(fs::read_dir(directory.path().join("releases")).unwrap().count(), 0);
+}
+
+/// A flipped bit on the disk reaches neither another node nor an upgrade.
+#[test]
+fn a_chunk_that_the_disk_damaged_is_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    let Built { signed, chunks, trusted } = build();
+    let release = store(directory.path()).create(&signed).unwrap();
+    for (number, chunk) in chunks.iter().enumerate() {
+        release.write(number, chunk).unwrap();
+    }
+    let program = release.program("etcd", &trusted).unwrap();
+    OpenOptions::new().write(true).open(program).unwrap().write_all_at(b"x", 3).unwrap();
+    assert!(matches!(release.program("etcd", &trusted), Err(ReleaseError::Incomplete(_))));
+    assert!(!release.is_complete());
+    assert_eq!(release.held().missing().collect::<Vec<_>>(), [2]);
+    release.write(2, &chunks[2]).unwrap();
+    assert!(release.is_complete() && release.program("etcd", &trusted).is_ok());
+}
+
+#[test]
+fn a_release_that_does_not_fit_on_the_disk_is_not_begun() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ReleaseStore::new(directory.path().join("releases"), 1 << 60);
+    let signed = build().signed;
+    assert!(matches!(store.create(&signed), Err(ReleaseError::NotLoaded)));
+    store.load().unwrap();
+    let error = store.create(&signed).unwrap_err();
+    assert!(error.to_string().contains("MiB free, and the release needs"), "{error}");
+    assert_eq!(fs::read_dir(directory.path().join("releases")).unwrap().count(), 0);
+}
