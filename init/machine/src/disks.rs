@@ -1,0 +1,87 @@
+//! Block devices, and mounted file systems with their sizes.
+
+use std::fs;
+use std::path::Path;
+
+use muster_messages::operator::{Disk, FileSystem};
+use procfs::process::{MountInfo, Process};
+use procfs::{DiskStat, ProcResult};
+
+/// Size of a sector in /proc and /sys, whatever the device's own is (Documentation/block/stat.rst of Linux).
+const SECTOR: u64 = 512;
+
+/// File systems of other machines: their server may not answer, and the call would wait indefinitely.
+const REMOTE: [&str; 9] =
+    ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "afs", "glusterfs", "autofs"];
+
+/// Lists the block devices that have a size, and their partitions.
+pub(crate) fn list() -> ProcResult<Vec<Disk>> {
+    let disks = procfs::diskstats()?.into_iter().map(|stat| disk(&stat));
+    Ok(disks.filter(|disk| disk.size > 0).collect())
+}
+
+fn disk(stat: &DiskStat) -> Disk {
+    // The name of a device with a slash in it has a `!` in /sys.
+    let path = Path::new("/sys/class/block").join(stat.name.replace('/', "!"));
+    let read = |name: &str| {
+        fs::read_to_string(path.join(name))
+            .map_or_else(|_| String::new(), |text| text.trim().to_owned())
+    };
+    let parent = (!read("partition").is_empty()).then(|| fs::canonicalize(&path).ok()).flatten();
+    let parent = parent.and_then(|path| Some(path.parent()?.file_name()?.to_string_lossy().into()));
+    Disk {
+        name: stat.name.clone(),
+        size: read("size").parse().unwrap_or(0u64).saturating_mul(SECTOR),
+        model: read("device/model"),
+        parent: parent.unwrap_or_default(),
+        read_only: read("ro") == "1",
+        rotational: read("queue/rotational") == "1",
+        reads: stat.reads,
+        writes: stat.writes,
+        bytes_read: stat.sectors_read.saturating_mul(SECTOR),
+        bytes_written: stat.sectors_written.saturating_mul(SECTOR),
+        busy_ms: stat.time_in_progress,
+    }
+}
+
+/// Lists the mounts of the machine's first process. A service manager may show `musterd` others, such as a
+/// read-only /usr. Only root may read them; another user gets its own.
+pub(crate) fn file_systems() -> ProcResult<Vec<FileSystem>> {
+    let first = Path::new("/proc/1/root");
+    let (process, root) = match fs::read_dir(first) {
+        Ok(_) => (Process::new(1)?, first),
+        Err(_) => (Process::myself()?, Path::new("/")),
+    };
+    let mounts = process.mountinfo()?;
+    Ok(mounts.into_iter().map(|mount| file_system(mount, root)).collect())
+}
+
+fn file_system(mount: MountInfo, root: &Path) -> FileSystem {
+    let MountInfo { mount_point, mount_options, fs_type, mount_source, .. } = mount;
+    let mut options: Vec<_> = mount_options
+        .into_iter()
+        .map(|(name, value)| value.map_or(name.clone(), |value| format!("{name}={value}")))
+        .collect();
+    options.sort();
+    let described = FileSystem {
+        source: mount_source.unwrap_or_default(),
+        mount_point: mount_point.to_string_lossy().into_owned(),
+        r#type: fs_type.clone(),
+        options: options.join(","),
+        ..FileSystem::default()
+    };
+    if REMOTE.contains(&fs_type.as_str()) || fs_type.starts_with("fuse") {
+        return described;
+    }
+    let path = root.join(mount_point.strip_prefix("/").unwrap_or(&mount_point));
+    let Ok(sizes) = rustix::fs::statvfs(&path) else { return described };
+    let bytes = |blocks: u64| blocks.saturating_mul(sizes.f_frsize);
+    FileSystem {
+        size: bytes(sizes.f_blocks),
+        used: bytes(sizes.f_blocks.saturating_sub(sizes.f_bfree)),
+        available: bytes(sizes.f_bavail),
+        files: sizes.f_files,
+        files_free: sizes.f_ffree,
+        ..described
+    }
+}

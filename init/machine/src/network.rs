@@ -1,0 +1,134 @@
+//! Interfaces and routes of this machine.
+
+use std::collections::HashMap;
+use std::io;
+
+use muster_messages::operator::{Interface, Route};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use crate::netlink::dump;
+
+/// Routing table of addresses that are this machine's own (`RT_TABLE_LOCAL`). It is not listed.
+const LOCAL_TABLE: u32 = 255;
+
+/// Lists the interfaces with their addresses.
+pub fn interfaces() -> io::Result<Vec<Interface>> {
+    let mut found: Vec<(u32, Interface)> = links()?.iter().map(interface).collect();
+    for message in dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))? {
+        let RouteNetlinkMessage::NewAddress(address) = message else { continue };
+        let owner = found.iter_mut().find(|(index, _)| *index == address.header.index);
+        if let (Some((_, owner)), Some(text)) = (owner, address_text(&address)) {
+            owner.addresses.push(text);
+        }
+    }
+    Ok(found.into_iter().map(|(_, interface)| interface).collect())
+}
+
+fn links() -> io::Result<Vec<LinkMessage>> {
+    let links = dump(RouteNetlinkMessage::GetLink(LinkMessage::default()))?.into_iter();
+    let link = |message| match message {
+        RouteNetlinkMessage::NewLink(link) => Some(link),
+        _ => None,
+    };
+    Ok(links.filter_map(link).collect())
+}
+
+fn interface(link: &LinkMessage) -> (u32, Interface) {
+    let mut interface = Interface::default();
+    for attribute in &link.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => interface.name.clone_from(name),
+            LinkAttribute::Mtu(mtu) => interface.mtu = *mtu,
+            LinkAttribute::OperState(state) => interface.state = word(state),
+            LinkAttribute::Address(bytes) if bytes.iter().any(|byte| *byte != 0) => {
+                let bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+                interface.hardware_address = bytes.join(":");
+            }
+            LinkAttribute::Stats64(stats) => {
+                interface.bytes_received = stats.rx_bytes;
+                interface.bytes_sent = stats.tx_bytes;
+                interface.errors = stats.rx_errors.saturating_add(stats.tx_errors);
+                interface.dropped = stats.rx_dropped.saturating_add(stats.tx_dropped);
+            }
+            _ => {}
+        }
+    }
+    (link.header.index, interface)
+}
+
+/// Returns the address with its prefix length. On a link between two machines, `Address` is the other's.
+fn address_text(message: &AddressMessage) -> Option<String> {
+    let own = message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::Local(ip) => Some(ip),
+        _ => None,
+    });
+    let any = || {
+        message.attributes.iter().find_map(|attribute| match attribute {
+            AddressAttribute::Address(ip) => Some(ip),
+            _ => None,
+        })
+    };
+    Some(format!("{}/{}", own.or_else(any)?, message.header.prefix_len))
+}
+
+/// Lists the routes of all tables but the local one, IPv4 first.
+pub(crate) fn routes() -> io::Result<Vec<Route>> {
+    let names = links()?.iter().map(interface).map(|(index, link)| (index, link.name)).collect();
+    let mut routes = Vec::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let mut request = RouteMessage::default();
+        request.header.address_family = family;
+        for message in dump(RouteNetlinkMessage::GetRoute(request))? {
+            if let RouteNetlinkMessage::NewRoute(message) = message {
+                routes.push(route(&message, &names));
+            }
+        }
+    }
+    routes.retain(|route| route.table != LOCAL_TABLE);
+    Ok(routes)
+}
+
+fn route(message: &RouteMessage, names: &HashMap<u32, String>) -> Route {
+    let header = &message.header;
+    let mut route = Route {
+        destination: "default".to_owned(),
+        table: header.table.into(),
+        r#type: word(&header.kind),
+        ..Route::default()
+    };
+    let name = |index: &u32| names.get(index).cloned().unwrap_or_else(|| index.to_string());
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Destination(to) if header.destination_prefix_length > 0 => {
+                route.destination = format!("{}/{}", text(to), header.destination_prefix_length);
+            }
+            RouteAttribute::Gateway(gateway) => route.gateway = text(gateway),
+            RouteAttribute::PrefSource(source) => route.source = text(source),
+            RouteAttribute::Oif(index) => route.interface = name(index),
+            RouteAttribute::Priority(metric) => route.metric = *metric,
+            RouteAttribute::Table(table) => route.table = *table,
+            RouteAttribute::MultiPath(hops) => {
+                let names: Vec<_> = hops.iter().map(|hop| name(&hop.interface_index)).collect();
+                route.interface = names.join(",");
+            }
+            _ => {}
+        }
+    }
+    route
+}
+
+fn text(address: &RouteAddress) -> String {
+    match address {
+        RouteAddress::Inet(ip) => ip.to_string(),
+        RouteAddress::Inet6(ip) => ip.to_string(),
+        _ => "?".to_owned(),
+    }
+}
+
+/// The name of a value of the kernel in lower case, such as "up".
+fn word(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").to_lowercase()
+}

@@ -1,0 +1,90 @@
+//! TCP and UDP sockets of this machine, with their processes.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use muster_messages::operator::Socket;
+use procfs::ProcResult;
+use procfs::net::{TcpNetEntry, UdpNetEntry, tcp, tcp6, udp, udp6};
+use procfs::process::{FDTarget, all_processes};
+
+/// Lists all sockets: TCP first, then UDP.
+pub(crate) fn list() -> ProcResult<Vec<Socket>> {
+    let owners = owners()?;
+    // A kernel without IPv6 has no files for it.
+    let tcp = tcp()?.into_iter().chain(tcp6().unwrap_or_default());
+    let udp = udp()?.into_iter().chain(udp6().unwrap_or_default());
+    let of_tcp = |entry: TcpNetEntry| {
+        let addresses = (entry.local_address, entry.remote_address);
+        let queues = (entry.rx_queue, entry.tx_queue);
+        let state = format!("{:?}", entry.state);
+        socket("tcp", addresses, queues, &state, owners.get(&entry.inode))
+    };
+    let of_udp = |entry: UdpNetEntry| {
+        let addresses = (entry.local_address, entry.remote_address);
+        let queues = (entry.rx_queue, entry.tx_queue);
+        let state = format!("{:?}", entry.state);
+        socket("udp", addresses, queues, &state, owners.get(&entry.inode))
+    };
+    Ok(tcp.map(of_tcp).chain(udp.map(of_udp)).collect())
+}
+
+fn socket(
+    protocol: &str,
+    (local, remote): (SocketAddr, SocketAddr),
+    (receive_queue, send_queue): (u32, u32),
+    state: &str,
+    owner: Option<&(u32, String)>,
+) -> Socket {
+    let (pid, process) = owner.cloned().unwrap_or_default();
+    Socket {
+        protocol: protocol.to_owned(),
+        local: local.to_string(),
+        remote: if remote.port() == 0 { String::new() } else { remote.to_string() },
+        state: words(state),
+        receive_queue,
+        send_queue,
+        pid,
+        process,
+    }
+}
+
+/// Converts a state from `CamelCase`: "time-wait".
+fn words(name: &str) -> String {
+    let mut text = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !text.is_empty() {
+            text.push('-');
+        }
+        text.extend(letter.to_lowercase());
+    }
+    text
+}
+
+/// Returns a process for each open socket, by the socket's inode. Sockets of other users are left out
+/// unless this process is privileged.
+fn owners() -> ProcResult<HashMap<u64, (u32, String)>> {
+    let mut owners = HashMap::new();
+    for process in all_processes()?.flatten() {
+        // The process may have ended meanwhile.
+        let (Ok(files), Ok(stat)) = (process.fd(), process.stat()) else { continue };
+        for file in files.flatten() {
+            if let FDTarget::Socket(inode) = file.target {
+                let owner = (u32::try_from(stat.pid).unwrap_or(0), stat.comm.clone());
+                owners.entry(inode).or_insert(owner);
+            }
+        }
+    }
+    Ok(owners)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_are_words() {
+        assert_eq!(words("TimeWait"), "time-wait");
+        assert_eq!(words("Listen"), "listen");
+    }
+}
