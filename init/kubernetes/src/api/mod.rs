@@ -1,0 +1,10 @@
+//! The calls that `musterd` makes to the API of Kubernetes.
+
+mod client;
+pub mod drain;
+pub mod nodes;
+pub mod rbac;
+pub mod watch;
+
+pub use client::{ApiError, Client, Verb};
+pub(crate) use client::{items, text};

@@ -1,0 +1,161 @@
+//! Node objects: the part that every node follows, and the labels, taint and cordon that Muster sets.
+//! Annotations record what Muster has set, and it undoes nothing else.
+
+use std::collections::BTreeMap;
+
+use muster_types::Subnet;
+use muster_types::text::sanitize;
+use serde_json::{Value, json};
+
+use super::client::{items, text};
+use super::watch::Resource;
+
+/// Path of the collection.
+pub const PATH: &str = "/api/v1/nodes";
+
+/// Label and taint of control-plane nodes.
+pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+/// Annotation with the names of the labels that Muster has set.
+const OWN_LABELS: &str = "muster.internal/labels";
+
+/// Most names that are read from it: more than the configuration allows.
+const MAX_LABELS: usize = 100;
+
+/// Annotations that are there while the taint, or the cordon, is Muster's.
+const OWN_TAINT: &str = "muster.internal/tainted";
+const OWN_CORDON: &str = "muster.internal/cordoned";
+
+/// A node, as Kubernetes knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KubernetesNode {
+    /// Time of its registration (RFC 3339).
+    pub(crate) created: String,
+    /// Addresses of its pods.
+    pub(crate) pods: Option<Subnet>,
+    /// Reason why it is not ready.
+    pub(crate) problem: Option<String>,
+}
+
+impl Resource for KubernetesNode {
+    const PATHS: &[&str] = &[PATH];
+
+    fn read(object: &Value) -> Self {
+        let ready =
+            items(&object["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
+        let problem = match ready {
+            Some(ready) if ready["status"] == "True" => None,
+            Some(ready) => Some(sanitize(text(&ready["message"]))),
+            None => Some("it has no status yet".to_owned()),
+        };
+        Self {
+            created: text(&object["metadata"]["creationTimestamp"]).to_owned(),
+            pods: text(&object["spec"]["podCIDR"]).parse().ok(),
+            problem,
+        }
+    }
+}
+
+/// The part of a Node that Muster decides.
+#[derive(Debug, Clone, Default)]
+pub struct DesiredNode {
+    pub labels: BTreeMap<String, String>,
+    pub is_tainted: bool,
+    pub is_cordoned: bool,
+}
+
+impl DesiredNode {
+    /// Returns the merge patch that a Node needs, if any. It applies to this version of the object only.
+    ///
+    /// A kubelet can forge the annotations of its Node. So a label is removed only if `was_configured`.
+    pub fn patch(&self, node: &Value, was_configured: impl Fn(&str) -> bool) -> Option<Value> {
+        let mut patch = Value::Null;
+        let (metadata, spec) = (&node["metadata"], &node["spec"]);
+        let owned = text(&metadata["annotations"][OWN_LABELS]);
+        for name in owned
+            .split_terminator(',')
+            .take(MAX_LABELS)
+            .filter(|name| was_configured(name))
+            .chain(self.labels.keys().map(String::as_str))
+        {
+            let desired = json!(self.labels.get(name));
+            if metadata["labels"][name] != desired {
+                patch["metadata"]["labels"][name] = desired;
+            }
+        }
+        let names = self.labels.keys().cloned().collect::<Vec<_>>().join(",");
+        if names != owned {
+            patch["metadata"]["annotations"][OWN_LABELS] = names.into();
+        }
+        let must_change = |annotation, is_set: bool, is_desired| {
+            if is_desired { !is_set } else { metadata["annotations"].get(annotation).is_some() }
+        };
+        if must_change(OWN_CORDON, is_cordoned(node), self.is_cordoned) {
+            patch["metadata"]["annotations"][OWN_CORDON] =
+                json!(self.is_cordoned.then_some("true"));
+            patch["spec"]["unschedulable"] = self.is_cordoned.into();
+        }
+        let taint = json!({"key": CONTROL_PLANE, "effect": "NoSchedule"});
+        let is_it =
+            |found: &Value| found["key"] == taint["key"] && found["effect"] == taint["effect"];
+        if must_change(OWN_TAINT, items(&spec["taints"]).any(is_it), self.is_tainted) {
+            patch["metadata"]["annotations"][OWN_TAINT] = json!(self.is_tainted.then_some("true"));
+            let others = items(&spec["taints"]).filter(|found| !is_it(found));
+            patch["spec"]["taints"] =
+                others.chain(self.is_tainted.then_some(&taint)).cloned().collect();
+        }
+        if patch.is_null() {
+            return None;
+        }
+        patch["metadata"]["resourceVersion"] = metadata["resourceVersion"].clone();
+        Some(patch)
+    }
+}
+
+pub(super) fn is_cordoned(node: &Value) -> bool {
+    node["spec"]["unschedulable"] == true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cordon_taint_and_labels_of_a_person_stay() {
+        let node = json!({
+            "metadata": {"labels": {"rack": "7"}},
+            "spec": {"unschedulable": true, "taints": [{"key": CONTROL_PLANE, "effect": "NoSchedule"}]},
+        });
+        for is_set in [true, false] {
+            let desired =
+                DesiredNode { is_tainted: is_set, is_cordoned: is_set, ..DesiredNode::default() };
+            assert_eq!(desired.patch(&node, |_| true), None);
+        }
+    }
+
+    #[test]
+    fn muster_undoes_what_it_has_set() {
+        let labels = [("zone".to_owned(), "a".to_owned())].into();
+        let desired = DesiredNode { labels, is_tainted: true, is_cordoned: true };
+        let other = json!([{"key": "gpu", "effect": "NoSchedule"}]);
+        // The patch has every field of this node, so it is the patched node.
+        let node = desired
+            .patch(
+                &json!({"metadata": {"resourceVersion": "7"}, "spec": {"taints": other}}),
+                |_| true,
+            )
+            .unwrap();
+        assert_eq!(desired.patch(&node, |_| true), None);
+        let forged = DesiredNode::default().patch(&node, |_| false).unwrap();
+        assert!(forged["metadata"]["labels"].is_null(), "{forged}");
+        let undone = json!({
+            "metadata": {
+                "resourceVersion": "7",
+                "labels": {"zone": null},
+                "annotations": {OWN_LABELS: "", OWN_TAINT: null, OWN_CORDON: null},
+            },
+            "spec": {"unschedulable": false, "taints": other},
+        });
+        assert_eq!(DesiredNode::default().patch(&node, |_| true), Some(undone));
+    }
+}

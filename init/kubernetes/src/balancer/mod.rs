@@ -1,0 +1,144 @@
+//! The API endpoint of a node: a TCP balancer on loopback over the API servers that are ready. It passes TLS
+//! through.
+
+mod servers;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use self::servers::{ServerHealth, Servers};
+use crate::api::Client;
+use crate::host::failed;
+use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
+
+/// Interval of the probes of each server. One that stops as planned stays for longer than this.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time limit of a probe. The server's own limit for etcd is 2 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time limit of a TCP handshake. Then the next server is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time for which a new connection waits for a server: the limit of client-go for its TLS handshake.
+const HOLD_TIME: Duration = Duration::from_secs(10);
+
+/// Delay after no server took a connection, or after a failed accept.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Most connections. Each has two descriptors and 16 KiB of buffers.
+const MAX_CONNECTIONS: usize = 8192;
+
+/// Connections that the kernel queues.
+const BACKLOG: u32 = 4096;
+
+/// The balancer of this node. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Balancer {
+    specs: SpecReceiver,
+    servers: watch::Sender<Servers>,
+}
+
+impl Balancer {
+    pub fn new(specs: &SpecReceiver) -> Self {
+        Self { specs: specs.clone(), servers: watch::Sender::default() }
+    }
+
+    /// Returns true if an API server is ready.
+    pub fn has_ready_server(&self) -> bool {
+        self.servers.borrow().has_ready()
+    }
+
+    /// Uses exactly these servers, and probes them until the future is dropped.
+    pub async fn probe(&self, addresses: &BTreeSet<SocketAddr>) {
+        self.servers.send_modify(|servers| {
+            let health = |address| servers.0.get(address).copied().unwrap_or(ServerHealth::Down);
+            servers.0 = addresses.iter().map(|address| (*address, health(address))).collect();
+        });
+        let probes: JoinSet<()> =
+            addresses.iter().map(|address| self.clone().probe_server(*address)).collect();
+        probes.join_all().await;
+        std::future::pending::<()>().await;
+    }
+
+    async fn probe_server(self, address: SocketAddr) {
+        let mut client =
+            Client::new(&self.specs, address, Some((API_SERVER_NAME, KeyFile::KubeletClient)));
+        let mut last_ready = None;
+        loop {
+            let error = client.probe("/readyz", PROBE_TIMEOUT).await.err();
+            let health = if error.is_none() {
+                last_ready = Some(Instant::now());
+                ServerHealth::Ready
+            } else {
+                ServerHealth::after_failure(last_ready, Instant::now())
+            };
+            let has_changed = self.servers.send_if_modified(|servers| {
+                servers
+                    .0
+                    .get_mut(&address)
+                    .is_some_and(|known| std::mem::replace(known, health) != health)
+            });
+            if has_changed {
+                info!(%address, ?health, error = error.map(|error| error.to_string()), "health of an API server changed");
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Opens the port of the endpoint.
+    pub fn listen() -> io::Result<TcpListener> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(LOCAL_ENDPOINT).map_err(failed(format!("listen on {LOCAL_ENDPOINT}")))?;
+        socket.listen(BACKLOG)
+    }
+
+    /// Serves connections until the future is dropped.
+    pub async fn serve(self, listener: TcpListener) {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(_) = connections.join_next() => {}
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                    Ok((client, _)) => drop(connections.spawn(self.clone().relay(client))),
+                    Err(_) => sleep(RETRY_DELAY).await,
+                }
+            }
+        }
+    }
+
+    async fn relay(self, mut client: TcpStream) -> io::Result<()> {
+        let (address, mut server) = timeout(HOLD_TIME, self.connect()).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let mut servers = self.servers.subscribe();
+        tokio::select! {
+            copied = copy_bidirectional(&mut client, &mut server) => copied.map(drop),
+            _ = servers.wait_for(|servers| servers.must_close(&address)) => Ok(()),
+        }
+    }
+
+    async fn connect(&self) -> (SocketAddr, TcpStream) {
+        loop {
+            let own = self.specs.borrow().address;
+            let candidates = self.servers.borrow().candidates(own, rand::random::<u16>().into());
+            for address in candidates {
+                if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
+                {
+                    return (address, stream);
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}

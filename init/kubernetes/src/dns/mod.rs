@@ -1,0 +1,186 @@
+//! The DNS server for the pods of this node. It answers for the cluster's zone from a local copy of the
+//! services, and forwards everything else.
+
+mod answer;
+mod client_tasks;
+mod forward;
+#[cfg(test)]
+mod fuzz;
+mod objects;
+#[cfg(test)]
+mod tests;
+mod zone;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch::Sender;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use self::answer::{Protocol, Reply};
+use self::client_tasks::ClientTasks;
+use self::zone::Zone;
+use crate::api::Client;
+use crate::api::watch::{self, Cache};
+use crate::host::failed;
+use crate::network::kernel;
+use crate::spec::{DNS_ADDRESS, KeyFile, SpecReceiver};
+
+/// Most queries over UDP that wait for another server. Further ones get SERVFAIL; those for the zone never wait.
+const MAX_FORWARDS: usize = 1024;
+
+/// Most TCP connections.
+const MAX_CONNECTIONS: usize = 256;
+
+/// Time limit for the next query of a connection and its reply.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Shortest interval between two versions of the zone, and the delay after a failed accept.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Interval at which the machine's DNS servers are read.
+const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The server, with its sockets.
+#[derive(Debug)]
+pub struct DnsServer {
+    udp: UdpSocket,
+    tcp: TcpListener,
+    specs: SpecReceiver,
+    zone: Sender<Arc<Zone>>,
+    upstreams: Sender<Vec<SocketAddr>>,
+}
+
+impl DnsServer {
+    /// Adds the server's address to this machine and listens on it.
+    pub async fn listen(specs: &SpecReceiver) -> io::Result<Self> {
+        kernel::add_local_address(DNS_ADDRESS.ip())?;
+        let action = format!("listen on {DNS_ADDRESS}");
+        let udp = UdpSocket::bind(DNS_ADDRESS).await.map_err(failed(&action))?;
+        let tcp = TcpListener::bind(DNS_ADDRESS).await.map_err(failed(&action))?;
+        let zone = Sender::new(Arc::new(Zone::new(&specs.borrow().network)));
+        Ok(Self { udp, tcp, specs: specs.clone(), zone, upstreams: Sender::default() })
+    }
+
+    /// Serves until the future is dropped.
+    pub async fn serve(self) {
+        let this = Arc::new(self);
+        tokio::join!(
+            this.serve_udp(),
+            this.serve_tcp(),
+            Box::pin(this.follow_services()),
+            this.follow_resolv_conf()
+        );
+    }
+
+    async fn follow_services(&self) {
+        let (services, slices) = (Cache::default(), Cache::default());
+        let rebuild = async {
+            let (mut services, mut slices) = (services.subscribe(), slices.subscribe());
+            loop {
+                tokio::select! {
+                    _ = services.changed() => {}
+                    _ = slices.changed() => {}
+                }
+                let both =
+                    services.borrow_and_update().clone().zip(slices.borrow_and_update().clone());
+                let Some((services, slices)) = both else { continue };
+                let zone = Zone::new(&self.specs.borrow().network);
+                if let Ok(zone) = spawn_blocking(move || zone.with(&services, &slices)).await {
+                    if !zone.incomplete.is_subset(&self.zone.borrow().incomplete) {
+                        warn!(namespaces = ?zone.incomplete, "too many DNS records; some are left out");
+                    }
+                    self.zone.send_replace(Arc::new(zone));
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        // kube-proxy may read exactly what DNS needs.
+        let client = || Client::local(&self.specs, KeyFile::ProxyClient);
+        tokio::join!(watch::run(client(), &services), watch::run(client(), &slices), rebuild);
+    }
+
+    async fn follow_resolv_conf(&self) {
+        loop {
+            let text = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
+            self.upstreams.send_replace(forward::servers(&text));
+            sleep(RESOLV_CONF_INTERVAL).await;
+        }
+    }
+
+    /// Returns true for a pod or this machine. Other machines on the link can reach the address too.
+    fn is_client(&self, source: IpAddr) -> bool {
+        let spec = self.specs.borrow();
+        spec.network.pods.contains(source) || source == spec.address || source == DNS_ADDRESS.ip()
+    }
+
+    fn reply(&self, request: &[u8], protocol: Protocol) -> Option<Reply> {
+        let zone = Arc::clone(&self.zone.borrow());
+        Reply::to(request, protocol, &zone)
+    }
+
+    /// Asks another server if the reply needs that, and encodes it.
+    async fn finish(&self, mut reply: Reply, protocol: Protocol) -> io::Result<Vec<u8>> {
+        if let Some(query) = reply.upstream.take() {
+            let servers = self.upstreams.borrow().clone();
+            if let Some((server, answer)) = forward::ask(&servers, &query, protocol).await {
+                // The next queries do not wait for a server that is down.
+                self.upstreams.send_modify(|all| all.sort_by_key(|other| *other != server));
+                reply.complete(answer);
+            }
+        }
+        Ok(reply.encode().ok_or(io::ErrorKind::InvalidData)?)
+    }
+
+    async fn serve_udp(self: &Arc<Self>) {
+        let (mut forwards, mut buffer) = (ClientTasks::new(MAX_FORWARDS), vec![0; forward::BUFFER]);
+        loop {
+            let received = self.udp.recv_from(&mut buffer).await.ok();
+            let Some((length, client)) = received.filter(|(_, client)| self.is_client(client.ip()))
+            else {
+                continue;
+            };
+            let Some(reply) = self.reply(&buffer[..length], Protocol::Udp) else { continue };
+            if reply.upstream.is_some() && forwards.has_room_for(client.ip()) {
+                let this = Arc::clone(self);
+                forwards.spawn(client.ip(), async move {
+                    if let Ok(bytes) = this.finish(reply, Protocol::Udp).await {
+                        this.udp.send_to(&bytes, client).await.ok();
+                    }
+                });
+            } else if let Some(bytes) = reply.encode() {
+                // The client asks again.
+                self.udp.send_to(&bytes, client).await.ok();
+            }
+        }
+    }
+
+    async fn serve_tcp(self: &Arc<Self>) {
+        let mut connections = ClientTasks::new(MAX_CONNECTIONS);
+        loop {
+            let Ok((mut stream, client)) = self.tcp.accept().await else {
+                sleep(PAUSE).await;
+                continue;
+            };
+            if self.is_client(client.ip()) && connections.has_room_for(client.ip()) {
+                let this = Arc::clone(self);
+                connections.spawn(client.ip(), async move {
+                    while let Ok(Ok(())) = timeout(TCP_TIMEOUT, this.answer_next(&mut stream)).await
+                    {
+                    }
+                });
+            }
+        }
+    }
+
+    async fn answer_next(&self, stream: &mut TcpStream) -> io::Result<()> {
+        let request = forward::read_message(stream).await?;
+        let reply = self.reply(&request, Protocol::Tcp).ok_or(io::ErrorKind::InvalidData)?;
+        forward::write_message(stream, &self.finish(reply, Protocol::Tcp).await?).await
+    }
+}

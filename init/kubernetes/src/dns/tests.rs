@@ -1,0 +1,137 @@
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use serde_json::{Value, json};
+
+use super::answer::{Protocol, Reply};
+use super::zone::Zone;
+use crate::api::watch::{Objects, Resource};
+use crate::spec::NodeSpec;
+
+fn objects<T: Resource>(by_name: &Value) -> Objects<T> {
+    let all = by_name.as_object().unwrap().iter();
+    all.map(|(name, object)| (("default".to_owned(), name.clone()), T::read(object))).collect()
+}
+
+pub(super) fn zone() -> Zone {
+    let ports =
+        json!([{"name": "https", "protocol": "TCP", "port": 443}, {"protocol": "TCP", "port": 80}]);
+    let alias = |to| json!({"spec": {"type": "ExternalName", "externalName": to}});
+    let headless = json!({"spec": {"clusterIP": "None"}});
+    let services = json!({
+        "web": {"spec": {"clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"], "ports": ports}},
+        "db": headless, "empty": headless, "big": headless,
+        "outer": alias("www.example.com"),
+        "inner": alias("web.default.svc.cluster.local"),
+        "loop": alias("loop.default.svc.cluster.local"),
+    });
+    let slice = |service, endpoints: Value| {
+        let labels = json!({"kubernetes.io/service-name": service});
+        json!({"metadata": {"labels": labels}, "ports": ports, "endpoints": endpoints})
+    };
+    let first = json!({"addresses": ["10.244.0.2"], "hostname": "db-0"});
+    let slices = json!({
+        "db-a": slice("db", json!([first])),
+        "db-b": slice("db", json!([first, {"addresses": ["10.244.0.3"]}])),
+        "web": slice("web", json!([{"addresses": ["10.244.0.4"]}])),
+        "empty": slice("empty", json!([{"addresses": ["10.244.0.5"], "conditions": {"ready": false}}])),
+        "big": slice("big", (0..100).map(|n| json!({"addresses": [format!("10.244.9.{n}")]})).collect()),
+    });
+    Zone::new(&NodeSpec::example().network).with(&objects(&services), &objects(&slices))
+}
+
+/// Encodes `TYPE NAME`. `@` stands for the services of the namespace `default`.
+pub(super) fn query(text: &str) -> Vec<u8> {
+    let (kind, name) = text.split_once(' ').unwrap();
+    let name = Name::from_ascii(name.replace('@', "default.svc.cluster.local.")).unwrap();
+    let mut message = Message::query();
+    message.metadata.id = 7;
+    message.add_query(Query::query(name, kind.parse::<RecordType>().unwrap())).to_vec().unwrap()
+}
+
+fn answer(zone: &Zone, text: &str) -> String {
+    let mut reply = Reply::to(&query(text), Protocol::Udp, zone).unwrap();
+    let upstream = reply.upstream.take().map(|query| format!("ask {}", query.queries[0].name()));
+    let message = Message::from_vec(&reply.encode().unwrap()).unwrap();
+    let mut parts: Vec<_> = message.answers.iter().map(|record| record.data.to_string()).collect();
+    parts.sort();
+    parts.push(upstream.unwrap_or_else(|| format!("{:?}", message.metadata.response_code)));
+    parts.extend(message.authorities.iter().map(|record| record.record_type().to_string()));
+    parts.join(", ").replace("default.svc.cluster.local.", "@")
+}
+
+#[test]
+fn every_kind_of_record_in_the_specification_is_answered() {
+    let zone = zone();
+    for (query, expected) in [
+        ("TXT dns-version.cluster.local.", "1.1.0, NoError"),
+        ("A wEb.@", "10.96.0.7, NoError"),
+        ("AAAA web.@", "NoError, SOA"),
+        ("SRV _https._tcp.web.@", "0 100 443 web.@, NoError"),
+        ("PTR 7.0.96.10.in-addr.arpa.", "web.@, NoError"),
+        ("A db.@", "10.244.0.2, 10.244.0.3, NoError"),
+        ("A db-0.db.@", "10.244.0.2, NoError"),
+        ("SRV _https._tcp.db.@", "0 100 443 10-244-0-3.db.@, 0 100 443 db-0.db.@, NoError"),
+        ("PTR 2.0.244.10.in-addr.arpa.", "db-0.db.@, NoError"),
+        ("A empty.@", "NXDomain, SOA"),
+        ("A @", "NoError, SOA"),
+        ("A example.com.@", "NXDomain, SOA"),
+        ("A outer.@", "www.example.com., ask www.example.com."),
+        ("CNAME outer.@", "www.example.com., NoError"),
+        ("A inner.@", "10.96.0.7, web.@, NoError"),
+        ("A 10-244-3-4.default.pod.cluster.local.", "10.244.3.4, NoError"),
+        ("PTR 99.0.96.10.in-addr.arpa.", "NXDomain"),
+        ("PTR 1.2.0.192.in-addr.arpa.", "ask 1.2.0.192.in-addr.arpa."),
+        ("AXFR cluster.local.", "NotImp"),
+    ] {
+        assert_eq!(answer(&zone, query), expected, "{query}");
+    }
+    assert!(answer(&zone, "A loop.@").ends_with("ServFail"));
+}
+
+#[test]
+fn no_name_is_denied_before_the_services_are_known() {
+    let zone = Zone::new(&NodeSpec::example().network);
+    assert_eq!(answer(&zone, "A web.@"), "ServFail");
+    assert_eq!(answer(&zone, "A example.com."), "ask example.com.");
+}
+
+#[test]
+fn a_long_answer_is_truncated_in_a_datagram_and_whole_over_tcp() {
+    let over = |protocol| {
+        let bytes = Reply::to(&query("A big.@"), protocol, &zone()).unwrap().encode().unwrap();
+        let message = Message::from_vec(&bytes).unwrap();
+        (bytes.len() <= 512, message.metadata.truncation, message.answers.len())
+    };
+    assert_eq!(over(Protocol::Udp), (true, true, 21));
+    assert_eq!(over(Protocol::Tcp), (false, false, 100));
+}
+
+#[test]
+fn the_server_never_forwards_to_itself() {
+    let servers =
+        super::forward::servers("search a\nnameserver 169.254.20.10\nnameserver ::1 # own\n");
+    assert_eq!(servers, ["[::1]:53".parse().unwrap()]);
+}
+
+/// Anyone with one namespace could have made every node keep millions of records.
+#[test]
+fn one_namespace_cannot_fill_the_zone() {
+    let ports: Vec<_> = (0..30_000)
+        .map(|n| json!({"name": format!("p{n}"), "protocol": "TCP", "port": n}))
+        .collect();
+    let services = json!({"a": {"spec": {"clusterIP": "10.96.0.6", "ports": ports}}, "web": {"spec": {"clusterIP": "10.96.0.7"}}});
+    let zone = Zone::new(&NodeSpec::example().network).with(&objects(&services), &Objects::new());
+    assert!(zone.incomplete.contains("default"));
+    assert_eq!(answer(&zone, "SRV a.@"), "NXDomain, SOA");
+    assert_eq!(answer(&zone, "A web.@"), "10.96.0.7, NoError");
+}
+
+#[tokio::test]
+async fn one_pod_cannot_take_all_tasks() {
+    let mut tasks = super::client_tasks::ClientTasks::new(8);
+    let [greedy, other] = [2, 3].map(|n| [10, 244, 0, n].into());
+    while tasks.has_room_for(greedy) {
+        tasks.spawn(greedy, std::future::pending());
+    }
+    assert!(tasks.has_room_for(other));
+}

@@ -1,0 +1,92 @@
+//! The paths and properties of this machine that Kubernetes depends on.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::thread::{CapabilitySet, capabilities};
+
+use crate::program::SYSTEM_PATH;
+
+/// Has a directory for each unit, with its configuration and keys. It is in memory.
+pub(crate) const RUN_DIR: &str = "/run/muster";
+
+/// Socket of this node's containerd.
+pub(crate) const CONTAINERD_SOCKET: &str = "/run/muster/containerd/containerd.sock";
+
+/// Configuration of the built-in pod network.
+pub(crate) const CNI_CONFIG_DIR: &str = "/run/muster/cni";
+
+/// Directories of CNI plugins: the usual one, Debian's, Fedora's.
+pub(crate) const CNI_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
+
+/// Plugins of the built-in pod network.
+const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
+
+/// This machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Host {
+    /// Directory of the programs of Kubernetes.
+    pub(crate) binaries: PathBuf,
+    /// Directory of what survives a boot: images and logs.
+    pub(crate) state_dir: PathBuf,
+    /// Directory with the plugins of the built-in pod network.
+    pub(crate) cni_plugins: Option<&'static str>,
+    /// systemd manages the cgroups.
+    pub(crate) has_systemd: bool,
+    /// Processes may lower their OOM score. Those in a container often may not.
+    pub(crate) may_lower_oom_score: bool,
+    /// The resolver's configuration for pods, which cannot reach the stub of systemd-resolved.
+    pub(crate) resolv_conf: &'static str,
+}
+
+impl Host {
+    /// Inspects this machine. Changes nothing.
+    pub fn inspect(binaries: &Path, state_dir: &Path) -> Self {
+        let has_plugins =
+            |dir: &&str| CNI_PLUGINS.iter().all(|plugin| Path::new(dir).join(plugin).is_file());
+        let resolved = "/run/systemd/resolve/resolv.conf";
+        Self {
+            binaries: binaries.to_owned(),
+            state_dir: state_dir.to_owned(),
+            cni_plugins: CNI_PLUGIN_DIRS.into_iter().find(has_plugins),
+            // As in sd_booted(3).
+            has_systemd: Path::new("/run/systemd/system").is_dir(),
+            may_lower_oom_score: capabilities(None)
+                .is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE)),
+            resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
+        }
+    }
+
+    /// `PATH` of the units.
+    pub(crate) fn search_path(&self) -> String {
+        format!("{}:{SYSTEM_PATH}", self.binaries.display())
+    }
+
+    /// Returns the path of a program. That of a missing one is in the directory of Kubernetes.
+    pub(crate) fn program(&self, name: &str) -> PathBuf {
+        let own = self.binaries.join(name);
+        if own.is_file() {
+            return own;
+        }
+        SYSTEM_PATH
+            .split(':')
+            .map(|dir| Path::new(dir).join(name))
+            .find(|path| path.is_file())
+            .unwrap_or(own)
+    }
+}
+
+/// Creates a directory if it is missing, and sets its user, its group and its mode.
+pub(crate) fn make_directory(path: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
+    fs::create_dir_all(path)
+        .and_then(|()| std::os::unix::fs::chown(path, Some(user), Some(group)))
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
+        .map_err(failed(format!("create {}", path.display())))
+}
+
+/// Returns a function that adds the failed action to an error.
+pub(crate) fn failed(action: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("cannot {action}: {error}"))
+}

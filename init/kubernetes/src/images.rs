@@ -1,0 +1,103 @@
+//! Images that a node has without a registry: the sandbox image, and the archives in `images/` next to the
+//! programs of Kubernetes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use crate::host::{CONTAINERD_SOCKET, Host, RUN_DIR, failed};
+use crate::program;
+
+/// Image of the process that holds the namespaces of a pod.
+pub(crate) const SANDBOX_IMAGE: &str = "muster.internal/pause:1";
+
+/// Interval at which the images are checked.
+pub(crate) const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Imports each archive, and again when it has changed. Runs until it is dropped.
+pub(crate) async fn import_archives(host: Host) {
+    let mut imported = BTreeMap::new();
+    loop {
+        for entry in fs::read_dir(host.binaries.join("images")).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let Ok(changed) = path.metadata().and_then(|metadata| metadata.modified()) else {
+                continue;
+            };
+            if path.extension().is_none_or(|end| end != "tar")
+                || imported.get(&path) == Some(&changed)
+            {
+                continue;
+            }
+            match import(&host, &path).await {
+                Ok(()) => drop(imported.insert(path, changed)),
+                Err(error) => warn!(%error, "cannot import an archive of images"),
+            }
+        }
+        tokio::time::sleep(IMAGE_INTERVAL).await;
+    }
+}
+
+/// Imports the sandbox image if it is missing. kubelet may delete it from a full disk.
+pub(crate) async fn ensure_sandbox_image(host: &Host) -> io::Result<()> {
+    let listed = ctr(host, &["list", "--quiet"]).await?;
+    if listed.lines().any(|image| image == SANDBOX_IMAGE) {
+        return Ok(());
+    }
+    let program = host.program("catatonit");
+    let written = spawn_blocking(move || {
+        let path = Path::new(RUN_DIR).join("pause.tar");
+        fs::write(&path, sandbox_image(&fs::read(program)?)?).map(|()| path)
+    });
+    let path = written.await?.map_err(failed("build the sandbox image"))?;
+    import(host, &path).await?;
+    fs::remove_file(path)
+}
+
+async fn import(host: &Host, archive: &Path) -> io::Result<()> {
+    ctr(host, &["import", &archive.to_string_lossy()]).await?;
+    info!(archive = %archive.display(), "images imported");
+    Ok(())
+}
+
+async fn ctr(host: &Host, arguments: &[&str]) -> io::Result<String> {
+    let common = ["--address", CONTAINERD_SOCKET, "--namespace", "k8s.io", "images"];
+    program::run(&host.program("ctr"), &[&common, arguments].concat()).await
+}
+
+/// Returns an archive in the format of `docker save`. catatonit is statically linked, and `-P` makes it pause.
+fn sandbox_image(catatonit: &[u8]) -> io::Result<Vec<u8>> {
+    let layer = archive(&[("pause", catatonit)])?;
+    let layer_digest = format!("sha256:{}", HEXLOWER.encode(digest(&SHA256, &layer).as_ref()));
+    let config = json!({
+        // containerd knows the names that Rust has for x86-64 and Arm.
+        "architecture": std::env::consts::ARCH,
+        "os": "linux",
+        "config": {"Entrypoint": ["/pause", "-P"], "User": "65535:65535"},
+        "rootfs": {"type": "layers", "diff_ids": [layer_digest]},
+    });
+    let manifest =
+        json!([{"Config": "config.json", "RepoTags": [SANDBOX_IMAGE], "Layers": ["layer.tar"]}]);
+    archive(&[
+        ("layer.tar", &layer),
+        ("config.json", config.to_string().as_bytes()),
+        ("manifest.json", manifest.to_string().as_bytes()),
+    ])
+}
+
+fn archive(files: &[(&str, &[u8])]) -> io::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, content) in files {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o755);
+        builder.append_data(&mut header, name, *content)?;
+    }
+    builder.into_inner()
+}

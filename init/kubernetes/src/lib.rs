@@ -1,0 +1,16 @@
+//! Kubernetes on one node: its units, the local API endpoint, the pod network and DNS for pods. Knows no
+//! Raft group and issues no certificate: the caller passes in a [`spec::NodeSpec`].
+//!
+//! docs/design/15-kubernetes.md has the design.
+
+pub mod api;
+pub mod balancer;
+pub mod dns;
+pub mod host;
+mod images;
+pub mod network;
+pub mod preflight;
+mod program;
+pub mod removal;
+pub mod spec;
+pub mod units;

@@ -1,0 +1,31 @@
+//! The end of Kubernetes on a node that was removed from its cluster.
+
+use std::io;
+use std::path::Path;
+
+use crate::host::{Host, RUN_DIR, failed};
+use crate::program;
+use crate::spec::NodeSpec;
+use crate::units;
+
+/// Kills the containers, whose pods are replaced on other nodes, and deletes the keys. The units have ended.
+/// Returns what has failed.
+pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
+    let (runc, root) = (host.program("runc"), format!("--root={RUN_DIR}/runc/k8s.io"));
+    let mut errors = Vec::new();
+    let listed = program::run(&runc, &[&root, "list", "--quiet"]).await;
+    for container in listed.as_deref().unwrap_or_default().lines() {
+        errors.extend(program::run(&runc, &[&root, "delete", "--force", container]).await.err());
+    }
+    // runc has no directory before the first container.
+    errors.extend(listed.err().filter(|_| Path::new(RUN_DIR).join("runc").exists()));
+    for directory in units::of_node(spec.role, &spec.network).map(units::Definition::directory) {
+        errors.extend(
+            tokio::fs::remove_dir_all(&directory)
+                .await
+                .map_err(failed(format!("delete {directory}")))
+                .err(),
+        );
+    }
+    errors
+}

@@ -1,0 +1,137 @@
+//! The inputs of Kubernetes on one node, which the cluster decides.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use muster_types::kubernetes::{ClusterNetwork, Flags};
+use muster_types::{NodeName, Role};
+use tokio::sync::watch;
+use zeroize::Zeroizing;
+
+/// The API endpoint of every node. Talos has the same one, so charts that are set up for it work.
+pub const LOCAL_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
+
+/// The DNS server of pods on every node: the address that Kubernetes documents for a node-local cache.
+pub const DNS_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(169, 254, 20, 10)), 53);
+
+/// Name by which `musterd` verifies an API server. No node can have it.
+pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
+
+/// Name in the certificates of the controller manager and of the scheduler.
+pub const CONTROLLER_NAME: &str = "controller.muster.internal";
+
+/// The current spec.
+pub type SpecReceiver = watch::Receiver<Arc<NodeSpec>>;
+
+/// Everything that the units of a node are rendered from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeSpec {
+    pub name: NodeName,
+    pub role: Role,
+    /// Address of this machine at which other nodes reach it.
+    pub address: IpAddr,
+    pub network: ClusterNetwork,
+    /// The operator's flags, by the name of their unit.
+    pub flags: BTreeMap<&'static str, Flags>,
+    pub keys: Keys,
+}
+
+/// A file with certificates or keys. A certificate and its key share one, so that a renewal is atomic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyFile {
+    Authority,
+    AuthorityKey,
+    EtcdAuthority,
+    FrontProxyAuthority,
+    ServiceAccountKey,
+    ServiceAccountPublicKey,
+    /// The key for Secrets, in base64.
+    EncryptionKey,
+    ApiServer,
+    ApiServerToEtcd,
+    ApiServerToKubelet,
+    FrontProxyClient,
+    ControllerManagerServer,
+    ControllerManagerClient,
+    SchedulerServer,
+    SchedulerClient,
+    KubeletServer,
+    KubeletClient,
+    ProxyClient,
+    /// For the calls of `musterd` on a control-plane node. No unit gets it.
+    AdminClient,
+}
+
+impl KeyFile {
+    /// Name of the file, without `.pem`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Authority => "ca",
+            Self::AuthorityKey => "ca-key",
+            Self::EtcdAuthority => "etcd-ca",
+            Self::FrontProxyAuthority => "front-proxy-ca",
+            Self::ServiceAccountKey => "service-account-key",
+            Self::ServiceAccountPublicKey => "service-account-public-key",
+            Self::EncryptionKey => "encryption-key",
+            Self::ApiServer => "apiserver",
+            Self::ApiServerToEtcd => "apiserver-etcd-client",
+            Self::ApiServerToKubelet => "apiserver-kubelet-client",
+            Self::FrontProxyClient => "front-proxy-client",
+            Self::ControllerManagerServer => "controller-manager-server",
+            Self::ControllerManagerClient => "controller-manager-client",
+            Self::SchedulerServer => "scheduler-server",
+            Self::SchedulerClient => "scheduler-client",
+            Self::KubeletServer => "kubelet-server",
+            Self::KubeletClient => "kubelet-client",
+            Self::ProxyClient => "proxy-client",
+            Self::AdminClient => "admin-client",
+        }
+    }
+}
+
+/// The certificates and keys of a node, as PEM. Never printed.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Keys(BTreeMap<KeyFile, Zeroizing<String>>);
+
+impl Keys {
+    pub fn insert(&mut self, file: KeyFile, text: impl Into<Zeroizing<String>>) {
+        self.0.insert(file, text.into());
+    }
+
+    /// Returns the text of a file; empty if this node has none.
+    pub fn get(&self, file: KeyFile) -> &str {
+        self.0.get(&file).map_or("", |text| text)
+    }
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+#[cfg(test)]
+impl NodeSpec {
+    pub(crate) fn example() -> Self {
+        let network = ClusterNetwork {
+            pods: "10.244.0.0/16".parse().unwrap(),
+            services: "10.96.0.0/12".parse().unwrap(),
+            dns_domain: "cluster.local".to_owned(),
+            has_bridge: true,
+            has_dns: true,
+            has_proxy: true,
+        };
+        let (name, address) = ("cp-1".parse().unwrap(), [10, 0, 0, 1].into());
+        Self {
+            name,
+            role: Role::ControlPlane,
+            address,
+            network,
+            flags: BTreeMap::new(),
+            keys: Keys::default(),
+        }
+    }
+}

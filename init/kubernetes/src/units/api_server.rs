@@ -1,0 +1,120 @@
+//! kube-apiserver. It uses the etcd of its own node only, so a change of members restarts nothing.
+
+use std::net::SocketAddr;
+
+use muster_init::supervisor::Privileges;
+use muster_init::units::{UnitName, etcd};
+use muster_types::ETCD_CLIENT_PORT;
+use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
+use serde_json::json;
+
+use super::definition::{Definition, Dependency, FIRST_USER, HealthCheck, Renderer};
+use crate::spec::API_SERVER_NAME;
+use crate::spec::KeyFile::{
+    ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKey, EtcdAuthority,
+    FrontProxyAuthority, FrontProxyClient, ServiceAccountKey, ServiceAccountPublicKey,
+};
+
+/// Directory of the audit log.
+const AUDIT_DIR: &str = "/var/log/kube-apiserver";
+
+pub(super) static UNIT: Definition = Definition {
+    name: UnitName::new(API_SERVER),
+    after: Dependency::Unit(etcd::NAME),
+    keys: &[
+        Authority,
+        EtcdAuthority,
+        FrontProxyAuthority,
+        ServiceAccountKey,
+        ServiceAccountPublicKey,
+        ApiServer,
+        ApiServerToEtcd,
+        ApiServerToKubelet,
+        FrontProxyClient,
+    ],
+    ports: &[API_SERVER_PORT],
+    privileges: Privileges::User(FIRST_USER),
+    check: HealthCheck::ApiServer,
+    read_once: None,
+    render,
+};
+
+fn render(unit: &mut Renderer<'_>) {
+    let spec = unit.spec;
+    unit.secure_serving(ApiServer);
+    unit.flag("advertise-address", spec.address);
+    unit.flag("service-cluster-ip-range", spec.network.services);
+
+    unit.flag("anonymous-auth", false);
+    unit.flag("authorization-mode", "Node,RBAC");
+    unit.flag("enable-admission-plugins", "NodeRestriction");
+    // Drivers for networks and storage need it.
+    unit.flag("allow-privileged", true);
+    unit.flag(
+        "service-account-issuer",
+        format!("https://{API_SERVER_NAME}.{}", spec.network.dns_domain),
+    );
+    unit.key(&["service-account-key-file"], ServiceAccountPublicKey);
+    unit.key(&["service-account-signing-key-file"], ServiceAccountKey);
+
+    unit.key(&["kubelet-certificate-authority"], Authority);
+    unit.key(&["kubelet-client-certificate", "kubelet-client-key"], ApiServerToKubelet);
+    unit.flag("kubelet-preferred-address-types", "InternalIP");
+
+    unit.key(&["requestheader-client-ca-file"], FrontProxyAuthority);
+    unit.key(&["proxy-client-cert-file", "proxy-client-key-file"], FrontProxyClient);
+    unit.flag("requestheader-allowed-names", "front-proxy-client");
+    unit.flag("requestheader-username-headers", "X-Remote-User");
+    unit.flag("requestheader-group-headers", "X-Remote-Group");
+    unit.flag("requestheader-extra-headers-prefix", "X-Remote-Extra-");
+
+    // After SIGTERM it fails `/readyz` and still serves, until every balancer has noticed.
+    unit.flag("shutdown-delay-duration", "3s");
+    if unit.minor >= 23 {
+        // Otherwise open watches delay its exit by a minute.
+        unit.flag("shutdown-send-retry-after", true);
+    }
+    render_storage(unit);
+    render_audit(unit);
+}
+
+fn render_storage(unit: &mut Renderer<'_>) {
+    unit.flag(
+        "etcd-servers",
+        format!("https://{}", SocketAddr::new(unit.spec.address, ETCD_CLIENT_PORT)),
+    );
+    unit.key(&["etcd-cafile"], EtcdAuthority);
+    unit.key(&["etcd-certfile", "etcd-keyfile"], ApiServerToEtcd);
+    let key = json!({"name": "key1", "secret": unit.spec.keys.get(EncryptionKey)});
+    let config = json!({
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "EncryptionConfiguration",
+        // The second provider reads a snapshot of a cluster without encryption.
+        "resources": [{"resources": ["secrets"], "providers": [{"secretbox": {"keys": [key]}}, {"identity": {}}]}],
+    });
+    unit.file(&["encryption-provider-config"], "encryption.json", config);
+}
+
+/// Records changes and reads of secrets, without their content, in at most 200 MB.
+fn render_audit(unit: &mut Renderer<'_>) {
+    let policy = json!({
+        "apiVersion": "audit.k8s.io/v1",
+        "kind": "Policy",
+        "omitStages": ["RequestReceived"],
+        "rules": [
+            {
+                "level": "Metadata",
+                "resources": [{"resources": ["secrets", "pods/exec", "pods/attach", "pods/portforward", "nodes/proxy"]}],
+            },
+            {"level": "None", "verbs": ["get", "list", "watch"]},
+            {"level": "None", "resources": [{"group": "coordination.k8s.io"}, {"resources": ["events"]}]},
+            {"level": "Metadata"},
+        ],
+    });
+    unit.file(&["audit-policy-file"], "audit-policy.json", policy);
+    unit.writable = Some(AUDIT_DIR);
+    unit.flag("audit-log-path", format!("{AUDIT_DIR}/audit.log"));
+    unit.flag("audit-log-maxsize", 20);
+    unit.flag("audit-log-maxbackup", 9);
+    unit.flag("audit-log-maxage", 30);
+}

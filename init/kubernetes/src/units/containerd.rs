@@ -1,0 +1,56 @@
+//! containerd, apart from any other one on the machine. Containers keep running while it restarts.
+
+use muster_init::supervisor::Privileges;
+use muster_init::units::UnitName;
+use muster_types::kubernetes::CONTAINERD;
+use serde_json::json;
+
+use super::definition::{Definition, Dependency, HealthCheck, Renderer};
+use crate::host::{CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, RUN_DIR};
+use crate::images::SANDBOX_IMAGE;
+
+pub(super) static UNIT: Definition = Definition {
+    name: UnitName::new(CONTAINERD),
+    after: Dependency::Nothing,
+    keys: &[],
+    ports: &[],
+    privileges: Privileges::ContainerHost,
+    check: HealthCheck::Runtime,
+    read_once: None,
+    render,
+};
+
+/// containerd 2 reads version 2 of the configuration too.
+fn render(unit: &mut Renderer<'_>) {
+    let Host { state_dir, cni_plugins, has_systemd, may_lower_oom_score, .. } = unit.host;
+    // Other pod networks install themselves in the usual directories.
+    let (plugins, networks) = match cni_plugins.filter(|_| unit.spec.network.has_bridge) {
+        Some(plugins) => (plugins, CNI_CONFIG_DIR),
+        None => (CNI_PLUGIN_DIRS[0], "/etc/cni/net.d"),
+    };
+    // A string of JSON is one of TOML.
+    let root = json!(state_dir.join(CONTAINERD).to_string_lossy());
+    let restricts_oom_score = !may_lower_oom_score;
+    let config = format!(
+        r#"version = 2
+root = {root}
+state = "{RUN_DIR}/containers"
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[grpc]
+address = "{CONTAINERD_SOCKET}"
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{SANDBOX_IMAGE}"
+restrict_oom_score_adj = {restricts_oom_score}
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "{plugins}"
+conf_dir = "{networks}"
+[plugins."io.containerd.grpc.v1.cri".registry]
+config_path = "/etc/containerd/certs.d"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
+Root = "{RUN_DIR}/runc"
+SystemdCgroup = {has_systemd}"#
+    );
+    unit.file(&["config"], "config.toml", config);
+}

@@ -1,0 +1,70 @@
+//! kube-controller-manager and kube-scheduler. Each runs on every control-plane node, and elects a leader.
+
+use muster_init::supervisor::Privileges;
+use muster_init::units::UnitName;
+use muster_types::kubernetes::{CONTROLLER_MANAGER, SCHEDULER};
+
+use super::definition::{Definition, Dependency, FIRST_USER, HealthCheck, Renderer};
+use crate::spec::KeyFile::{
+    self, Authority, AuthorityKey, ControllerManagerClient, ControllerManagerServer,
+    SchedulerClient, SchedulerServer, ServiceAccountKey,
+};
+
+pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
+    name: UnitName::new(CONTROLLER_MANAGER),
+    after: Dependency::Api,
+    keys: &[
+        Authority,
+        AuthorityKey,
+        ServiceAccountKey,
+        ControllerManagerServer,
+        ControllerManagerClient,
+    ],
+    ports: &[10257],
+    privileges: Privileges::User(FIRST_USER + 1),
+    check: HealthCheck::Controller,
+    read_once: None,
+    render: render_controller_manager,
+};
+
+pub(super) static SCHEDULER_UNIT: Definition = Definition {
+    name: UnitName::new(SCHEDULER),
+    after: Dependency::Api,
+    keys: &[Authority, SchedulerServer, SchedulerClient],
+    ports: &[10259],
+    privileges: Privileges::User(FIRST_USER + 2),
+    check: HealthCheck::Controller,
+    read_once: None,
+    render: |unit| render_common(unit, SchedulerServer, SchedulerClient),
+};
+
+fn render_common(unit: &mut Renderer<'_>, server: KeyFile, client: KeyFile) {
+    unit.secure_serving(server);
+    unit.flag("bind-address", "127.0.0.1");
+    unit.kubeconfig(
+        &["kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig"],
+        client,
+    );
+    // The authority of clients is given, so the start need not wait for the API server to publish it.
+    unit.flag("authentication-skip-lookup", true);
+    if unit.minor < 23 {
+        // Otherwise it serves plain HTTP on all addresses.
+        unit.flag("port", 0);
+    }
+}
+
+fn render_controller_manager(unit: &mut Renderer<'_>) {
+    render_common(unit, ControllerManagerServer, ControllerManagerClient);
+    unit.key(&["root-ca-file", "cluster-signing-cert-file"], Authority);
+    unit.key(&["cluster-signing-key-file"], AuthorityKey);
+    unit.key(&["service-account-private-key-file"], ServiceAccountKey);
+    unit.flag("use-service-account-credentials", true);
+    unit.flag("allocate-node-cidrs", true);
+    unit.flag("cluster-cidr", unit.spec.network.pods);
+    unit.flag("service-cluster-ip-range", unit.spec.network.services);
+    unit.flag("terminated-pod-gc-threshold", 1000);
+    // It creates the default directory if that is missing, which its user may not.
+    let plugins = "/run/muster/flex-volume";
+    unit.writable = Some(plugins);
+    unit.flag("flex-volume-plugin-dir", plugins);
+}

@@ -1,0 +1,190 @@
+//! The description of a unit, and the means to render its flags and files. Rendering has no I/O.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+
+use muster_init::supervisor::Privileges;
+use muster_init::units::UnitName;
+use muster_init::units::etcd::Version;
+use muster_types::kubernetes::Flags;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::version;
+use crate::host::{Host, RUN_DIR};
+use crate::program;
+use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec};
+
+/// Cipher suites for TLS 1.2: authenticated encryption with forward secrecy.
+pub(super) const CIPHER_SUITES: [&str; 3] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
+];
+
+/// The first user of the control plane's units. Debian and systemd assign none from here to 61183.
+pub(super) const FIRST_USER: u32 = 60_800;
+
+/// A unit. Its program has its name.
+#[derive(Debug)]
+pub struct Definition {
+    pub name: UnitName,
+    /// The condition of its first start. It keeps running if the condition no longer holds.
+    pub after: Dependency,
+    /// The only keys that it can read.
+    pub keys: &'static [KeyFile],
+    /// Its TCP ports. The first one serves its health.
+    pub(crate) ports: &'static [u16],
+    pub(super) privileges: Privileges,
+    pub(super) check: HealthCheck,
+    /// A certificate that it reads at its start only. It is restarted for a new one.
+    pub(super) read_once: Option<KeyFile>,
+    pub(super) render: fn(&mut Renderer<'_>),
+}
+
+/// The condition of a start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dependency {
+    Nothing,
+    /// This unit of the same node answers. It need not be healthy: kubelet may have to free the disk for that.
+    Unit(UnitName),
+    /// Any API server is ready.
+    Api,
+}
+
+/// The way in which a unit shows that it works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HealthCheck {
+    /// It listens, and has the sandbox image.
+    Runtime,
+    /// `/healthz` over HTTP.
+    Http,
+    /// Also, its Node is ready and this process has renewed the lease.
+    Node,
+    /// `/healthz` over TLS.
+    Controller,
+    /// `/readyz`, and the role bindings exist.
+    ApiServer,
+}
+
+impl Definition {
+    /// Directory of its files.
+    pub(crate) fn directory(&self) -> String {
+        format!("{RUN_DIR}/{}", self.name)
+    }
+
+    pub(super) fn key_path(&self, file: KeyFile) -> String {
+        format!("{}/{}.pem", self.directory(), file.as_str())
+    }
+
+    /// Asks the installed program for its version, as the unit's user.
+    pub(crate) async fn version(&self, host: &Host) -> io::Result<Version> {
+        let path = host.program(self.name.as_str());
+        let printed =
+            program::run_with(self.privileges, &path, &["--version"]).await.map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::PermissionDenied => io::Error::other(format!(
+                        "{error}: let every user run it (chmod a+rx, its directories too)"
+                    )),
+                    _ => error,
+                }
+            })?;
+        version::parse(self.name.as_str(), &printed)
+            .map_err(|why| io::Error::other(format!("{} {why}", path.display())))
+    }
+
+    /// Renders the unit for a minor version of its program.
+    pub(super) fn rendered<'a>(
+        &'a self,
+        host: &'a Host,
+        spec: &'a NodeSpec,
+        minor: u32,
+    ) -> Renderer<'a> {
+        let mut renderer = Renderer {
+            unit: self,
+            host,
+            spec,
+            minor,
+            flags: Flags::new(),
+            files: BTreeMap::new(),
+            writable: None,
+        };
+        (self.render)(&mut renderer);
+        for (name, value) in spec.flags.get(self.name.as_str()).into_iter().flatten() {
+            match renderer.flags.get(name) {
+                // Another plugin must not turn NodeRestriction off.
+                Some(own) if name == "enable-admission-plugins" => {
+                    renderer.flag(name, format!("{own},{value}"));
+                }
+                _ => renderer.flag(name, value),
+            }
+        }
+        renderer
+    }
+}
+
+/// Inputs and outputs of rendering one unit.
+pub(super) struct Renderer<'a> {
+    unit: &'a Definition,
+    pub(super) host: &'a Host,
+    pub(super) spec: &'a NodeSpec,
+    pub(super) minor: u32,
+    pub(super) flags: Flags,
+    /// Content by path.
+    pub(super) files: BTreeMap<String, Zeroizing<String>>,
+    /// A directory that belongs to the unit's user.
+    pub(super) writable: Option<&'static str>,
+}
+
+impl Renderer<'_> {
+    pub(super) fn flag(&mut self, name: &str, value: impl Display) {
+        self.flags.insert(name.to_owned(), value.to_string());
+    }
+
+    /// Returns the path of one of the unit's keys.
+    pub(super) fn key_path(&self, file: KeyFile) -> String {
+        debug_assert!(self.unit.keys.contains(&file), "{} does not get {file:?}", self.unit.name);
+        self.unit.key_path(file)
+    }
+
+    /// Sets flags to the path of a key.
+    pub(super) fn key(&mut self, flags: &[&str], file: KeyFile) {
+        for flag in flags {
+            self.flag(flag, self.key_path(file));
+        }
+    }
+
+    /// Adds a file, and sets flags to its path.
+    pub(super) fn file(&mut self, flags: &[&str], name: &str, content: impl Display) {
+        let path = format!("{}/{name}", self.unit.directory());
+        for flag in flags {
+            self.flag(flag, &path);
+        }
+        self.files.insert(path, format!("{content:#}\n").into());
+    }
+
+    /// Adds a kubeconfig for this node's API endpoint. Clients read its certificate again after a renewal.
+    pub(super) fn kubeconfig(&mut self, flags: &[&str], user: KeyFile) {
+        let (authority, user) = (self.key_path(KeyFile::Authority), self.key_path(user));
+        let server = format!("https://{LOCAL_ENDPOINT}");
+        let config = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": "local", "cluster": {"server": server, "certificate-authority": authority}}],
+            "users": [{"name": "local", "user": {"client-certificate": user, "client-key": user}}],
+            "contexts": [{"name": "local", "context": {"cluster": "local", "user": "local"}}],
+            "current-context": "local",
+        });
+        self.file(flags, "kubeconfig", config);
+    }
+
+    /// Sets the flags that all servers of the control plane have.
+    pub(super) fn secure_serving(&mut self, certificate: KeyFile) {
+        self.key(&["tls-cert-file", "tls-private-key-file"], certificate);
+        self.flag("tls-min-version", "VersionTLS12");
+        self.flag("tls-cipher-suites", CIPHER_SUITES.join(","));
+        self.key(&["client-ca-file"], KeyFile::Authority);
+        self.flag("profiling", false);
+    }
+}

@@ -1,0 +1,142 @@
+//! Probes of one process. Only one that does not answer counts as silent: a unit is never restarted because
+//! etcd or the API is away.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
+use serde_json::Value;
+use tokio::net::UnixStream;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use super::definition::HealthCheck;
+use super::launch::Launcher;
+use crate::api::nodes::KubernetesNode;
+use crate::api::watch::Cache;
+use crate::api::{ApiError, Client, rbac, text};
+use crate::host::CONTAINERD_SOCKET;
+use crate::images::{IMAGE_INTERVAL, ensure_sandbox_image, import_archives};
+use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
+
+/// Time limit of a probe.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Probes one process of a unit.
+#[derive(Debug)]
+pub(super) struct Prober {
+    launcher: Arc<Launcher>,
+    nodes: Cache<KubernetesNode>,
+    client: Client,
+    /// Time at which the part of the check that is not repeated at every probe last passed.
+    proven_at: Option<Instant>,
+    /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
+    first_renewal: Option<Value>,
+    /// Imports the archives of images, which may take minutes.
+    importer: JoinSet<()>,
+    pid: u32,
+}
+
+impl Prober {
+    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &Cache<KubernetesNode>, pid: u32) -> Self {
+        let tls = match launcher.unit.check {
+            HealthCheck::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
+            HealthCheck::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
+            HealthCheck::Runtime | HealthCheck::Http | HealthCheck::Node => None,
+        };
+        let port = launcher.unit.ports.first().copied().unwrap_or_default();
+        let client = Client::new(&launcher.specs, (Ipv4Addr::LOCALHOST, port).into(), tls);
+        Self {
+            launcher: Arc::clone(launcher),
+            nodes: nodes.clone(),
+            client,
+            proven_at: None,
+            first_renewal: None,
+            importer: JoinSet::new(),
+            pid,
+        }
+    }
+
+    pub(super) async fn probe(&mut self) -> UnitHealth {
+        let checked = match self.launcher.unit.check {
+            HealthCheck::Runtime => self.check_runtime().await,
+            HealthCheck::Http | HealthCheck::Controller => self.ask("/healthz").await,
+            HealthCheck::Node => self.check_node().await,
+            HealthCheck::ApiServer => self.check_api_server().await,
+        };
+        checked.err().unwrap_or(Healthy)
+    }
+
+    async fn ask(&mut self, path: &str) -> Result<(), UnitHealth> {
+        self.client.probe(path, TIMEOUT).await.map_err(|error| match error {
+            ApiError::NoAnswer(why) => Silent(format!("it does not answer: {why}")),
+            ApiError::Refused { message, .. } => Waiting(message),
+        })
+    }
+
+    async fn check_runtime(&mut self) -> Result<(), UnitHealth> {
+        UnixStream::connect(CONTAINERD_SOCKET)
+            .await
+            .map_err(|error| Silent(format!("its socket does not answer: {error}")))?;
+        if self.proven_at.is_none_or(|at| at.elapsed() > IMAGE_INTERVAL) {
+            ensure_sandbox_image(&self.launcher.host)
+                .await
+                .map_err(|error| Waiting(error.to_string()))?;
+            if self.importer.is_empty() {
+                self.importer.spawn(import_archives(self.launcher.host.clone()));
+            }
+            self.proven_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    async fn check_api_server(&mut self) -> Result<(), UnitHealth> {
+        self.ask("/readyz").await?;
+        if self.proven_at.is_none() {
+            rbac::apply(&mut self.client)
+                .await
+                .map_err(|error| Waiting(format!("cannot create the role bindings: {error}")))?;
+            let launcher = Arc::clone(&self.launcher);
+            let recorded = async { spawn_blocking(move || launcher.record_version()).await? };
+            recorded.await.map_err(|error| Waiting(error.to_string()))?;
+            self.proven_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// A Node stays ready for 40 s and more after its kubelet has ended, so that alone proves nothing.
+    async fn check_node(&mut self) -> Result<(), UnitHealth> {
+        self.ask("/healthz").await?;
+        let name = self.launcher.specs.borrow().name.to_string();
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
+        let node =
+            self.nodes.borrow().as_ref().map(|nodes| nodes.get(&(String::new(), name)).cloned());
+        let node = node.ok_or_else(|| Waiting("no API server has answered yet".to_owned()))?;
+        if self.proven_at.is_none() {
+            let renewal = match Client::local(&self.launcher.specs, KeyFile::KubeletClient)
+                .get(&path)
+                .await
+            {
+                Ok(lease) => lease["spec"]["renewTime"].clone(),
+                Err(error) if error.is_not_found() => Value::Null,
+                Err(error) => return Err(Waiting(format!("cannot read its lease: {error}"))),
+            };
+            let is_renewed = *self.first_renewal.get_or_insert_with(|| renewal.clone()) != renewal;
+            self.proven_at = (is_renewed || is_after_start(&renewal, self.pid)).then(Instant::now);
+        }
+        match node.map(|node| node.problem) {
+            None => Err(Waiting("it has not registered the node".to_owned())),
+            Some(Some(problem)) => Err(Waiting(format!("the node is not ready: {problem}"))),
+            Some(None) if self.proven_at.is_none() => {
+                Err(Waiting("it has not renewed its lease yet".to_owned()))
+            }
+            Some(None) => Ok(()),
+        }
+    }
+}
+
+/// Returns true for a time that is certainly after the start of a process. The kernel rounds that down by up to 1 s.
+fn is_after_start(time: &Value, pid: u32) -> bool {
+    let both = text(time).parse::<jiff::Timestamp>().ok().zip(muster_machine::process::usage(pid));
+    both.is_some_and(|(time, process)| time.as_millisecond() > process.started.as_millis() + 1000)
+}

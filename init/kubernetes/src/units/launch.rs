@@ -1,0 +1,143 @@
+//! Preparation of each start of a unit: reads the version of the program that is installed now, and renders
+//! the current spec for it. So a unit that fails starts with a corrected configuration by itself.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
+
+use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
+use muster_init::supervisor::{Command, Privileges, ProcessSpec, StartRefusal};
+use muster_init::units::etcd::Version;
+use muster_types::kubernetes::API_SERVER;
+use tokio::sync::watch;
+
+use super::definition::Definition;
+use super::version::check_upgrade;
+use crate::host::{Host, RUN_DIR, make_directory};
+use crate::spec::{NodeSpec, SpecReceiver};
+
+/// Mode of a unit's files: its group reads them, and only root changes them.
+const FILE_MODE: u32 = 0o640;
+
+/// Mode of its directory. New files get the group of the directory.
+const DIRECTORY_MODE: u32 = 0o2750;
+
+/// Variables of `musterd` that containerd gets, for its downloads.
+const PROXY_VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
+
+/// Prepares the starts of one unit. Its methods block.
+#[derive(Debug)]
+pub(super) struct Launcher {
+    pub(super) unit: &'static Definition,
+    pub(super) host: Host,
+    pub(super) specs: SpecReceiver,
+    /// The inputs of the last start.
+    pub(super) started: watch::Sender<Option<(Version, Arc<NodeSpec>)>>,
+    /// Held while keys are written: a renewal may meet a start.
+    writing: Mutex<()>,
+}
+
+impl Launcher {
+    pub(super) fn new(unit: &'static Definition, host: &Host, specs: &SpecReceiver) -> Self {
+        Self {
+            unit,
+            host: host.clone(),
+            specs: specs.clone(),
+            started: watch::Sender::default(),
+            writing: Mutex::default(),
+        }
+    }
+
+    pub(super) fn log_dir(&self) -> PathBuf {
+        self.host.state_dir.join("log")
+    }
+
+    /// Returns the process for the supervisor.
+    pub(super) fn process(self: &Arc<Self>) -> ProcessSpec {
+        let mut command = Command {
+            program: self.host.program(self.unit.name.as_str()),
+            arguments: Vec::new(),
+            environment: [
+                ("PATH".into(), self.host.search_path().into()),
+                // Old kubelets wait for the metadata service of AWS at their start.
+                ("AWS_EC2_METADATA_DISABLED".into(), "true".into()),
+            ]
+            .into(),
+            directory: "/".into(),
+            privileges: self.unit.privileges,
+        };
+        if self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD {
+            command.environment.extend(
+                PROXY_VARIABLES
+                    .iter()
+                    .filter_map(|name| Some((name.into(), std::env::var_os(name)?))),
+            );
+        }
+        let this = Arc::clone(self);
+        let prepare = move |command: &mut Command| {
+            this.prepare(command).map_err(|error| StartRefusal::NotYet(error.to_string()))
+        };
+        ProcessSpec { command, start_check: Some(Arc::new(prepare)) }
+    }
+
+    fn prepare(&self, command: &mut Command) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let version = runtime.block_on(self.unit.version(&self.host))?;
+        if let Some(last) =
+            self.version_file().and_then(|path| fs::read_to_string(path).ok()?.parse().ok())
+        {
+            check_upgrade(last, version).map_err(io::Error::other)?;
+        }
+        create_private_directory(&self.log_dir())?;
+        let spec = self.write_keys()?;
+        let rendered = self.unit.rendered(&self.host, &spec, version.minor);
+        for (path, content) in &rendered.files {
+            replace_if_changed(Path::new(path), content.as_bytes(), FILE_MODE)?;
+        }
+        if let Some(path) = rendered.writable {
+            make_directory(Path::new(path), (self.user(), self.user()), 0o700)?;
+        }
+        command.program = self.host.program(self.unit.name.as_str());
+        command.arguments =
+            rendered.flags.iter().map(|(name, value)| format!("--{name}={value}").into()).collect();
+        self.started.send_replace(Some((version, spec)));
+        Ok(())
+    }
+
+    /// Writes the unit's keys, and returns the spec that they are from.
+    pub(super) fn write_keys(&self) -> io::Result<Arc<NodeSpec>> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let spec = Arc::clone(&self.specs.borrow());
+        make_directory(Path::new(RUN_DIR), (0, 0), 0o711)?;
+        make_directory(Path::new(&self.unit.directory()), (0, self.user()), DIRECTORY_MODE)?;
+        for file in self.unit.keys {
+            replace_if_changed(
+                Path::new(&self.unit.key_path(*file)),
+                spec.keys.get(*file).as_bytes(),
+                FILE_MODE,
+            )?;
+        }
+        Ok(spec)
+    }
+
+    /// Records that the version of the last start has served.
+    pub(super) fn record_version(&self) -> io::Result<()> {
+        let version = self.started.borrow().as_ref().map(|(version, _)| *version);
+        if let (Some(path), Some(version)) = (self.version_file(), version) {
+            replace_if_changed(&path, format!("{version}\n").as_bytes(), PRIVATE_MODE)?;
+        }
+        Ok(())
+    }
+
+    /// Only the API server has data that depend on its version.
+    fn version_file(&self) -> Option<PathBuf> {
+        (self.unit.name.as_str() == API_SERVER).then(|| self.host.state_dir.join("version"))
+    }
+
+    fn user(&self) -> u32 {
+        match self.unit.privileges {
+            Privileges::User(id) => id,
+            Privileges::Inherited | Privileges::ContainerHost => 0,
+        }
+    }
+}

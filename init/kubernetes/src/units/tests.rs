@@ -1,0 +1,92 @@
+use std::fmt::Write as _;
+
+use muster_types::Role;
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+
+use super::version::{MINORS, check_upgrade, parse, skew_problems};
+use crate::host::Host;
+use crate::spec::{KeyFile, NodeSpec};
+
+/// Returns every flag and every line of a file, of all units.
+fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
+    let host = Host {
+        binaries: "/opt/kubernetes".into(),
+        state_dir: "/var/lib/muster/kubernetes".into(),
+        cni_plugins: Some("/usr/lib/cni"),
+        has_systemd: true,
+        may_lower_oom_score: true,
+        resolv_conf: "/etc/resolv.conf",
+    };
+    let mut lines = Vec::new();
+    for unit in super::of_node(Role::ControlPlane, &spec.network) {
+        let rendered = unit.rendered(&host, spec, minor);
+        lines.extend(
+            rendered.flags.iter().map(|(name, value)| format!("{} --{name}={value}", unit.name)),
+        );
+        for (path, content) in &rendered.files {
+            let path = path.trim_start_matches("/run/muster/");
+            match serde_json::from_str::<serde_json::Map<_, _>>(content) {
+                Ok(fields) => lines
+                    .extend(fields.iter().map(|(name, value)| format!("{path}: {name} {value}"))),
+                Err(_) => lines.extend(content.lines().map(|line| format!("{path}: {line}"))),
+            }
+        }
+    }
+    lines
+}
+
+/// The snapshot has the oldest version in full, then what each one adds and removes.
+#[test]
+fn each_minor_version_gets_its_flags() {
+    let (mut text, mut before) = (String::new(), Vec::new());
+    for minor in MINORS {
+        let now = rendered(&NodeSpec::example(), minor);
+        writeln!(text, "# 1.{minor}").unwrap();
+        for (sign, these, others) in [('-', &before, &now), ('+', &now, &before)] {
+            for line in these.iter().filter(|line| !others.contains(line)) {
+                writeln!(text, "{sign} {line}").unwrap();
+            }
+        }
+        before = now;
+    }
+    insta::assert_snapshot!(text);
+}
+
+#[test]
+fn flags_of_the_operator_win_but_keep_node_restriction_and_no_flag_has_a_key() {
+    let mut spec = NodeSpec::example();
+    let flags = [("profiling", "true"), ("enable-admission-plugins", "AlwaysPullImages")];
+    spec.flags.insert(API_SERVER, flags.map(|(name, value)| (name.into(), value.into())).into());
+    spec.keys.insert(KeyFile::EncryptionKey, "SECRET".to_owned());
+    let lines = rendered(&spec, 34);
+    for line in [
+        "kube-apiserver --profiling=true",
+        "kube-scheduler --profiling=false",
+        "kube-apiserver --enable-admission-plugins=NodeRestriction,AlwaysPullImages",
+    ] {
+        assert!(lines.iter().any(|found| found == line), "{line}");
+    }
+    let with_key: Vec<_> = lines.iter().filter(|line| line.contains("SECRET")).collect();
+    assert!(matches!(with_key[..], [line] if line.starts_with("kube-apiserver/encryption.json")));
+    assert!(!format!("{spec:?}").contains("SECRET"));
+}
+
+#[test]
+fn versions_that_do_not_work_are_refused_with_the_one_to_install() {
+    let kubernetes = |minor| parse(KUBELET, &format!("Kubernetes v1.{minor}.2-rc.0\n"));
+    assert_eq!(kubernetes(19).unwrap_err(), "is version 1.19.2: install 1.20 to 1.37");
+    assert!(kubernetes(38).is_err() && parse(KUBELET, "usage").is_err());
+    let [old, next, new] = [20, 21, 22].map(|minor| kubernetes(minor).unwrap());
+    assert_eq!(check_upgrade(old, next).and(check_upgrade(next, old)), Ok(()));
+    assert_eq!(
+        check_upgrade(old, new).unwrap_err(),
+        "version 1.22.2 cannot follow 1.20.2: install 1.21 first"
+    );
+    let containerd =
+        parse(CONTAINERD, "containerd github.com/containerd/containerd/v2 2.1.9~ds1").unwrap();
+    assert_eq!(
+        skew_problems(&[(KUBELET, next), (API_SERVER, old), (CONTAINERD, containerd)].into()).len(),
+        2
+    );
+    assert!(skew_problems(&[(KUBELET, old), (API_SERVER, next)].into()).is_empty());
+}

@@ -1,0 +1,170 @@
+//! One unit under its supervisor: probes it, keeps its keys current, and publishes its status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_init::logs::{Log, LogConfig};
+use muster_init::supervisor::{
+    Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
+};
+use muster_init::units::{UnitHealth, UnitStatus};
+use muster_types::text::sanitize;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::definition::Definition;
+use super::health::Prober;
+use super::launch::Launcher;
+use crate::api::nodes::KubernetesNode;
+use crate::api::watch::Cache;
+use crate::host::Host;
+use crate::spec::SpecReceiver;
+
+/// Interval between the first probes of a process. It grows by a tenth each time, up to the second value.
+const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(150);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval at which keys that something has changed are restored.
+const KEY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A unit of this node.
+#[derive(Debug)]
+pub struct Unit {
+    launcher: Arc<Launcher>,
+    /// Stops and restarts it.
+    pub supervisor: Supervisor,
+    pub log: Log,
+    status: watch::Sender<UnitStatus>,
+}
+
+impl Unit {
+    /// Creates a stopped unit. The caller runs the task, and [`Self::monitor`].
+    pub fn new(
+        definition: &'static Definition,
+        host: &Host,
+        specs: &SpecReceiver,
+    ) -> (Self, SupervisorTask) {
+        let launcher = Arc::new(Launcher::new(definition, host, specs));
+        let log =
+            Log::new(LogConfig::new(launcher.log_dir().join(format!("{}.log", definition.name))));
+        let policy = Policy {
+            // At least half of it passes. Every balancer must fail a probe before a crashed API server listens
+            // again: until that is ready, it forbids requests.
+            initial_backoff: Duration::from_millis(2500),
+            // Controllers exit when the API is away, and must be back soon after it.
+            max_backoff: Duration::from_secs(10),
+            // etcd stops afterwards, within the time that `musterd` has for its own stop.
+            stop_timeout: Duration::from_secs(8),
+            hang_timeout: Duration::from_secs(80),
+            ..Policy::default()
+        };
+        let (supervisor, task) = Supervisor::new(definition.name.as_str(), policy, log.clone());
+        (Self { launcher, supervisor, log, status: watch::Sender::new(UnitStatus::STOPPED) }, task)
+    }
+
+    pub async fn start(&self) -> Result<(), SupervisorStopped> {
+        self.supervisor.set_spec(self.launcher.process()).await
+    }
+
+    pub fn status(&self) -> watch::Receiver<UnitStatus> {
+        self.status.subscribe()
+    }
+
+    /// Returns true if the operator's flags have changed since its last start.
+    pub fn is_outdated(&self) -> bool {
+        let Launcher { unit, specs, started, .. } = &*self.launcher;
+        let name = unit.name.as_str();
+        started
+            .borrow()
+            .as_ref()
+            .is_some_and(|(_, old)| old.flags.get(name) != specs.borrow().flags.get(name))
+    }
+
+    /// Keeps the status and the keys current, until the supervisor has ended.
+    pub async fn monitor(&self, nodes: &Cache<KubernetesNode>) {
+        tokio::select! {
+            () = Box::pin(self.follow_process(nodes)) => {}
+            () = self.follow_spec() => {}
+        }
+    }
+
+    async fn follow_process(&self, nodes: &Cache<KubernetesNode>) {
+        let mut processes = self.supervisor.status();
+        loop {
+            let process = processes.borrow_and_update().clone();
+            self.status.send_replace(status_of(&process));
+            tokio::select! {
+                changed = processes.wait_for(|next| *next != process) => if changed.is_err() { return },
+                () = self.probe(nodes, process.pid.unwrap_or_default()), if process.phase == ProcessPhase::Running => return,
+            }
+        }
+    }
+
+    async fn probe(&self, nodes: &Cache<KubernetesNode>, pid: u32) {
+        let (mut prober, mut interval) =
+            (Prober::new(&self.launcher, nodes, pid), FIRST_PROBE_INTERVAL);
+        loop {
+            sleep(interval).await;
+            interval = (interval + interval / 10).min(PROBE_INTERVAL);
+            let health = prober.probe().await;
+            if self.supervisor.report_probe(!matches!(health, UnitHealth::Silent(_))).await.is_err()
+            {
+                return;
+            }
+            self.status.send_if_modified(|status| {
+                std::mem::replace(&mut status.health, health) != status.health
+            });
+        }
+    }
+
+    /// Writes renewed keys. Restarts a process that cannot work any longer as it was started.
+    async fn follow_spec(&self) {
+        let Launcher { unit, specs, started, .. } = &*self.launcher;
+        let mut specs = specs.clone();
+        while !matches!(timeout(KEY_INTERVAL, specs.changed()).await, Ok(Err(_))) {
+            let launcher = Arc::clone(&self.launcher);
+            let spec = match async { spawn_blocking(move || launcher.write_keys()).await? }.await {
+                Ok(spec) => spec,
+                Err(error) => {
+                    warn!(unit = %unit.name, %error, "cannot write the keys of a unit");
+                    continue;
+                }
+            };
+            let is_stale = started.borrow().as_ref().is_some_and(|(_, old)| {
+                old.address != spec.address
+                    || unit.read_once.is_some_and(|file| old.keys.get(file) != spec.keys.get(file))
+            });
+            if is_stale && self.supervisor.status().borrow().phase == ProcessPhase::Running {
+                info!(unit = %unit.name, "restarting a unit for its new address or certificate");
+                self.supervisor.restart().await.ok(); // `follow_process` notices its end
+            }
+        }
+    }
+}
+
+fn status_of(process: &ProcessStatus) -> UnitStatus {
+    UnitStatus {
+        phase: process.phase.into(),
+        health: UnitHealth::Unknown,
+        pid: process.pid,
+        restarts: process.restarts,
+        last_exit: process.last_exit,
+        last_error: last_error(&process.last_lines),
+        problem: process.problem.clone(),
+    }
+}
+
+/// Returns the last error among these lines, or else the last line. klog begins an error with `E` or `F` and
+/// the date.
+fn last_error(lines: &[String]) -> Option<String> {
+    let lines = || lines.iter().rev().filter(|line| !line.trim().is_empty());
+    let error = lines().find_map(|line| {
+        let klog = line
+            .strip_prefix(['E', 'F'])
+            .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+        line.strip_prefix("Error: ").or_else(|| Some(klog?.split_once("] ")?.1))
+    });
+    error.or_else(|| lines().next().map(String::as_str)).map(sanitize)
+}

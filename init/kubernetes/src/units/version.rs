@@ -1,0 +1,61 @@
+//! Versions of the programs, and which of them work together
+//! (<https://kubernetes.io/releases/version-skew-policy/>).
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use muster_init::units::etcd::Version;
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+use muster_types::text::quoted;
+
+/// Minor versions of Kubernetes whose flags this build knows.
+pub(super) const MINORS: RangeInclusive<u32> = 20..=37;
+
+/// Reads the output of `--version`, and rejects a version that is not supported.
+pub(super) fn parse(unit: &str, printed: &str) -> Result<Version, String> {
+    let mut words = printed.split_whitespace();
+    let version = words.find_map(|word| word.trim_start_matches('v').parse::<Version>().ok());
+    let version = version.ok_or_else(|| format!("printed no version: {}", quoted(printed)))?;
+    let (is_supported, supported) = if unit == CONTAINERD {
+        ((version.major, version.minor) >= (1, 6), "1.6 or newer".to_owned())
+    } else {
+        (
+            version.major == 1 && MINORS.contains(&version.minor),
+            format!("1.{} to 1.{}", MINORS.start(), MINORS.end()),
+        )
+    };
+    if is_supported {
+        Ok(version)
+    } else {
+        Err(format!("is version {version}: install {supported}"))
+    }
+}
+
+/// Returns the reasons why the programs of one node do not work together.
+pub(crate) fn skew_problems(versions: &BTreeMap<&str, Version>) -> Vec<String> {
+    let mut found = Vec::new();
+    if let (Some(kubelet), Some(containerd)) = (versions.get(KUBELET), versions.get(CONTAINERD))
+        && kubelet.minor < 23
+        && containerd.major > 1
+    {
+        found.push(format!(
+            "kubelet {kubelet} cannot use containerd {containerd}: install containerd 1.6"
+        ));
+    }
+    if let Some(server) = versions.get(API_SERVER) {
+        let newer = versions.iter().filter(|(_, version)| version.minor > server.minor);
+        found.extend(newer.map(|(unit, version)| {
+            format!("{unit} {version} is newer than {API_SERVER} {server}: install one version")
+        }));
+    }
+    found
+}
+
+/// Rejects an API server that would skip a minor version. `last` has served on this node before.
+pub(super) fn check_upgrade(last: Version, next: Version) -> Result<(), String> {
+    if last.minor.abs_diff(next.minor) <= 1 {
+        return Ok(());
+    }
+    let step = if next > last { last.minor + 1 } else { last.minor - 1 };
+    Err(format!("version {next} cannot follow {last}: install 1.{step} first"))
+}
