@@ -3,5 +3,7 @@
 
 pub mod facts;
 pub mod logs;
+pub mod releases;
+pub mod settings;
 pub mod supervisor;
 pub mod units;

@@ -1,22 +1,39 @@
-//! The machine's addresses, and the one to advertise.
+//! The machine's addresses, with what their kind says about their use by other machines.
 
+use std::collections::BTreeMap;
+use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use if_addrs::IfAddr;
 use tokio::sync::watch as channel;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
 /// Polling interval of a watch. Addresses change rarely, and the kernel answers in microseconds.
 const POLL: Duration = Duration::from_secs(5);
 
 /// An address of an interface that is up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Interface {
+pub struct InterfaceAddress {
     /// Name of the interface, such as `eth0`.
-    pub name: String,
+    pub interface: String,
     pub address: IpAddr,
+    pub kind: AddressKind,
+}
+
+/// Kind of an address, the most useful one for other machines first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressKind {
+    Primary,
+    /// Loopback or link-local.
+    Local,
+    /// One that may go at any time: a temporary or deprecated IPv6 address, or one beside the primary
+    /// address of its subnet. Floating addresses (VRRP) are such ones.
+    Secondary,
+    /// Address of a network of containers or virtual machines, which is often equal on all machines.
+    Container,
 }
 
 /// The kernel did not list the addresses.
@@ -24,93 +41,172 @@ pub struct Interface {
 #[error("cannot list the addresses of this machine")]
 pub struct AddressesError(#[source] io::Error);
 
-/// All addresses that `wanted` accepts, sorted and without duplicates.
-pub fn addresses(wanted: impl Fn(IpAddr) -> bool) -> Result<Vec<Interface>, AddressesError> {
-    let all = if_addrs::get_if_addrs().map_err(AddressesError)?;
-    let mut found: Vec<_> = all
-        .into_iter()
-        .filter(if_addrs::Interface::is_oper_up)
-        .map(|interface| Interface { address: interface.ip(), name: interface.name })
-        .filter(|interface| wanted(interface.address))
-        .collect();
+/// All usable addresses, sorted and without duplicates.
+pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
+    let listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
+    // The kernel has no such file without IPv6.
+    let flags = fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    let listed = listed.into_iter().filter(if_addrs::Interface::is_oper_up).map(|interface| {
+        // An IPv4 address may have a label: `eth0:1`.
+        let name = interface.name.split(':').next().unwrap_or_default().to_owned();
+        (name, Subnet::of(&interface.addr))
+    });
+    let mut found = classify(listed, &Ipv6Flags::parse(&flags));
     found.sort();
     found.dedup();
     Ok(found)
 }
 
-/// Scope that an advertised address must have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AddressScope {
-    /// Reachable from other machines.
-    Routable,
-    /// Loopback and link-local are accepted if there is no other: the configuration names them.
-    Local,
+/// An address with its subnet.
+#[derive(Debug, Clone, Copy)]
+struct Subnet {
+    address: IpAddr,
+    prefix: u8,
 }
 
-/// The address to advertise: public or private unicast first, then IPv4 before IPv6. Among equals,
-/// prefers the one advertised `before`, so that a machine with several does not switch.
-pub fn best_address(
-    found: &[Interface],
-    before: Option<IpAddr>,
-    scope: AddressScope,
-) -> Option<IpAddr> {
-    let usable = found.iter().map(|interface| interface.address);
-    let usable = usable.filter(|address| match scope {
-        AddressScope::Routable => rank(*address) < Rank::Local,
-        AddressScope::Local => rank(*address) < Rank::Unusable,
-    });
-    usable.min_by_key(|a| (rank(*a), Some(*a) != before, a.is_ipv6(), *a))
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Unicast,
-    Local,
-    Unusable,
-}
-
-fn rank(address: IpAddr) -> Rank {
-    let (local, unusable) = match address {
-        IpAddr::V4(a) => (
-            a.is_loopback() || a.is_link_local(),
-            a.is_unspecified() || a.is_multicast() || a.is_broadcast(),
-        ),
-        IpAddr::V6(a) => {
-            (a.is_loopback() || a.is_unicast_link_local(), a.is_unspecified() || a.is_multicast())
+impl Subnet {
+    fn of(address: &IfAddr) -> Self {
+        match address {
+            IfAddr::V4(v4) => Self { address: v4.ip.into(), prefix: v4.prefixlen },
+            IfAddr::V6(v6) => Self { address: v6.ip.into(), prefix: v6.prefixlen },
         }
-    };
-    match (unusable, local) {
-        (true, _) => Rank::Unusable,
-        (false, true) => Rank::Local,
-        (false, false) => Rank::Unicast,
+    }
+
+    fn network(&self) -> (u128, u8) {
+        let (bits, width) = match self.address {
+            IpAddr::V4(v4) => (u128::from(v4.to_bits()), Ipv4Addr::BITS),
+            IpAddr::V6(v6) => (v6.to_bits(), Ipv6Addr::BITS),
+        };
+        let host_bits = width.saturating_sub(u32::from(self.prefix));
+        (bits.checked_shr(host_bits).unwrap_or(0), self.prefix)
+    }
+
+    fn is_host(&self) -> bool {
+        u32::from(self.prefix)
+            == if self.address.is_ipv4() { Ipv4Addr::BITS } else { Ipv6Addr::BITS }
     }
 }
 
-/// Watches the addresses that `wanted` accepts. The caller spawns the future, which ends with
-/// `stop`; the receiver holds the addresses found by the last poll.
+/// Flags of the machine's IPv6 addresses, from `/proc/net/if_inet6`: address, interface, prefix, scope,
+/// flags (`IFA_F_…` in `linux/if_addr.h`) in hexadecimal, and the interface's name.
+#[derive(Debug, Default)]
+struct Ipv6Flags(BTreeMap<Ipv6Addr, u8>);
+
+impl Ipv6Flags {
+    const TEMPORARY: u8 = 0x01;
+    const DUPLICATE: u8 = 0x08;
+    const DEPRECATED: u8 = 0x20;
+    const TENTATIVE: u8 = 0x40;
+
+    fn parse(listed: &str) -> Self {
+        let line = |line: &str| {
+            let mut fields = line.split_ascii_whitespace();
+            let address = u128::from_str_radix(fields.next()?, 16).ok()?;
+            let flags = u8::from_str_radix(fields.nth(3)?, 16).ok()?;
+            Some((Ipv6Addr::from_bits(address), flags))
+        };
+        Self(listed.lines().filter_map(line).collect())
+    }
+
+    fn any(&self, address: IpAddr, flags: u8) -> bool {
+        let IpAddr::V6(address) = address else { return false };
+        self.0.get(&address).is_some_and(|known| known & flags != 0)
+    }
+}
+
+/// Determines the kind of each address. Omits those that cannot be used yet, or never. The kernel lists
+/// the primary address of a subnet before the others.
+fn classify(
+    listed: impl Iterator<Item = (String, Subnet)>,
+    flags: &Ipv6Flags,
+) -> Vec<InterfaceAddress> {
+    let listed: Vec<_> = listed
+        .filter(|(_, own)| !flags.any(own.address, Ipv6Flags::TENTATIVE | Ipv6Flags::DUPLICATE))
+        .collect();
+    let kind = |at: usize| {
+        let (interface, own) = &listed[at];
+        let is_neighbour = |(name, other): &&(String, Subnet)| {
+            name == interface && other.address.is_ipv4() == own.address.is_ipv4()
+        };
+        let mut before = listed[..at].iter().filter(is_neighbour);
+        let mut all = listed.iter().filter(is_neighbour);
+        // Addresses of one IPv6 subnet are equal, except for their flags.
+        let is_beside_primary =
+            own.address.is_ipv4() && before.any(|(_, other)| other.network() == own.network());
+        let is_floating =
+            own.is_host() && all.any(|(_, other)| !other.is_host() && !is_local(other.address));
+        if is_local(own.address) {
+            AddressKind::Local
+        } else if is_container_interface(interface) {
+            AddressKind::Container
+        } else if is_beside_primary
+            || is_floating
+            || flags.any(own.address, Ipv6Flags::TEMPORARY | Ipv6Flags::DEPRECATED)
+        {
+            AddressKind::Secondary
+        } else {
+            AddressKind::Primary
+        }
+    };
+    let address = |(at, (interface, own)): (usize, &(String, Subnet))| InterfaceAddress {
+        interface: interface.clone(),
+        address: own.address,
+        kind: kind(at),
+    };
+    listed.iter().enumerate().map(address).collect()
+}
+
+fn is_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(a) => a.is_loopback() || a.is_link_local(),
+        IpAddr::V6(a) => a.is_loopback() || a.is_unicast_link_local(),
+    }
+}
+
+/// Returns true for the interfaces that Docker, Podman, CNI plugins, kube-proxy, libvirt, LXC and Incus
+/// make, by their default names.
+pub fn is_container_interface(name: &str) -> bool {
+    const PREFIXES: [&str; 16] = [
+        "docker",
+        "podman",
+        "cni",
+        "veth",
+        "virbr",
+        "vnet",
+        "lxc",
+        "lxdbr",
+        "incusbr",
+        "flannel",
+        "cali",
+        "vxlan.calico",
+        "cilium",
+        "weave",
+        "kube-",
+        "nodelocaldns",
+    ];
+    // Docker's own networks: `br-` and twelve hexadecimal digits.
+    let is_docker_bridge = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
+    PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || name.strip_prefix("br-").is_some_and(is_docker_bridge)
+}
+
+/// Watches the addresses. The caller spawns the future, which ends with `stop`; the receiver holds the
+/// addresses found by the last poll.
 pub fn watch(
-    wanted: impl Fn(IpAddr) -> bool + Send + 'static,
     stop: CancellationToken,
-) -> (channel::Receiver<Vec<Interface>>, impl Future<Output = ()> + Send) {
-    let (publish, addresses_now) = channel::channel(addresses(&wanted).unwrap_or_default());
+) -> (channel::Receiver<Vec<InterfaceAddress>>, impl Future<Output = ()> + Send) {
+    let (publish, addresses_now) = channel::channel(addresses().unwrap_or_default());
     let follow = async move {
         let mut polls = tokio::time::interval(POLL);
         while stop.run_until_cancelled(polls.tick()).await.is_some() {
-            let found = match addresses(&wanted) {
-                Ok(found) => found,
+            match addresses() {
+                Ok(found) => {
+                    publish.send_if_modified(|known| std::mem::replace(known, found) != *known);
+                }
                 Err(error) => {
                     warn!(error = %error.0, "addresses of this machine cannot be listed");
-                    continue;
                 }
-            };
-            publish.send_if_modified(|known| {
-                let changed = *known != found;
-                if changed {
-                    info!(addresses = found.len(), "addresses of this machine changed");
-                    *known = found;
-                }
-                changed
-            });
+            }
         }
     };
     (addresses_now, follow)
@@ -120,38 +216,63 @@ pub fn watch(
 mod tests {
     use super::*;
 
-    fn found(addresses: &[&str]) -> Vec<Interface> {
-        let parse = |a: &&str| Interface { name: "eth0".to_owned(), address: a.parse().unwrap() };
-        addresses.iter().map(parse).collect()
+    fn kinds(listed: &[(&str, &str)], flags: &str) -> Vec<(String, AddressKind)> {
+        let parse = |(name, subnet): &(&str, &str)| {
+            let (address, prefix) = subnet.split_once('/').unwrap();
+            let subnet =
+                Subnet { address: address.parse().unwrap(), prefix: prefix.parse().unwrap() };
+            ((*name).to_owned(), subnet)
+        };
+        let found = classify(listed.iter().map(parse), &Ipv6Flags::parse(flags));
+        found.into_iter().map(|own| (own.address.to_string(), own.kind)).collect()
     }
 
     #[test]
-    fn a_routable_address_is_told_and_kept() {
-        let all =
-            found(&["127.0.0.1", "169.254.1.1", "fe80::1", "fd00::1", "10.0.0.9", "10.0.0.5"]);
-        let advertised = best_address(&all, None, AddressScope::Routable);
-        assert_eq!(advertised, Some("10.0.0.5".parse().unwrap()));
-        let before = "10.0.0.9".parse().unwrap();
-        assert_eq!(best_address(&all, Some(before), AddressScope::Routable), Some(before));
-        let gone = "10.0.0.77".parse().unwrap();
-        assert_eq!(best_address(&all, Some(gone), AddressScope::Routable), advertised);
-        assert_eq!(
-            best_address(&found(&["::1", "fd00::1"]), None, AddressScope::Routable),
-            "fd00::1".parse().ok()
-        );
+    fn floating_addresses_and_those_of_containers_are_told_apart() {
+        use AddressKind::{Container, Local, Primary, Secondary};
+        let listed = [
+            ("lo", "127.0.0.1/8"),
+            ("eth0", "192.0.2.20/24"),
+            ("eth0", "192.0.2.5/24"), // keepalived, with the subnet's prefix
+            ("eth0", "192.0.2.6/32"), // keepalived and kube-vip
+            ("eth0", "198.51.100.1/24"), // another subnet on the same link
+            ("eth0", "169.254.7.7/16"),
+            ("eth1", "203.0.113.9/32"), // the only address, as some clouds assign it
+            ("docker0", "172.17.0.1/16"),
+            ("br-0123456789ab", "172.18.0.1/16"),
+            ("br0", "10.0.0.1/24"),
+        ];
+        let expected = [
+            Local, Primary, Secondary, Secondary, Primary, Local, Primary, Container, Container,
+            Primary,
+        ];
+        let found = kinds(&listed, "");
+        assert_eq!(found.iter().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected, "{found:?}");
     }
 
     #[test]
-    fn loopback_is_told_only_when_it_was_asked_for() {
-        let all = found(&["127.0.0.1", "127.88.0.1"]);
-        assert_eq!(best_address(&all, None, AddressScope::Routable), None);
-        assert_eq!(best_address(&all, None, AddressScope::Local), "127.0.0.1".parse().ok());
+    fn ipv6_addresses_are_told_apart_by_their_flags() {
+        let flags = "\
+            fd000000000000000000000000000001 02 40 00 80     eth0\n\
+            fd000000000000000000000000000002 02 40 00 01     eth0\n\
+            fd000000000000000000000000000003 02 40 00 a0     eth0\n\
+            fd000000000000000000000000000004 02 40 00 c0     eth0\n\
+            fd000000000000000000000000000005 02 40 00 88     eth0\n";
+        let listed = (1..=5).map(|n| ("eth0", format!("fd00::{n}/64"))).collect::<Vec<_>>();
+        let listed: Vec<_> = listed.iter().map(|(name, own)| (*name, own.as_str())).collect();
+        let found = kinds(&listed, flags);
+        let expected = [
+            ("fd00::1".to_owned(), AddressKind::Primary),
+            ("fd00::2".to_owned(), AddressKind::Secondary),
+            ("fd00::3".to_owned(), AddressKind::Secondary),
+        ];
+        assert_eq!(found, expected);
     }
 
     #[tokio::test]
     async fn a_watch_knows_the_addresses_from_the_start() {
         let stop = CancellationToken::new();
-        let (known, follow) = watch(|address| address.is_loopback(), stop.clone());
+        let (known, follow) = watch(stop.clone());
         assert!(known.borrow().iter().any(|found| found.address.is_loopback()));
         stop.cancel();
         follow.await;

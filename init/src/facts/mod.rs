@@ -2,7 +2,11 @@
 //! is cached or decided here, except which address to advertise.
 
 mod addresses;
+mod best_address;
 mod host;
 
-pub use addresses::{AddressScope, AddressesError, Interface, addresses, best_address, watch};
+pub use addresses::{
+    AddressKind, AddressesError, InterfaceAddress, addresses, is_container_interface, watch,
+};
+pub use best_address::{AddressScope, Routes, best_address};
 pub use host::{BootId, FactError, Space, boot_id, hostname, memory, space};

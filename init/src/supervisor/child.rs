@@ -20,11 +20,13 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 
+use muster_boot::kill_with_parent;
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::mpsc;
 
+use super::privileges::Privileges;
 use super::step::Exit;
-use crate::logs::{LastLines, LogConfig, RotatingFile};
+use crate::logs::{LastLines, Log, LogWriter};
 
 /// Number of last output lines reported with an exit.
 const LAST_LINES: usize = 20;
@@ -34,18 +36,30 @@ const LAST_LINES: usize = 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The command to run. The environment is exactly this one; nothing is inherited.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Command {
     /// Absolute path of the executable.
     pub program: PathBuf,
     /// Visible to every user of the machine: never put a secret here.
     pub arguments: Vec<OsString>,
+    /// Visible to root and the process's user only.
     pub environment: BTreeMap<OsString, OsString>,
     /// Working directory.
     pub directory: PathBuf,
+    pub privileges: Privileges,
 }
 
-/// Reason for refusing a start. Final until another command is requested.
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { program, arguments, .. } = self;
+        f.debug_struct("Command")
+            .field("program", program)
+            .field("arguments", arguments)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Reason for refusing a start. Final until another command is requested, except for the last one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartRefusal {
     /// The data that the process must continue from is gone.
@@ -54,10 +68,14 @@ pub enum StartRefusal {
     /// Anything else.
     #[error("{0}")]
     Forbidden(String),
+    /// Time may resolve it: the start is tried again soon. Not final.
+    #[error("{0}")]
+    NotYet(String),
 }
 
-/// Check that runs before every start, restarts included. May read and write files.
-pub type StartCheck = Arc<dyn Fn() -> Result<(), StartRefusal> + Send + Sync>;
+/// Check that runs before every start, restarts included. May read and write files, and adapt the
+/// command to the program that it finds.
+pub type StartCheck = Arc<dyn Fn(&mut Command) -> Result<(), StartRefusal> + Send + Sync>;
 
 /// Events from the child's thread, in this order: one of the first three, then `Exited` after
 /// `Spawned`.
@@ -96,18 +114,25 @@ impl fmt::Debug for Child {
 /// Runs the start check, starts the command in its own process group and waits for its exit, all
 /// on a new thread.
 pub(super) fn launch(
-    command: Command,
+    mut command: Command,
     start_check: Option<StartCheck>,
-    log: LogConfig,
+    log: Log,
     events: mpsc::Sender<ChildEvent>,
 ) -> io::Result<()> {
     let body = move || {
         // If the supervisor task has ended, nothing needs the events.
-        if let Err(refusal) = start_check.map_or(Ok(()), |start_check| start_check()) {
-            events.blocking_send(ChildEvent::Refused(refusal)).ok();
+        if let Err(refusal) = start_check.map_or(Ok(()), |start_check| start_check(&mut command)) {
+            events
+                .blocking_send(match refusal {
+                    StartRefusal::NotYet(reason) => {
+                        ChildEvent::NotSpawned(io::Error::other(reason))
+                    }
+                    refusal => ChildEvent::Refused(refusal),
+                })
+                .ok();
             return;
         }
-        match spawn(command, log) {
+        match spawn(command, &log) {
             Ok(started) => wait_for_exit(started, &events),
             Err(error) => {
                 events.blocking_send(ChildEvent::NotSpawned(error)).ok();
@@ -123,10 +148,9 @@ struct Started {
     log: std::sync::mpsc::Receiver<Vec<String>>,
 }
 
-fn spawn(command: Command, log: LogConfig) -> io::Result<Started> {
-    let path = log.path.clone();
-    let log = RotatingFile::open(log).map_err(|e| {
-        io::Error::new(e.kind(), format!("cannot open its log {}: {e}", path.display()))
+fn spawn(command: Command, log: &Log) -> io::Result<Started> {
+    let log = log.writer().map_err(|e| {
+        io::Error::new(e.kind(), format!("cannot open its log {}: {e}", log.path().display()))
     })?;
     let (output, input) = io::pipe()?;
     let mut process = process::Command::new(command.program);
@@ -139,6 +163,7 @@ fn spawn(command: Command, log: LogConfig) -> io::Result<Started> {
         .stdout(input.try_clone()?)
         .stderr(input)
         .process_group(0);
+    command.privileges.apply_to(&mut process);
     kill_with_parent(&mut process);
     let (done, last_lines) = sync_channel(1);
     thread::Builder::new().name("child-log".to_owned()).spawn(move || {
@@ -150,31 +175,13 @@ fn spawn(command: Command, log: LogConfig) -> io::Result<Started> {
         Err(error) => {
             process.kill()?;
             process.wait()?;
-            return Err(error.into());
+            return Err(io::Error::other(format!(
+                "pidfd_open: {error}; it needs Linux 5.3, and a sandbox must allow it"
+            )));
         }
     };
     let child = Child { pid: process.id(), fd };
     Ok(Started { process, child, log: last_lines })
-}
-
-/// Makes the kernel kill the child when the spawning thread ends.
-fn kill_with_parent(command: &mut process::Command) {
-    let us = rustix::process::getpid();
-    let before_exec = move || {
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The parent may have died between the fork and the call above.
-        if rustix::process::getppid() == Some(us) {
-            Ok(())
-        } else {
-            Err(io::Error::from_raw_os_error(rustix::io::Errno::SRCH.raw_os_error()))
-        }
-    };
-    #[expect(unsafe_code, reason = "the only way to set a death signal between fork and exec")]
-    // SAFETY: between fork and exec the closure makes two system calls and builds an error from a
-    // number: it allocates nothing, takes no lock and touches no memory of other threads.
-    unsafe {
-        command.pre_exec(before_exec);
-    }
 }
 
 /// Reports the start, waits for the process to exit and reports the exit.
@@ -197,7 +204,7 @@ fn exit_of(status: ExitStatus) -> Exit {
 
 /// Copies the output into the log and returns the last lines. Ignores failed writes: a full disk
 /// must not block the process through a full pipe.
-fn copy_output(mut output: PipeReader, mut log: RotatingFile) -> Vec<String> {
+fn copy_output(mut output: PipeReader, mut log: LogWriter) -> Vec<String> {
     let mut last = LastLines::new(LAST_LINES);
     let mut piece = vec![0; 32 << 10];
     loop {

@@ -3,10 +3,12 @@
 //! this process.
 
 mod child;
+mod privileges;
 mod run;
 pub mod step;
 
 pub use child::{Command, StartCheck, StartRefusal};
+pub use privileges::Privileges;
 pub use run::{
     ProcessPhase, ProcessSpec, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, Command, StartCheck, StartRefusal, launch};
 use super::step::{Effect, Event, Exit, Policy, ProcessState, Revision, StateMachine};
-use crate::logs::LogConfig;
+use crate::logs::Log;
 
 /// Number of ineffective SIGKILLs after which a process counts as stuck in the kernel.
 const MAX_KILLS: u32 = 3;
@@ -73,7 +73,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Creates the handle and its task: the caller spawns [`SupervisorTask::run`].
-    pub fn new(name: &'static str, policy: Policy, log: LogConfig) -> (Self, SupervisorTask) {
+    pub fn new(name: &'static str, policy: Policy, log: Log) -> (Self, SupervisorTask) {
         let (requests, inbox) = mpsc::channel(16);
         let (events, children) = mpsc::channel(4);
         let machine = StateMachine::new(policy);
@@ -141,7 +141,7 @@ impl Supervisor {
 #[derive(Debug)]
 pub struct SupervisorTask {
     name: &'static str,
-    log: LogConfig,
+    log: Log,
     machine: StateMachine,
     desired: Option<ProcessSpec>,
     revision: Revision,

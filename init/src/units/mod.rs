@@ -5,7 +5,7 @@ pub mod etcd;
 
 use std::fmt;
 
-use crate::supervisor::Exit;
+use crate::supervisor::{Exit, ProcessPhase};
 
 /// Name of a unit, as operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,6 +69,19 @@ pub enum UnitPhase {
     Lost,
     /// It must not start; `problem` holds the reason.
     Refused,
+}
+
+impl From<ProcessPhase> for UnitPhase {
+    fn from(phase: ProcessPhase) -> Self {
+        match phase {
+            ProcessPhase::Stopped => Self::Stopped,
+            ProcessPhase::Refused => Self::Refused,
+            ProcessPhase::Starting => Self::Starting,
+            ProcessPhase::Running => Self::Running,
+            ProcessPhase::BackingOff => Self::BackingOff,
+            ProcessPhase::Stopping => Self::Stopping,
+        }
+    }
 }
 
 /// Health according to the unit's last probe.

@@ -21,7 +21,7 @@ async fn renewed_certificates_are_taken_up_without_a_restart() -> Result<()> {
     let pids = [nodes[0].pid()?, nodes[1].pid()?, nodes[2].pid()?];
     // Two are renewed, the third is left to expire.
     for node in &mut nodes[..2] {
-        node.spec.credentials = cluster.authority.credentials(node.spec.client.ip())?;
+        node.spec.credentials = cluster.authority.credentials(&[node.spec.client.ip()])?;
         node.start().await?;
     }
     until("the first certificates to expire", async || {
@@ -45,7 +45,7 @@ async fn renewed_certificates_are_taken_up_without_a_restart() -> Result<()> {
         assert_eq!(node.handle.status().borrow().unit.restarts, 0);
     }
     // The third is renewed late and is an ordinary member again.
-    nodes[2].spec.credentials = cluster.authority.credentials(nodes[2].spec.client.ip())?;
+    nodes[2].spec.credentials = cluster.authority.credentials(&[nodes[2].spec.client.ip()])?;
     nodes[2].start().await?;
     nodes[2]
         .until("it to serve again", |s| s.unit.restarts > 0 && s.unit.health.is_healthy())

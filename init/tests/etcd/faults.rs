@@ -1,8 +1,10 @@
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use muster_init::supervisor::Exit;
+use muster_init::units::etcd::EtcdStatus;
 use muster_init::units::{UnitHealth, UnitPhase};
 use muster_types::etcd::{DataState, EtcdGeneration, InitialClusterState};
 use rustix::process::{Signal, kill_process};
@@ -26,6 +28,45 @@ async fn a_killed_etcd_comes_back_with_its_data() -> Result<()> {
     assert_eq!(back.unit.last_exit, Some(Exit::Signal(9)));
     assert_ne!(nodes[0].pid()?, before);
     assert_eq!(nodes[0].member()?.get(b"a").await?.as_deref(), Some(b"1".as_slice()));
+    end_all(nodes).await
+}
+
+/// A package manager replaces the program under a running etcd. Its next start skipped a minor
+/// version, or had arguments for the old one.
+#[tokio::test]
+async fn a_replaced_program_is_inspected_before_the_next_start() -> Result<()> {
+    let mut cluster = TestCluster::new()?;
+    let mut nodes = cluster.founders(1).await?;
+    let program = cluster.directory.path().join("program");
+    let real = nodes[0].spec.binary.path.display().to_string();
+    let install = |version: &str| -> Result<()> {
+        let says = format!("[ \"$1\" = --version ] && echo etcd Version: {version} && exit");
+        let new = program.with_extension("new");
+        fs::write(&new, format!("#!/bin/sh\n{says}\nexec {real} \"$@\"\n"))?;
+        fs::set_permissions(&new, fs::Permissions::from_mode(0o755))?;
+        Ok(fs::rename(new, &program)?)
+    };
+    install("3.4.23")?;
+    nodes[0].spec.binary.path.clone_from(&program);
+    start_all(&nodes).await?;
+    let node = &nodes[0];
+    node.member()?.put(b"a", b"1").await?;
+
+    install("3.6.0")?;
+    kill_process(node.pid()?, Signal::KILL)?;
+    let refused = node.until("a refusal", |s| s.unit.phase == UnitPhase::Refused).await?;
+    let problem = refused.unit.problem.context("a reason")?;
+    assert!(problem.contains("install etcd 3.5"), "{problem}");
+
+    fs::remove_file(&program)?;
+    node.start().await?;
+    let waits =
+        |s: &EtcdStatus| s.unit.problem.as_ref().is_some_and(|p| p.contains("program is not"));
+    node.until("the program to be missed", waits).await?;
+    install("3.5.0")?;
+    let back = node.until_healthy().await?;
+    assert_eq!(back.version, "3.5.0".parse().ok());
+    assert_eq!(node.member()?.get(b"a").await?.as_deref(), Some(b"1".as_slice()));
     end_all(nodes).await
 }
 

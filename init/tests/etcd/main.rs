@@ -4,5 +4,6 @@ mod births;
 mod credentials;
 mod faults;
 mod membership;
+mod moves;
 mod snapshots;
 mod support;

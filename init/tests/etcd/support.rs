@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout of every wait in these tests.
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// A cluster's etcd authority.
 pub(crate) struct Authority(authority::Authority);
@@ -48,17 +48,17 @@ impl Authority {
     }
 
     /// Issues a member's credentials.
-    pub(crate) fn credentials(&self, address: IpAddr) -> Result<Credentials> {
-        self.issued(address, now())
+    pub(crate) fn credentials(&self, addresses: &[IpAddr]) -> Result<Credentials> {
+        self.issued(addresses, now())
     }
 
     /// Issues a member's credentials that expire after `after`.
     pub(crate) fn expiring(&self, address: IpAddr, after: Duration) -> Result<Credentials> {
-        self.issued(address, now() + after - leaf::ETCD_LIFETIME)
+        self.issued(&[address], now() + after - leaf::ETCD_LIFETIME)
     }
 
-    fn issued(&self, address: IpAddr, at: SystemTime) -> Result<Credentials> {
-        let (name, addresses) = (TestCluster::name(1), vec![address]);
+    fn issued(&self, addresses: &[IpAddr], at: SystemTime) -> Result<Credentials> {
+        let (name, addresses) = (TestCluster::name(1), addresses.to_vec());
         Ok(Credentials {
             authorities: self.authorities(),
             server: self.leaf(
@@ -180,11 +180,12 @@ impl TestCluster {
         let address = self.address(number);
         let [peer, client] = [free_port(address)?, free_port(address)?];
         let dir = EtcdDir::new(self.directory.path().join(format!("{number}/etcd")));
-        let (handle, task) = EtcdUnit::new(dir.clone(), self.policy);
+        let (handle, task) = EtcdUnit::new(dir.clone(), self.policy)?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         tasks.spawn(task.run(stop.clone()));
         let spec = EtcdSpec {
             binary: locate(Tool::Etcd, None).await?,
+            agreed_version: None,
             generation: EtcdGeneration(1),
             name: Self::name(number),
             initial: InitialCluster {
@@ -196,7 +197,7 @@ impl TestCluster {
             peer,
             client,
             tuning: self.tuning.clone(),
-            credentials: self.authority.credentials(address)?,
+            credentials: self.authority.credentials(&[address])?,
         };
         Ok(Node { spec, dir, handle, stop, tasks })
     }

@@ -11,8 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
+use crate::logs::{LogConfig, Selection};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 fn shell(script: &str, directory: &Path) -> ProcessSpec {
     let command = Command {
@@ -20,12 +21,14 @@ fn shell(script: &str, directory: &Path) -> ProcessSpec {
         arguments: ["-c", script].map(OsString::from).to_vec(),
         environment: BTreeMap::from([("PATH".into(), "/usr/bin:/bin".into())]),
         directory: directory.to_owned(),
+        privileges: crate::supervisor::Privileges::Inherited,
     };
     ProcessSpec { command, start_check: None }
 }
 
 struct Fixture {
     directory: tempfile::TempDir,
+    log: Log,
     handle: Supervisor,
     stop: CancellationToken,
     tasks: JoinSet<()>,
@@ -40,12 +43,12 @@ impl Fixture {
             hang_timeout: Duration::from_millis(100),
             ..Policy::default()
         };
-        let log = LogConfig::new(directory.path().join("log"));
-        let (handle, task) = Supervisor::new("test", policy, log);
+        let log = Log::new(LogConfig::new(directory.path().join("log")));
+        let (handle, task) = Supervisor::new("test", policy, log.clone());
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         tasks.spawn(task.run(stop.clone()));
-        Self { directory, handle, stop, tasks }
+        Self { directory, log, handle, stop, tasks }
     }
 
     async fn want(&self, script: &str) {
@@ -142,7 +145,7 @@ async fn a_guard_is_asked_before_every_start_and_can_forbid_it() {
     fs::write(&allowed, "").unwrap();
     let mut spec = shell("rm allowed; exit 1", fixture.directory.path());
     let seen = allowed.clone();
-    spec.start_check = Some(Arc::new(move || {
+    spec.start_check = Some(Arc::new(move |_: &mut Command| {
         if seen.exists() {
             Ok(())
         } else {
@@ -237,4 +240,41 @@ fn supervise_until_killed() {
         println!("\nchild={}", status.pid.unwrap());
         std::future::pending::<()>().await;
     });
+}
+
+/// More output than the log keeps, faster than it is read: the process is not slowed, the files stay
+/// bounded, and the reader gets every line or its number.
+#[tokio::test]
+async fn a_flood_of_output_is_kept_in_bounds_and_a_slow_reader_knows_what_it_missed() {
+    const LINES: u64 = 1_000_000;
+    let fixture = Fixture::new();
+    let mut reader = fixture.log.reader(&Selection::default()).unwrap();
+    // 50 MB.
+    fixture
+        .want(&format!("yes {:049} 2>/dev/null | head -n {LINES}; : >done; exec sleep 600", 7))
+        .await;
+    let (mut seen, mut skipped) = (0, 0);
+    let reading = async {
+        while seen + skipped < LINES {
+            match reader.read().unwrap() {
+                Some(piece) => {
+                    assert!(piece.text.len() <= 64 << 10);
+                    assert!(piece.text.chunks(50).all(|line| line.ends_with(b"7\n")));
+                    seen += piece.text.len() as u64 / 50;
+                    skipped += piece.skipped_lines;
+                    // It is slower than the writer on any disk.
+                    while !fixture.directory.path().join("done").exists() {
+                        tokio::time::sleep(Duration::from_millis(20)).await;
+                    }
+                }
+                None => reader.changed().await,
+            }
+        }
+    };
+    timeout(3 * TIMEOUT, reading).await.expect("all lines are accounted for");
+    assert_eq!(seen + skipped, LINES);
+    assert!(skipped > 0, "the reader was not slow");
+    let files = fs::read_dir(fixture.directory.path()).unwrap();
+    let size: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(size <= (16 << 20) + (64 << 10), "{size} bytes are kept");
 }

@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::str::FromStr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -24,7 +25,8 @@ const INSTALL_DIRECTORIES: &[&str] =
     &["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin", "/bin"];
 
 /// A version of etcd.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Version {
     pub major: u32,
     pub minor: u32,
@@ -49,6 +51,20 @@ impl FromStr for Version {
             part[..digits].parse().map_err(|_| ())
         };
         Ok(Self { major: number()?, minor: number()?, patch: number()? })
+    }
+}
+
+impl TryFrom<String> for Version {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse().map_err(|()| format!("{text:?} is not a version"))
+    }
+}
+
+impl From<Version> for String {
+    fn from(version: Version) -> Self {
+        version.to_string()
     }
 }
 
@@ -152,6 +168,14 @@ pub async fn locate(tool: Tool, given: Option<&Path>) -> Result<Binary, LocateEr
         return Err(LocateError::TooOld { path, found: version, package: tool.package() });
     }
     Ok(Binary { path, version })
+}
+
+/// [`locate`] on a thread without a runtime. Blocks.
+pub fn locate_blocking(tool: Tool, given: Option<&Path>) -> Result<Binary, LocateError> {
+    let failed = |source| LocateError::Run { path: tool.program().into(), source };
+    // Starting a process needs a runtime.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(failed)?.block_on(locate(tool, given))
 }
 
 fn search(tool: Tool, path: Option<&OsStr>) -> Result<PathBuf, LocateError> {

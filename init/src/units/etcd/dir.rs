@@ -17,6 +17,7 @@ mod compat;
 #[cfg(test)]
 mod fuzz;
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -147,6 +148,17 @@ impl EtcdDir {
         })
     }
 
+    /// Start record of the newest generation, if there is any.
+    pub fn newest_record(&self) -> Result<Option<StartRecord>, EtcdDirError> {
+        let entries = match fs::read_dir(&self.0) {
+            Ok(entries) => entries,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(EtcdDirError::Read { path: self.0.clone(), source }),
+        };
+        let newest = entries.flatten().filter_map(|entry| generation_of(&entry.file_name())).max();
+        newest.map_or(Ok(None), |newest| self.record(EtcdGeneration(newest)))
+    }
+
     pub(super) fn write(
         &self,
         generation: EtcdGeneration,
@@ -181,10 +193,7 @@ impl EtcdDir {
         let failed = |source| EtcdDirError::Read { path: self.0.clone(), source };
         for entry in fs::read_dir(&self.0).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            let name = entry.file_name();
-            let number = name.to_str().and_then(|name| name.strip_prefix('g'));
-            let number = number.map(|rest| rest.strip_suffix(".started").unwrap_or(rest));
-            let older = number.and_then(|n| n.parse().ok()).is_some_and(|n: u32| n < generation.0);
+            let older = generation_of(&entry.file_name()).is_some_and(|n| n < generation.0);
             if older && entry.file_type().map_err(failed)?.is_dir() {
                 fs::remove_dir_all(entry.path()).map_err(failed)?;
             } else if older {
@@ -193,4 +202,10 @@ impl EtcdDir {
         }
         Ok(())
     }
+}
+
+/// Returns the generation that a file or directory belongs to.
+fn generation_of(name: &OsStr) -> Option<u32> {
+    let rest = name.to_str()?.strip_prefix('g')?;
+    rest.strip_suffix(".started").unwrap_or(rest).parse().ok()
 }

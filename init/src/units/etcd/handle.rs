@@ -4,8 +4,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::client::CredentialsError;
 use super::dir::EtcdDirError;
+use super::peer_relay::{PeerRelay, PeerRoutes};
 use super::spec::EtcdSpec;
 use super::status::EtcdStatus;
+use crate::logs::Log;
 use muster_files::WriteError;
 
 /// Reason why a spec was not applied; the previous one stays in effect.
@@ -21,11 +23,14 @@ pub enum EtcdUnitError {
     Stopped,
 }
 
-/// Handle to the etcd unit: submits the desired member and reads the status.
+/// Handle to the etcd unit: submits the desired member and the addresses of the others, and reads
+/// the status.
 #[derive(Debug, Clone)]
 pub struct EtcdUnit {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) status: watch::Receiver<EtcdStatus>,
+    pub(super) peers: PeerRelay,
+    pub(super) log: Log,
 }
 
 impl EtcdUnit {
@@ -36,9 +41,24 @@ impl EtcdUnit {
         self.send(|done| Request::Set(Box::new(spec), done)).await
     }
 
+    /// Sets the addresses of the members. Restarts nothing.
+    pub fn set_peers(&self, routes: PeerRoutes) {
+        self.peers.set_routes(routes);
+    }
+
     /// Stops etcd; returns once it has exited.
     pub async fn stop(&self) -> Result<(), EtcdUnitError> {
         self.send(Request::Stop).await
+    }
+
+    /// Restarts etcd. Changes nothing if none is desired.
+    pub async fn restart(&self) -> Result<(), EtcdUnitError> {
+        self.send(Request::Restart).await
+    }
+
+    /// Returns the log of etcd's output.
+    pub fn log(&self) -> Log {
+        self.log.clone()
     }
 
     /// Subscribes to the status.
@@ -63,4 +83,5 @@ pub(super) type Done = oneshot::Sender<Result<(), EtcdUnitError>>;
 pub(super) enum Request {
     Set(Box<EtcdSpec>, Done),
     Stop(Done),
+    Restart(Done),
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_boot::kill_with_parent;
 use muster_types::etcd::initial_cluster;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -162,13 +163,11 @@ async fn run(tool: &Binary, spec: &EtcdSpec, file: &Path, to: &Path) -> Result<(
         arguments.push(format!("--{name}={value}").into());
     }
     let tool = tool.path.clone();
-    let output = Command::new(&tool)
-        .args(arguments)
-        .env_clear()
-        .env("ETCDCTL_API", "3")
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
+    let mut command = std::process::Command::new(&tool);
+    command.args(arguments).env_clear().env("ETCDCTL_API", "3").stdin(Stdio::null());
+    // The next start removes what this one has left, so no tool may go on writing.
+    kill_with_parent(&mut command);
+    let output = Command::from(command).kill_on_drop(true).output();
     let output = match timeout(RESTORE_TIMEOUT, output).await {
         Ok(output) => output.map_err(|source| RestoreError::Run { tool: tool.clone(), source })?,
         Err(_) => return Err(RestoreError::TimedOut { tool }),

@@ -12,8 +12,9 @@ use muster_types::etcd::{EtcdGeneration, InitialClusterState, initial_cluster, u
 use super::binary::{Binary, Version};
 use super::credentials::{CredentialPaths, Credentials};
 use super::dir::EtcdDir;
+use super::peer_relay::PeerRelay;
 use super::start_record::InitialCluster;
-use crate::supervisor::Command;
+use crate::supervisor::{Command, Privileges};
 
 /// Settings that may differ from etcd's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,14 +45,18 @@ impl Default for Tuning {
 /// Full description of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdSpec {
+    /// Its version is read again before each start: the file may have been replaced.
     pub binary: Binary,
+    /// Oldest version among the members, once all have run. They have agreed on its minor version, or
+    /// will soon.
+    pub agreed_version: Option<Version>,
     pub generation: EtcdGeneration,
     pub name: NodeName,
     pub initial: InitialCluster,
     /// The cluster knows that this generation has run. If nothing of it is on disk, its data is
     /// lost, and it must not start as if it were new.
     pub known_to_cluster: bool,
-    /// Listen address for peers, advertised to them after the first start.
+    /// Listen address for peers. They know the peer URL, and their relay this address.
     pub peer: SocketAddr,
     /// Listen address for clients, also advertised to them.
     pub client: SocketAddr,
@@ -74,26 +79,31 @@ const SNAPSHOT_COUNT: u32 = 10_000;
 const PRE_VOTE_BY_DEFAULT: Version = Version { major: 3, minor: 5, patch: 0 };
 
 impl EtcdSpec {
-    /// Command that runs this member with its data in `dir`. Contains no secret.
-    pub(super) fn command(&self, dir: &EtcdDir) -> Command {
+    /// Command that runs this member with its data in `dir`.
+    pub(super) fn command(&self, dir: &EtcdDir, peers: &PeerRelay) -> Command {
         Command {
             program: self.binary.path.clone(),
             arguments: self.arguments(dir).into_iter().map(OsString::from).collect(),
             // etcd reads settings from ETCD_… variables: pass none.
-            environment: self.environment(),
+            environment: self.environment(peers),
             directory: dir.root().to_owned(),
+            privileges: Privileges::Inherited,
         }
     }
 
-    /// Peer URL advertised at the first start: the agreed one, even if the node's address has
-    /// changed since. etcd refuses to start with any other and derives its ids from it. The new
-    /// address is announced once the member is part of the cluster.
+    /// Peer URL advertised at the first start: etcd derives its ids from it.
     pub(super) fn initial_peer_url(&self) -> String {
         self.initial.peer_url(&self.name).map_or_else(|| url(self.peer), str::to_owned)
     }
 
-    fn environment(&self) -> BTreeMap<OsString, OsString> {
-        let mut environment = BTreeMap::from([("PATH".into(), "/usr/bin:/bin".into())]);
+    fn environment(&self, peers: &PeerRelay) -> BTreeMap<OsString, OsString> {
+        let mut environment = BTreeMap::from([
+            ("PATH".into(), "/usr/bin:/bin".into()),
+            // Go's HTTP client connects to the other members through it.
+            ("HTTPS_PROXY".into(), peers.url().into()),
+            // etcd's JSON gateway connects to its own client address.
+            ("NO_PROXY".into(), self.client.ip().to_string().into()),
+        ]);
         if cfg!(target_arch = "aarch64") && self.binary.version < ARM64_SUPPORTED {
             environment.insert("ETCD_UNSUPPORTED_ARCH".into(), "arm64".into());
         }

@@ -3,10 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_types::error::chain;
+use tokio::sync::watch;
+
+use super::binary::{Binary, Tool, Version, locate_blocking};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::EtcdSpec;
 use super::start_record::StartRecord;
-use crate::supervisor::{StartCheck, StartRefusal};
+use super::upgrade::{VersionError, check_version};
+use crate::supervisor::{Command, StartCheck, StartRefusal};
 
 /// Reason why a member must not start.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +31,8 @@ pub enum StartError {
     #[error("{} belongs to cluster {found}, not {wanted}", path.display())]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     #[error(transparent)]
+    Version(#[from] VersionError),
+    #[error(transparent)]
     EtcdDir(#[from] EtcdDirError),
 }
 
@@ -36,6 +43,7 @@ impl From<StartError> for StartRefusal {
             StartError::Unmanaged { .. }
             | StartError::RestoreIncomplete { .. }
             | StartError::OtherCluster { .. }
+            | StartError::Version(_)
             | StartError::EtcdDir(_) => Self::Forbidden(error.to_string()),
         }
     }
@@ -44,7 +52,8 @@ impl From<StartError> for StartRefusal {
 impl EtcdDir {
     /// Checks that this member may start, and writes its start record. Runs before every start.
     pub fn check_start(&self, spec: &EtcdSpec) -> Result<(), StartError> {
-        let EtcdSpec { generation, name, initial, known_to_cluster, .. } = spec;
+        let EtcdSpec { generation, name, initial, known_to_cluster, agreed_version, .. } = spec;
+        let version = spec.binary.version;
         let path = self.data(*generation);
         match self.generation_state(*generation)? {
             GenerationState::Unmanaged => Err(StartError::Unmanaged { path }),
@@ -56,29 +65,48 @@ impl EtcdDir {
                 Err(StartError::RestoreIncomplete { path })
             }
             GenerationState::Absent | GenerationState::Started(_) => {
-                self.write(*generation, &StartRecord::new(name.clone(), initial.clone()))?;
-                Ok(())
+                check_version(version, None, *agreed_version)?;
+                let mut record = StartRecord::new(name.clone(), initial.clone());
+                record.version = Some(version);
+                Ok(self.write(*generation, &record)?)
             }
             GenerationState::Intact(record) if record.initial.token != initial.token => {
                 let found = record.initial.token;
                 Err(StartError::OtherCluster { path, found, wanted: initial.token.clone() })
             }
-            GenerationState::Intact(_) => {
-                self.record_data(*generation)?;
-                Ok(())
+            GenerationState::Intact(mut record) => {
+                let agreed_version = record.agreed_version.max(*agreed_version);
+                check_version(version, record.version, agreed_version)?;
+                if record.had_data && record.version == Some(version) {
+                    return Ok(());
+                }
+                (record.had_data, record.version) = (true, Some(version));
+                Ok(self.write(*generation, &record)?)
             }
         }
     }
 }
 
-/// The check that the supervisor runs before every start.
-pub(super) fn start_check(dir: EtcdDir, spec: EtcdSpec) -> StartCheck {
-    Arc::new(move || {
+/// The check that the supervisor runs before every start. `command` returns the command for the
+/// binary that is there now; `started` gets its version.
+pub(super) fn start_check(
+    dir: EtcdDir,
+    spec: EtcdSpec,
+    command: impl Fn(Binary) -> Command + Send + Sync + 'static,
+    started: watch::Sender<Option<Version>>,
+) -> StartCheck {
+    Arc::new(move |next: &mut Command| {
+        let binary = locate_blocking(Tool::Etcd, Some(&spec.binary.path))
+            .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
+        let version = binary.version;
         if matches!(dir.generation_state(spec.generation), Ok(GenerationState::Absent)) {
             // Runs on the child's thread, so it blocks nothing else.
             std::thread::sleep(spec.first_start_delay());
         }
-        dir.check_start(&spec).map_err(StartRefusal::from)
+        dir.check_start(&EtcdSpec { binary: binary.clone(), ..spec.clone() })?;
+        *next = command(binary);
+        started.send_replace(Some(version));
+        Ok(())
     })
 }
 

@@ -5,6 +5,8 @@ use muster_types::NodeName;
 use muster_types::etcd::{EtcdPeer, InitialClusterState};
 use serde::{Deserialize, Serialize};
 
+use super::binary::Version;
+
 /// Format version of the start records that this build writes, and the newest it reads.
 pub(super) const FORMAT: u32 = 1;
 
@@ -38,10 +40,24 @@ pub struct StartRecord {
     /// SHA-256 of the snapshot it was restored from, in hexadecimal; `None` if not restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<String>,
+    /// Version of etcd that was started last; `None` if an earlier Muster started it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// Newest agreed version that this node has known (see `EtcdSpec`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agreed_version: Option<Version>,
 }
 
 impl StartRecord {
     pub(super) fn new(name: NodeName, initial: InitialCluster) -> Self {
-        Self { format: FORMAT, name, initial, had_data: false, restored_from: None }
+        Self {
+            format: FORMAT,
+            name,
+            initial,
+            had_data: false,
+            restored_from: None,
+            version: None,
+            agreed_version: None,
+        }
     }
 }

@@ -16,6 +16,7 @@ pub struct EtcdStatus {
     pub unit: UnitStatus,
     /// Desired generation; `None` when no etcd is desired.
     pub generation: Option<EtcdGeneration>,
+    /// Version that was started last.
     pub version: Option<Version>,
     /// State of the desired generation's data.
     pub data: DataState,

@@ -1,6 +1,7 @@
 //! The task that owns this node's etcd: supervises the process, probes it and publishes its status.
 //! Never decides what should run.
 
+use std::io;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -11,15 +12,17 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::binary::Version;
 use super::credentials::{self, CredentialPaths};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::handle::{EtcdUnit, EtcdUnitError, Request};
 use super::log_errors::last_error;
+use super::peer_relay::{PeerRelay, PeerRelayTask};
 use super::probe::{Probe, ProbeResult};
 use super::spec::EtcdSpec;
 use super::start_check::start_check;
 use super::status::EtcdStatus;
-use crate::logs::LogConfig;
+use crate::logs::{Log, LogConfig};
 use crate::supervisor::{
     Policy, ProcessPhase, ProcessSpec, ProcessStatus, StartRefusal, Supervisor, SupervisorTask,
 };
@@ -45,17 +48,21 @@ pub fn policy() -> Policy {
 }
 
 impl EtcdUnit {
-    /// Creates the unit's handle and task: the caller spawns [`EtcdUnitTask::run`].
-    pub fn new(dir: EtcdDir, policy: Policy) -> (Self, EtcdUnitTask) {
+    /// Creates the unit's handle and task: the caller spawns [`EtcdUnitTask::run`]. Fails if the
+    /// relay to the peers finds no port.
+    pub fn new(dir: EtcdDir, policy: Policy) -> io::Result<(Self, EtcdUnitTask)> {
         let (requests, inbox) = mpsc::channel(4);
         let (publish, status) = watch::channel(EtcdStatus::STOPPED);
-        let log = LogConfig::new(dir.log().join("etcd.log"));
-        let (supervisor, process) = Supervisor::new("etcd", policy, log);
+        let log = Log::new(LogConfig::new(dir.log().join("etcd.log")));
+        let (supervisor, process) = Supervisor::new("etcd", policy, log.clone());
+        let (peers, relay) = PeerRelay::open()?;
         let task = EtcdUnitTask {
             process_status: supervisor.status(),
             dir,
             supervisor,
-            process: Some(process),
+            tasks: Some((process, relay)),
+            peers: peers.clone(),
+            started_version: watch::Sender::new(None),
             spec: None,
             probe: None,
             next_probe: None,
@@ -65,7 +72,7 @@ impl EtcdUnit {
             inbox,
             publish,
         };
-        (Self { requests, status }, task)
+        Ok((Self { requests, status, peers, log }, task))
     }
 }
 
@@ -75,8 +82,12 @@ type ProbeOutcome = (ProbeResult, Result<DataState, EtcdDirError>);
 pub struct EtcdUnitTask {
     dir: EtcdDir,
     supervisor: Supervisor,
-    process: Option<SupervisorTask>,
+    /// Started by `run`.
+    tasks: Option<(SupervisorTask, PeerRelayTask)>,
     process_status: watch::Receiver<ProcessStatus>,
+    peers: PeerRelay,
+    /// Version of the binary that was started last.
+    started_version: watch::Sender<Option<Version>>,
     /// The spec applied last, and its probe.
     spec: Option<EtcdSpec>,
     probe: Option<Probe>,
@@ -108,9 +119,18 @@ impl EtcdUnitTask {
     pub async fn run(mut self, stop: CancellationToken) {
         let end = stop.child_token();
         let mut tasks = JoinSet::new();
-        tasks.spawn(self.process.take().expect("run consumes the task").run(end.clone()));
+        let (process, relay) = self.tasks.take().expect("run consumes the task");
+        tasks.spawn(process.run(end.clone()));
+        // Ends after etcd, which hands over its leadership when it stops.
+        let relay = relay.run();
+        tokio::pin!(relay);
         loop {
-            match self.next_input(&stop).await {
+            let input = tokio::select! {
+                biased;
+                () = &mut relay => Input::End,
+                input = self.next_input(&stop) => input,
+            };
+            match input {
                 Input::End => break,
                 Input::Request(request) => self.on_request(request).await,
                 Input::Process => self.on_process_status(),
@@ -152,6 +172,10 @@ impl EtcdUnitTask {
                 self.on_process_status();
                 done.send(stopped).ok();
             }
+            Request::Restart(done) => {
+                let restarted = self.supervisor.restart().await;
+                done.send(restarted.map_err(|_| EtcdUnitError::Stopped)).ok();
+            }
         }
     }
 
@@ -161,14 +185,23 @@ impl EtcdUnitTask {
         let (dir, prepared) = (self.dir.clone(), spec.clone());
         let prepared = tokio::task::spawn_blocking(move || prepare(&dir, prepared)).await;
         let (prepared, data) = prepared.map_err(|_| EtcdUnitError::Stopped)??;
-        let command = prepared.command(&self.dir);
+        let command = {
+            let (dir, peers) = (self.dir.clone(), self.peers.clone());
+            move |binary| EtcdSpec { binary, ..prepared.clone() }.command(&dir, &peers)
+        };
         self.publish(|status| {
             status.generation = Some(spec.generation);
-            status.version = Some(spec.binary.version);
             status.data = data;
         });
-        let start_check = start_check(self.dir.clone(), spec.clone());
-        let desired = ProcessSpec { command, start_check: Some(start_check) };
+        let desired = ProcessSpec {
+            command: command(spec.binary.clone()),
+            start_check: Some(start_check(
+                self.dir.clone(),
+                spec.clone(),
+                command,
+                self.started_version.clone(),
+            )),
+        };
         self.supervisor.set_spec(desired).await.map_err(|_| EtcdUnitError::Stopped)?;
         // Only now: until here the old etcd keeps running and must be probed at its own address.
         if let Some(probe) = probe {
@@ -182,12 +215,7 @@ impl EtcdUnitTask {
         let process = self.process_status.borrow_and_update().clone();
         let phase = match (process.phase, &process.refusal) {
             (ProcessPhase::Refused, Some(StartRefusal::DataLost(_))) => UnitPhase::Lost,
-            (ProcessPhase::Refused, _) => UnitPhase::Refused,
-            (ProcessPhase::Stopped, _) => UnitPhase::Stopped,
-            (ProcessPhase::Starting, _) => UnitPhase::Starting,
-            (ProcessPhase::Running, _) => UnitPhase::Running,
-            (ProcessPhase::BackingOff, _) => UnitPhase::BackingOff,
-            (ProcessPhase::Stopping, _) => UnitPhase::Stopping,
+            (phase, _) => phase.into(),
         };
         let another = self.publish.borrow().unit.pid != process.pid;
         if phase != UnitPhase::Running {
@@ -196,7 +224,9 @@ impl EtcdUnitTask {
             (self.probes, self.served) = (0, false);
             self.next_probe = self.schedule_probe(Duration::ZERO);
         }
+        let version = *self.started_version.borrow();
         self.publish(|status| {
+            status.version = version;
             if phase == UnitPhase::Lost {
                 status.data = DataState::Lost;
             }
@@ -285,7 +315,11 @@ fn prepare(dir: &EtcdDir, mut spec: EtcdSpec) -> Result<(EtcdSpec, DataState), E
     muster_files::create_private_directory(&dir.log())?;
     credentials::write(&CredentialPaths::in_dir(dir.root()), &spec.credentials)?;
     let data = match dir.generation_state(spec.generation)? {
-        GenerationState::Intact(record) => {
+        GenerationState::Intact(mut record) => {
+            if record.agreed_version < spec.agreed_version {
+                record.agreed_version = spec.agreed_version;
+                dir.write(spec.generation, &record)?;
+            }
             spec.initial = record.initial;
             DataState::Present
         }

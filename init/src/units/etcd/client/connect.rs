@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -68,6 +68,16 @@ impl Tls {
         tcp.set_nodelay(true)?;
         let name = ServerName::IpAddress(to.ip().into());
         TlsConnector::from(Arc::clone(&self.0)).connect(name, tcp).await
+    }
+
+    /// Returns whether a TLS server answers at this address. A rejection is an answer too.
+    pub async fn probe(&self, address: SocketAddr) -> bool {
+        match self.connect(address).await {
+            // Without this message etcd would log a failed connection.
+            Ok(mut stream) => stream.shutdown().await.is_ok(),
+            // rustls reports its errors as invalid data, such as a certificate that it rejects.
+            Err(error) => error.kind() == io::ErrorKind::InvalidData,
+        }
     }
 
     /// Returns a channel that connects on first use and reconnects as needed, with a counter of its

@@ -25,14 +25,21 @@ fn record() -> StartRecord {
 fn a_start_record_is_read_as_it_was_written() {
     let directory = tempfile::tempdir().unwrap();
     let dir = EtcdDir::new(directory.path().to_owned());
-    dir.write(EtcdGeneration(2), &record()).unwrap();
     let path = directory.path().join("g2.started");
-    let sample = check("etcd/g2.started.json", &fs::read(&path).unwrap());
-    let extended = with_new_fields_json(&sample, &[]);
-    for file in [sample, extended] {
-        fs::write(&path, file).unwrap();
-        let state = dir.generation_state(EtcdGeneration(2)).unwrap();
-        assert_eq!(state, GenerationState::Lost(record()));
+    let mut versions = record();
+    versions.version = "3.5.16".parse().ok();
+    versions.agreed_version = "3.4.23".parse().ok();
+    for (name, record) in
+        [("etcd/g2.started.json", record()), ("etcd/g2.started-with-versions.json", versions)]
+    {
+        dir.write(EtcdGeneration(2), &record).unwrap();
+        let sample = check(name, &fs::read(&path).unwrap());
+        let extended = with_new_fields_json(&sample, &[]);
+        for file in [sample, extended] {
+            fs::write(&path, file).unwrap();
+            let state = dir.generation_state(EtcdGeneration(2)).unwrap();
+            assert_eq!(state, GenerationState::Lost(record.clone()));
+        }
     }
     fs::write(&path, br#"{"format": 2, "everythingElse": "differs"}"#).unwrap();
     let error = dir.generation_state(EtcdGeneration(2)).unwrap_err();

@@ -20,6 +20,7 @@ pub(crate) fn spec(generation: u32) -> EtcdSpec {
             path: "/usr/bin/etcd".into(),
             version: Version { major: 3, minor: 4, patch: 23 },
         },
+        agreed_version: None,
         generation: EtcdGeneration(generation),
         name,
         initial: InitialCluster {
@@ -115,6 +116,26 @@ fn data_of_another_origin_or_cluster_is_not_touched() {
     let mut other = spec(2);
     other.initial.token = "two".to_owned();
     assert!(matches!(dir.check_start(&other), Err(StartError::OtherCluster { .. })));
+}
+
+/// 3.6 started on the data of 3.4 when the package was replaced.
+#[test]
+fn an_etcd_that_skips_a_minor_version_leaves_the_data_alone() {
+    let (_directory, dir) = dir();
+    let mut spec = spec(1);
+    dir.check_start(&spec).unwrap();
+    pretend_etcd_ran(&dir, spec.generation);
+    dir.check_start(&spec).unwrap();
+    let before = dir.generation_state(spec.generation).unwrap();
+    let last = |dir: &EtcdDir| dir.newest_record().unwrap().and_then(|record| record.version);
+    assert_eq!(last(&dir), Some(spec.binary.version));
+    spec.binary.version = Version { major: 3, minor: 6, patch: 0 };
+    let refused = dir.check_start(&spec).unwrap_err();
+    assert!(matches!(refused, StartError::Version(_)), "{refused}");
+    assert_eq!(dir.generation_state(spec.generation).unwrap(), before);
+    spec.binary.version.minor = 5;
+    dir.check_start(&spec).unwrap();
+    assert_eq!(last(&dir), Some(spec.binary.version));
 }
 
 #[test]

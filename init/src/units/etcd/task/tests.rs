@@ -38,7 +38,8 @@ fn spec(generation: u32, port: u16) -> EtcdSpec {
 #[tokio::test]
 async fn what_runs_on_is_asked_where_it_was_started() {
     let directory = tempfile::tempdir().unwrap();
-    let (_handle, mut task) = EtcdUnit::new(EtcdDir::new(directory.path().to_owned()), policy());
+    let dir = EtcdDir::new(directory.path().to_owned());
+    let (_handle, mut task) = EtcdUnit::new(dir, policy()).unwrap();
     let runs = spec(1, 1);
     task.set(runs.clone()).await.unwrap();
     fs::write(directory.path().join("g2.started"), "damaged").unwrap();

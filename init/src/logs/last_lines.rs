@@ -22,8 +22,9 @@ impl LastLines {
     pub fn feed(&mut self, piece: &[u8]) {
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             let free = MAX_LINE.saturating_sub(self.open.len());
-            self.open.extend(part.iter().filter(|byte| **byte != b'\n').take(free));
-            if part.ends_with(b"\n") {
+            let text = part.strip_suffix(b"\n").unwrap_or(part);
+            self.open.extend_from_slice(&text[..text.len().min(free)]);
+            if part.len() > text.len() {
                 self.close();
             }
         }
@@ -39,7 +40,12 @@ impl LastLines {
         let text = String::from_utf8_lossy(&self.open);
         let text = text.replace(|c: char| c.is_control() && c != '\t', "");
         self.open.clear();
-        if text.is_empty() {
+        // A frame of a stack of Go is a function and its place. Hundreds may follow the cause of a crash.
+        if text.starts_with('\t') && [".go:", ".s:"].iter().any(|end| text.contains(end)) {
+            self.lines.pop_back();
+            return;
+        }
+        if text.is_empty() || text.starts_with("goroutine ") {
             return;
         }
         if self.lines.len() == self.keep {
@@ -52,6 +58,16 @@ impl LastLines {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stacks_of_a_crash_do_not_displace_its_cause() {
+        let mut lines = LastLines::new(2);
+        lines.feed(b"unknown flag\n");
+        lines.feed(
+            "goroutine 1 [running]:\nmain.main()\n\t/src/main.go:7 +0x57\n\n".repeat(9).as_bytes(),
+        );
+        assert_eq!(lines.finish(), ["unknown flag"]);
+    }
 
     #[test]
     fn lines_cut_anywhere_are_put_together_and_old_ones_forgotten() {

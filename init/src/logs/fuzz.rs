@@ -1,0 +1,42 @@
+//! Fuzz target for the output of processes: its time, the selection of lines, and reading them. See
+//! `muster_fuzz`.
+
+use muster_fuzz::{Verdict, refused, target};
+use muster_types::UnixMillis;
+
+use super::timestamp::line_time;
+use super::{Log, LogConfig, Selection};
+
+#[test]
+fn log_lines() {
+    let seeds = [
+        b"2026-01-01T00:00:00Z one\n2026-01-01T00:00:01Z two\n".to_vec(),
+        b"{\"ts\":\"2026-01-01T02:00:00.500+0200\"}\nnot ended".to_vec(),
+    ];
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("log");
+    target("log_lines").seeds(seeds).memory(1 << 20, 64).run(move |bytes| {
+        std::fs::write(&path, bytes).expect("the log is written");
+        let log = Log::new(LogConfig { path: path.clone(), max_bytes: 1 << 20, keep: 1 });
+        let read = |selection: &Selection| {
+            let mut reader = log.reader(selection).expect("the file exists");
+            let mut all = Vec::new();
+            while let Some(piece) = reader.read().expect("a file is read") {
+                all.extend(piece.text);
+            }
+            if let Some(piece) = reader.read_unfinished().expect("a file is read") {
+                all.extend(piece.text);
+            }
+            all
+        };
+        assert_eq!(read(&Selection::default()), bytes);
+        let last = read(&Selection { tail: Some(1), ..Selection::default() });
+        assert!(bytes.ends_with(&last));
+        let since = Some(UnixMillis::from_millis(1_767_225_601_000));
+        assert!(bytes.ends_with(&read(&Selection { since, ..Selection::default() })));
+        match line_time(bytes) {
+            Some(_) => Verdict::Accepted,
+            None => refused("the first line states no time"),
+        }
+    });
+}

@@ -1,0 +1,95 @@
+//! One pass: reads the resources, lets [`super::plan`] decide, and writes. May block on the disk.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use muster_types::ConfigVersion;
+
+use super::plan::{Observed, on_written, plan};
+use super::record::{Record, RecordReadError};
+use super::{DesiredSettings, Resource, machine};
+
+/// Result of a pass.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Converged {
+    /// Version whose settings were made, apart from the problems.
+    pub version: ConfigVersion,
+    /// Settings that could not be made, each with the reason.
+    pub problems: BTreeMap<Resource, String>,
+    /// Settings that something else had changed, and that were made again.
+    pub drift: Vec<Resource>,
+}
+
+/// The managed settings of this machine.
+#[derive(Debug)]
+pub struct SettingsStore {
+    path: PathBuf,
+    record: Record,
+    /// Directory of Muster's own state, in which nothing is managed.
+    state_dir: PathBuf,
+}
+
+impl SettingsStore {
+    /// Opens the record at `path`.
+    pub fn open(path: PathBuf, state_dir: &Path) -> Result<Self, RecordReadError> {
+        let mut record = Record::load(&path)?;
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        record.on_boot(boot_id.unwrap_or_default());
+        Ok(Self { path, record, state_dir: state_dir.to_owned() })
+    }
+
+    /// The settings that were desired last.
+    pub fn desired(&self) -> &DesiredSettings {
+        &self.record.desired
+    }
+
+    /// Makes the settings that are in force.
+    pub fn converge(
+        &mut self,
+        desired: &DesiredSettings,
+        is_connected: bool,
+        now: muster_types::UnixMillis,
+    ) -> Converged {
+        let (version, settings) = desired.in_force(is_connected, now);
+        let mut found = Converged { version, ..Converged::default() };
+        let mut observed = Observed::new();
+        for resource in settings.keys().chain(self.record.managed.keys()) {
+            match self.read(resource) {
+                Ok(content) => drop(observed.insert(resource.clone(), content)),
+                Err(why) => drop(found.problems.insert(resource.clone(), why)),
+            }
+        }
+        self.record.desired.clone_from(desired);
+        let writes = plan(settings, &mut self.record, &observed);
+        if let Err(error) = self.record.save(&self.path) {
+            // Without the record, an original would be lost.
+            let why = muster_types::error::chain(&error);
+            found.problems.extend(writes.into_iter().map(|write| (write.resource, why.clone())));
+            return found;
+        }
+        let is_unchanged = writes.is_empty();
+        for write in writes {
+            match machine::write(&write.resource, write.content.as_ref()) {
+                Ok(()) => {
+                    on_written(settings, &mut self.record, &write.resource);
+                    found.drift.extend(write.is_drift.then_some(write.resource));
+                }
+                Err(error) => {
+                    found.problems.insert(write.resource, error.to_string());
+                }
+            }
+        }
+        if !is_unchanged && let Err(error) = self.record.save(&self.path) {
+            // The next pass reads what is there, and writes the record again.
+            tracing::warn!(%error, "the record of this machine's settings was not written");
+        }
+        found
+    }
+
+    fn read(&self, resource: &Resource) -> Result<Option<super::Content>, String> {
+        if matches!(resource, Resource::File(path) if path.starts_with(&self.state_dir)) {
+            return Err("is in the state directory of musterd".to_owned());
+        }
+        machine::read(resource).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,123 @@
+//! Reading and writing one resource of the machine. Decides nothing.
+
+use std::fs;
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use super::{Content, Resource};
+
+/// Largest file that is replaced, in bytes: its content is kept in the record.
+const MAX_ORIGINAL: u64 = 1 << 20;
+
+/// Directory of the kernel parameters.
+const PARAMETERS: &str = "/proc/sys";
+
+/// Returns the present content; `None` for a file that does not exist.
+pub(super) fn read(resource: &Resource) -> io::Result<Option<Content>> {
+    match resource {
+        Resource::KernelParameter(path) => read_parameter(path).map(Some),
+        Resource::File(path) => read_file(path),
+    }
+}
+
+/// Writes the content; `None` removes the file.
+pub(super) fn write(resource: &Resource, content: Option<&Content>) -> io::Result<()> {
+    match (resource, content) {
+        (Resource::KernelParameter(path), Some(content)) => write_parameter(path, content),
+        // A parameter that exists always has a value.
+        (Resource::KernelParameter(_), None) => Ok(()),
+        (Resource::File(path), Some(content)) => {
+            create_parents(path)?;
+            muster_files::replace(path, &content.bytes, content.mode).map_err(Into::into)
+        }
+        (Resource::File(path), None) => match fs::remove_file(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Ok(()) => muster_files::sync_parent(path).map_err(Into::into),
+            Err(error) => Err(error),
+        },
+    }
+}
+
+/// Creates the missing directories above a file, readable by all, whatever the umask.
+fn create_parents(path: &Path) -> io::Result<()> {
+    let missing: Vec<_> = path.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
+    for directory in missing.into_iter().rev() {
+        fs::create_dir(directory)?;
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+        muster_files::sync_parent(directory)?;
+    }
+    Ok(())
+}
+
+fn read_parameter(path: &str) -> io::Result<Content> {
+    let text = fs::read_to_string(Path::new(PARAMETERS).join(path)).map_err(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            let why = "the kernel has no such parameter; a module may be missing";
+            io::Error::new(ErrorKind::NotFound, why)
+        } else {
+            error
+        }
+    })?;
+    // The kernel separates values by tabs, and people by spaces.
+    let words: Vec<_> = text.split_whitespace().collect();
+    Ok(Content::of_kernel_parameter(&words.join(" ")))
+}
+
+fn write_parameter(path: &str, content: &Content) -> io::Result<()> {
+    // The kernel takes a value from one write.
+    fs::write(Path::new(PARAMETERS).join(path), &content.bytes)?;
+    let kept = read_parameter(path)?;
+    if kept == *content {
+        return Ok(());
+    }
+    let kept = String::from_utf8_lossy(&kept.bytes).into_owned();
+    Err(io::Error::other(format!("the kernel has the value {kept:?} instead")))
+}
+
+fn read_file(path: &Path) -> io::Result<Option<Content>> {
+    let meta = match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        other => other?,
+    };
+    if !meta.is_file() {
+        return Err(io::Error::other("is no regular file; remove it first"));
+    }
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(MAX_ORIGINAL + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_ORIGINAL {
+        return Err(io::Error::other("is larger than 1 MiB; remove it first"));
+    }
+    Ok(Some(Content { bytes, mode: meta.permissions().mode() & 0o7777 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_written_with_its_directories_and_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("a/b/file");
+        let (file, content) = (Resource::File(path.clone()), Content::of_file("x", 0o640));
+        assert_eq!(read(&file).unwrap(), None);
+        write(&file, Some(&content)).unwrap();
+        assert_eq!(read(&file).unwrap(), Some(content));
+        let mode = fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode, 0o755);
+        write(&file, None).unwrap();
+        write(&file, None).unwrap();
+        assert_eq!(read(&file).unwrap(), None);
+        let directory = Resource::File(root.path().to_owned());
+        assert!(read(&directory).unwrap_err().to_string().contains("no regular file"));
+    }
+
+    #[test]
+    fn a_parameter_that_the_kernel_lacks_is_reported() {
+        let missing = Resource::KernelParameter("net/ipv4/no_such_parameter".to_owned());
+        assert!(read(&missing).unwrap_err().to_string().contains("no such parameter"));
+        let sizes = Resource::KernelParameter("net/ipv4/tcp_rmem".to_owned());
+        let sizes = String::from_utf8(read(&sizes).unwrap().unwrap().bytes).unwrap();
+        assert_eq!(sizes.split(' ').count(), 3);
+    }
+}
