@@ -1,27 +1,53 @@
 //! Admission: a node that proved a token becomes a member.
 
-use muster_types::{ConfigVersion, NodeId, UnixMillis};
+use std::collections::BTreeSet;
+
+use muster_types::{ConfigVersion, FeatureLevel, NodeId, Role, UnixMillis};
 
 use super::command::Admit;
 use super::members::{check_addresses, check_version};
 use super::{ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
 
+/// Effect of an admission that is not refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdmissionEffect {
+    /// The node becomes a member.
+    Joins,
+    /// The node is a member, with another address or version.
+    Updates,
+    /// The node is a member, exactly so. There is nothing to write.
+    Unchanged,
+}
+
 impl ClusterState {
-    /// Checks whether this admission would succeed at `now`. Called before anything is written,
-    /// so that unknown nodes cannot fill the log.
-    pub fn check_admit(&self, admit: &Admit, now: UnixMillis) -> Result<(), Refusal> {
+    /// Checks whether this admission would succeed at `now`, and its effect. Called before anything is
+    /// written, so that neither unknown nodes nor members can fill the log.
+    pub fn check_admit(&self, admit: &Admit, now: UnixMillis) -> Result<AdmissionEffect, Refusal> {
         if self.birth.is_none() {
             return Err(super::not_founded());
         }
-        self.check_admission(admit, now.max(self.now)).map(|_| ())
+        let (node, _) = self.check_admission(admit, now.max(self.now))?;
+        Ok(match self.members.get(&node) {
+            None => AdmissionEffect::Joins,
+            Some(member)
+                if member.addresses == admit.addresses
+                    && member.version == admit.version
+                    && member.feature_level == reported_level(admit) =>
+            {
+                AdmissionEffect::Unchanged
+            }
+            Some(_) => AdmissionEffect::Updates,
+        })
     }
 
     pub(super) fn admit(&mut self, at: ApplyContext, admit: &Admit) -> Result<Outcome, Refusal> {
         let (node, already_member) = self.check_admission(admit, at.now)?;
+        let feature_level = reported_level(admit);
         if already_member {
             if let Some(member) = self.members.get_mut(&node) {
                 member.addresses.clone_from(&admit.addresses);
                 member.version.clone_from(&admit.version);
+                member.feature_level = feature_level;
             }
             return Ok(Outcome::Admitted { node, already_member });
         }
@@ -33,12 +59,14 @@ impl ClusterState {
             role: admit.role,
             addresses: admit.addresses.clone(),
             version: admit.version.clone(),
+            feature_level,
             config_version: ConfigVersion::NONE,
             token: admit.token.clone(),
             verified_by: Some(admit.verified_by),
             admitted_index: at.index,
             admitted_at: at.now,
             etcd: None,
+            releases: BTreeSet::new(),
         };
         if member.is_control_plane() {
             self.etcd.add_node(at, &member);
@@ -64,6 +92,7 @@ impl ClusterState {
         check_addresses(&admit.addresses)?;
         check_version(&admit.version)?;
         self.require_control_plane(&admit.verified_by)?;
+        self.check_supported_level(admit)?;
         if let Some(member) = self.members.get(&node) {
             return same_node(member, admit).map(|()| (node, true));
         }
@@ -84,6 +113,11 @@ impl ClusterState {
         }
         Ok((node, false))
     }
+}
+
+/// The feature level that the registry keeps: only that of a control-plane node matters.
+fn reported_level(admit: &Admit) -> Option<FeatureLevel> {
+    (admit.role == Role::ControlPlane).then_some(admit.feature_level)
 }
 
 /// Refuses a member that joins again under another name or role.

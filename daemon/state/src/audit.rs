@@ -1,15 +1,25 @@
 //! The audit log: actor, action, subject and outcome of each change. Append only; the oldest
-//! entries are evicted.
+//! entries are evicted. Actions of operators, their denied calls, nodes and strangers have a part each, so
+//! that none of them can evict the entries of another. A command adds one entry at most, so its log index
+//! identifies the entry.
 
-use std::collections::VecDeque;
+mod action;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use muster_types::{LogIndex, UnixMillis};
+use muster_types::{ConfigVersion, LogIndex, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::command::RecordAudit;
+use super::codec::is_default;
+use super::command::{ConsentToReset, PutOperator, RecordAudit};
 use super::etcd::EtcdChange;
-use super::{Actor, ApplyContext, ClusterState, Command, Outcome, Refusal, RefusalKind, limits};
+use super::permissions::AuthorizationError;
+use super::{
+    Actor, ApplyContext, ClusterState, Command, Consent, OperatorOrigin, Outcome, Refusal,
+    RefusalKind, limits, releases,
+};
+pub use action::AuditAction;
 
 /// One audit entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,33 +34,89 @@ pub struct AuditEntry {
     pub subject: String,
     /// "ok", or the message of the refusal.
     pub outcome: String,
+    /// The operator's key and address; `None` for other actors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<OperatorOrigin>,
 }
 
-/// The newest entries, oldest first.
+/// The newest entries of one kind, oldest first.
+type Entries = VecDeque<Arc<AuditEntry>>;
+
+/// The newest entries of each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct AuditLog(VecDeque<Arc<AuditEntry>>);
+#[serde(default)]
+pub(super) struct AuditLog {
+    /// Actions of operators.
+    operators: Entries,
+    /// Changes by members and by the cluster itself.
+    nodes: Entries,
+    /// Rejected peers and refused joins: anyone who reaches a port can cause them.
+    rejections: Entries,
+    /// Denied calls of operators.
+    #[serde(skip_serializing_if = "VecDeque::is_empty")]
+    denials: Entries,
+    /// The log index of the last entry that was evicted; 0 for none. Entries up to it may be missing.
+    #[serde(skip_serializing_if = "is_default")]
+    evicted_index: LogIndex,
+}
+
+/// The part of the log that an entry belongs to.
+#[derive(Clone, Copy)]
+enum AuditPart {
+    Operators,
+    Nodes,
+    Rejections,
+    Denials,
+}
+
+impl AuditPart {
+    const fn of(actor: &Actor) -> Self {
+        match actor {
+            Actor::Operator(_) | Actor::RemoteOperator(_) => Self::Operators,
+            Actor::Node(_) | Actor::Cluster => Self::Nodes,
+        }
+    }
+}
 
 /// An audit entry whose outcome is not known yet.
 pub(super) struct AuditDraft {
-    actor: String,
-    action: &'static str,
+    actor: Actor,
+    actor_name: String,
+    action: AuditAction,
     subject: String,
     /// True if a refusal is recorded too.
     record_refusals: bool,
 }
 
 impl AuditLog {
-    fn push(&mut self, mut entry: AuditEntry) {
+    fn push(&mut self, part: AuditPart, mut entry: AuditEntry) {
         clip(&mut entry.actor, limits::MAX_AUDIT_TEXT);
         clip(&mut entry.action, limits::MAX_AUDIT_TEXT);
         clip(&mut entry.subject, limits::MAX_AUDIT_TEXT);
         clip(&mut entry.outcome, limits::MAX_AUDIT_OUTCOME);
-        while self.0.len() >= limits::MAX_AUDIT_ENTRIES {
-            self.0.pop_front();
+        let (entries, max) = match part {
+            AuditPart::Operators => (&mut self.operators, limits::MAX_AUDIT_OPERATORS),
+            AuditPart::Nodes => (&mut self.nodes, limits::MAX_AUDIT_NODES),
+            AuditPart::Rejections => (&mut self.rejections, limits::MAX_AUDIT_REJECTIONS),
+            AuditPart::Denials => (&mut self.denials, limits::MAX_AUDIT_DENIALS),
+        };
+        while entries.len() >= max {
+            self.evicted_index = self.evicted_index.max(evict(entries));
         }
-        self.0.push_back(Arc::new(entry));
+        entries.push_back(Arc::new(entry));
     }
+}
+
+/// Evicts the oldest entry of the actor with the most entries: a stolen key of a lesser role must not
+/// hide what others did. Returns its index.
+fn evict(entries: &mut Entries) -> LogIndex {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for entry in &*entries {
+        *counts.entry(&entry.actor).or_default() += 1;
+    }
+    let most = counts.values().copied().max();
+    let oldest = entries.iter().position(|entry| counts.get(entry.actor.as_str()).copied() == most);
+    entries.remove(oldest.unwrap_or_default()).map(|entry| entry.index).unwrap_or_default()
 }
 
 /// Makes the text one line of bounded length: untrusted text must not look like two entries.
@@ -64,46 +130,165 @@ fn clip(text: &mut String, max: usize) {
     }
 }
 
+const fn etcd_action(change: &EtcdChange) -> AuditAction {
+    match change {
+        EtcdChange::Started { .. } => AuditAction::EtcdStarted,
+        EtcdChange::Added { .. } => AuditAction::EtcdAdded,
+        EtcdChange::Promoted { .. } => AuditAction::EtcdPromoted,
+        EtcdChange::Removed { .. } => AuditAction::EtcdRemoved,
+    }
+}
+
+/// Describes the access that an operator gets.
+fn describe(put: &PutOperator) -> String {
+    let nodes: Vec<_> = put.nodes.iter().map(ToString::to_string).collect();
+    let limit = if nodes.is_empty() { String::new() } else { format!(" for {}", nodes.join(",")) };
+    let expires = if put.ttl.is_some() { ", expires" } else { "" };
+    format!("operator {} as {}{limit}{expires}", put.name, put.role)
+}
+
 impl ClusterState {
     /// The entries that are kept, oldest first.
     pub fn audit(&self) -> impl DoubleEndedIterator<Item = &AuditEntry> + ExactSizeIterator {
-        self.audit.0.iter().map(Arc::as_ref)
+        self.audit_after(LogIndex::default()).into_iter()
+    }
+
+    /// The kept entries with a higher log index, oldest first.
+    pub fn audit_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
+        let AuditLog { operators, nodes, rejections, denials, .. } = &self.audit;
+        let newer = |entries: &'_ Entries| {
+            // The newest are at the end.
+            let older = entries.partition_point(|entry| entry.index <= index);
+            older..entries.len()
+        };
+        let parts = [operators, nodes, rejections, denials];
+        let new = parts.into_iter().flat_map(|part| part.range(newer(part)));
+        let mut entries: Vec<_> = new.map(Arc::as_ref).collect();
+        entries.sort_by_key(|entry| entry.index);
+        entries
+    }
+
+    /// The log index of the last entry that was evicted; 0 for none. A reader that has seen the entries up
+    /// to it has missed none.
+    pub fn evicted_audit_index(&self) -> LogIndex {
+        self.audit.evicted_index
+    }
+
+    /// The refused joins and rejected peers that are kept, oldest first.
+    pub fn rejections(&self) -> impl DoubleEndedIterator<Item = &AuditEntry> {
+        self.audit.rejections.iter().map(Arc::as_ref)
     }
 
     /// Drafts the entry for this command, before the command changes the names in it.
     pub(super) fn draft_audit_entry(&self, command: &Command) -> Option<AuditDraft> {
         let node = |id| self.actor_name(&Actor::Node(id));
         let (actor, action, subject, record_refusals) = match command {
-            Command::FoundCluster(found) => {
-                (Actor::Cluster, "found-cluster", format!("cluster {}", found.cluster_name), true)
-            }
-            Command::InstallAuthorities(install) => {
-                (Actor::Node(install.by), "install-authorities", "cluster".to_owned(), false)
+            Command::FoundCluster(found) => (
+                Actor::Cluster,
+                AuditAction::FoundCluster,
+                format!("cluster {}", found.cluster_name),
+                true,
+            ),
+            Command::InstallAuthorities(install) => (
+                Actor::Node(install.by),
+                AuditAction::InstallAuthorities,
+                "cluster".to_owned(),
+                false,
+            ),
+            Command::EnableKubernetes(enable) => {
+                (Actor::Node(enable.by), AuditAction::EnableKubernetes, "cluster".to_owned(), false)
             }
             Command::Admit(admit) => {
                 let subject = format!("node {}", admit.name);
-                (Actor::Node(admit.verified_by), "admit", subject, true)
+                (Actor::Node(admit.verified_by), AuditAction::Admit, subject, true)
             }
-            Command::Remove(remove) => (remove.by, "remove-node", node(remove.node), true),
+            Command::Remove(remove) => {
+                (remove.by, AuditAction::RemoveNode, node(remove.node), true)
+            }
             Command::CreateToken(create) => {
-                (create.by, "create-token", format!("token {}", create.token), true)
+                (create.by, AuditAction::CreateToken, format!("token {}", create.token), true)
             }
             Command::RevokeToken(revoke) => {
-                (revoke.by, "revoke-token", format!("token {}", revoke.token), true)
+                (revoke.by, AuditAction::RevokeToken, format!("token {}", revoke.token), true)
+            }
+            Command::PutOperator(put) => {
+                let action = match put.replaces {
+                    Some(_) => AuditAction::ChangeOperator,
+                    None => AuditAction::AddOperator,
+                };
+                (put.by, action, describe(put), true)
+            }
+            Command::ConsentToReset(consent) => {
+                let (action, subject) = self.describe_consent(consent);
+                (Actor::Node(consent.node), action, subject, true)
+            }
+            Command::RemoveOperator(remove) => {
+                let subject = self.actor_name(&Actor::Operator(remove.public_key));
+                (remove.by, AuditAction::RemoveOperator, format!("operator {subject}"), true)
+            }
+            #[cfg(feature = "next")]
+            Command::DeleteToken(delete) => {
+                (delete.by, AuditAction::RevokeToken, format!("token {}", delete.token), true)
             }
             Command::Etcd(change) => {
-                let action = match change {
-                    EtcdChange::Started { .. } => "etcd-started",
-                    EtcdChange::Added { .. } => "etcd-added",
-                    EtcdChange::Promoted { .. } => "etcd-promoted",
-                    EtcdChange::Removed { .. } => "etcd-removed",
-                    EtcdChange::PeerUrlChanged { .. } => "etcd-peer-url-changed",
-                };
-                (Actor::Cluster, action, node(change.node()), false)
+                (Actor::Cluster, etcd_action(change), node(change.node()), false)
             }
-            Command::Report(_) | Command::RecordAudit(_) | Command::Barrier => return None,
+            Command::RaiseFeatureLevel(_)
+            | Command::ApplyConfig(_)
+            | Command::ConfirmConfig(_)
+            | Command::EndTrial(_)
+            | Command::AddRelease(_)
+            | Command::RemoveRelease(_) => self.describe_change(command)?,
+            Command::StartRollout(_) | Command::ControlRollout(_) | Command::StepRollout(_) => {
+                let (actor, action, subject) = self.describe_rollout_change(command)?;
+                (actor, action, subject, !matches!(command, Command::StepRollout(_)))
+            }
+            Command::Report(_)
+            | Command::RecordAudit(_)
+            | Command::Barrier
+            | Command::Checkpoint => return None,
         };
-        Some(AuditDraft { actor: self.actor_name(&actor), action, subject, record_refusals })
+        let actor_name = self.actor_name(&actor);
+        Some(AuditDraft { actor, actor_name, action, subject, record_refusals })
+    }
+
+    /// Describes a change of the feature level, the configuration or the releases.
+    fn describe_change(&self, command: &Command) -> Option<(Actor, AuditAction, String, bool)> {
+        let config = |version| format!("config version {version}");
+        let (actor, action, subject) = match command {
+            Command::RaiseFeatureLevel(raise) => {
+                let subject = format!("feature level {}", raise.level);
+                (raise.by, AuditAction::RaiseFeatureLevel, subject)
+            }
+            Command::ApplyConfig(apply) => {
+                let next = ConfigVersion(self.config_version().0 + 1);
+                (apply.by, AuditAction::ApplyConfig, config(next))
+            }
+            Command::ConfirmConfig(confirm) => {
+                (confirm.by, AuditAction::ConfirmConfig, config(confirm.version))
+            }
+            Command::EndTrial(end) => {
+                (Actor::Cluster, AuditAction::RevertConfig, config(end.version))
+            }
+            Command::AddRelease(add) => {
+                (add.by, AuditAction::ImportRelease, releases::describe(&add.release))
+            }
+            Command::RemoveRelease(remove) => {
+                (remove.by, AuditAction::RemoveRelease, self.release_name(&remove.digest))
+            }
+            _ => return None,
+        };
+        Some((actor, action, subject, true))
+    }
+
+    fn describe_consent(&self, consent: &ConsentToReset) -> (AuditAction, String) {
+        let action = if self.completes_reset(consent) {
+            AuditAction::ResetOperators
+        } else {
+            AuditAction::ConsentToReset
+        };
+        let Consent { name, public_key, .. } = &consent.consent;
+        (action, format!("admin {name} with {public_key}"))
     }
 
     pub(super) fn push_audit_entry(
@@ -112,15 +297,22 @@ impl ClusterState {
         draft: Option<AuditDraft>,
         outcome: &Outcome,
     ) {
-        let Some(AuditDraft { actor, action, subject, record_refusals }) = draft else { return };
+        let Some(draft) = draft else { return };
+        let AuditDraft { actor, actor_name, action, subject, record_refusals } = draft;
+        let part = match outcome {
+            Outcome::Refused(_) if action == AuditAction::Admit => AuditPart::Rejections,
+            _ => AuditPart::of(&actor),
+        };
         let outcome = match outcome {
             Outcome::Unchanged | Outcome::Admitted { already_member: true, .. } => return,
             Outcome::Refused(_) if !record_refusals => return,
             Outcome::Refused(refusal) => refusal.message.clone(),
             Outcome::Done | Outcome::Admitted { .. } | Outcome::Removed { .. } => "ok".to_owned(),
         };
-        let (index, time, action) = (at.index, at.now, action.to_owned());
-        self.audit.push(AuditEntry { index, time, actor, action, subject, outcome });
+        let (index, time, action) = (at.index, at.now, action.to_string());
+        let origin = actor.origin();
+        let entry = AuditEntry { index, time, actor: actor_name, action, subject, outcome, origin };
+        self.audit.push(part, entry);
     }
 
     pub(super) fn record_audit(
@@ -132,15 +324,32 @@ impl ClusterState {
         if record.action.is_empty() {
             return Err(Refusal::new(RefusalKind::Invalid, "an audit entry names an action"));
         }
+        let actor = match (record.operator, record.address) {
+            (None, _) => Actor::Node(record.by),
+            (Some(key), None) => Actor::Operator(key),
+            (Some(key), Some(address)) => Actor::RemoteOperator(OperatorOrigin { key, address }),
+        };
+        let part = match &actor {
+            Actor::Node(_) | Actor::Cluster => AuditPart::Rejections,
+            _ if record.is_denial => AuditPart::Denials,
+            Actor::Operator(_) => AuditPart::Operators,
+            Actor::RemoteOperator(OperatorOrigin { key, .. }) => {
+                // The node that allowed the action may not have known of the operator's removal yet.
+                let operator = self.operator(key).filter(|operator| !operator.is_expired(at.now));
+                operator.ok_or(AuthorizationError::UnknownOperator { key: *key })?;
+                AuditPart::Operators
+            }
+        };
         let entry = AuditEntry {
             index: at.index,
             time: at.now,
-            actor: self.actor_name(&Actor::Node(record.by)),
+            actor: self.actor_name(&actor),
             action: record.action.clone(),
             subject: record.subject.clone(),
             outcome: record.outcome.clone(),
+            origin: actor.origin(),
         };
-        self.audit.push(entry);
+        self.audit.push(part, entry);
         Ok(Outcome::Done)
     }
 }

@@ -20,6 +20,11 @@ pub struct DecodeError {
 /// Levels of nesting that are read. The deepest value of this version has about ten.
 const MAX_DEPTH: usize = 64;
 
+/// Returns true for the default value: a field that was added later is not encoded then.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Encodes a value of our own types.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("MessagePack can encode all our types")

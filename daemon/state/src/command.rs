@@ -1,25 +1,31 @@
 //! The commands of the replicated state, one variant each.
 //!
 //! Commands are stored in the Raft log and exchanged between versions of Muster. Fields are only
-//! added, with a default; variants are only added.
+//! added, with a default; variants are only added. [`Command::feature_level`] says which of them an
+//! older member understands.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
+use muster_types::kubernetes::ClusterNetwork;
 use muster_types::{
-    ClusterId, ConfigVersion, DurationMillis, NodeId, NodeName, OperatorRole, PublicKey, Role,
-    UnixMillis,
+    ClusterId, ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeId, NodeName,
+    NodeSelector, OperatorKey, OperatorRole, PublicKey, Role, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
 use super::authorities::Authorities;
+use super::codec::is_default;
 use super::etcd::{EtcdChange, EtcdReport};
+use super::rollout::{Disruption, RolloutOptions};
+use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::token::{TokenId, Verifier};
+use muster_release::{Architecture, Digest, Version};
 
-/// A command with the time of the leader that appended it to the log.
+/// A command with the time at which the leader appended it to the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimestampedCommand {
-    /// The leader's clock.
+    /// The time that the voters [agreed on](crate::ClusterState::agreed_time).
     #[serde(rename = "now_ms")]
     pub now: UnixMillis,
     pub command: Command,
@@ -42,22 +48,81 @@ pub enum Command {
     RevokeToken(RevokeToken),
     /// One transition of the etcd plan.
     Etcd(EtcdChange),
-    /// An audit entry for an event that changed nothing else, such as a refused join. The proposer
-    /// limits the rate.
+    /// An audit entry for an event that changed nothing else: an operator's action outside of the
+    /// replicated state, or a rejected peer. The proposer limits the rate of rejections.
     RecordAudit(RecordAudit),
     /// No-op. Once it is applied, every earlier entry is applied too (read barrier).
     Barrier,
+    /// Raises the cluster's feature level, if every control-plane member supports it.
+    RaiseFeatureLevel(RaiseFeatureLevel),
+    /// Makes each replica compute the digest of its state at this index.
+    Checkpoint,
+    /// Adds an operator, or replaces one. A repetition is harmless.
+    PutOperator(PutOperator),
+    /// Removes an operator. A repetition is harmless.
+    RemoveOperator(RemoveOperator),
+    /// The consent of a control-plane node to a new admin. A repetition is harmless.
+    ConsentToReset(ConsentToReset),
+    /// Makes other files the current configuration.
+    ApplyConfig(Box<ApplyConfig>),
+    /// Ends the trial of the current configuration: it stays.
+    ConfirmConfig(ConfirmConfig),
+    /// Ends a trial whose time is over: the configuration before it comes back.
+    EndTrial(EndTrial),
+    /// Starts a rollout.
+    StartRollout(Box<StartRollout>),
+    /// An operator's action on a rollout.
+    ControlRollout(ControlRollout),
+    /// A step of the leader in a rollout.
+    StepRollout(StepRollout),
+    /// Adds a release to the catalogue. A repetition is harmless.
+    AddRelease(Box<AddRelease>),
+    /// Removes a release from the catalogue. A repetition is harmless.
+    RemoveRelease(RemoveRelease),
+    /// Sets the parameters of Kubernetes; the first ones win. A repetition is harmless.
+    EnableKubernetes(Box<EnableKubernetes>),
+    /// Deletes a revoked token.
+    #[cfg(feature = "next")]
+    DeleteToken(RevokeToken),
 }
 
 /// The author of a command, as named in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Actor {
     /// An operator; key and role are checked again when the command is applied.
-    Operator(PublicKey),
+    Operator(OperatorKey),
+    /// An operator with the address that it called from; checked in the same way.
+    RemoteOperator(OperatorOrigin),
     /// A member.
     Node(NodeId),
     /// The leader's own controllers.
     Cluster,
+}
+
+/// The key of an operator, and the address of the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperatorOrigin {
+    pub key: OperatorKey,
+    /// That of the worker, if one has relayed the call.
+    pub address: IpAddr,
+}
+
+impl Actor {
+    /// The operator's key; `None` for other actors.
+    pub const fn operator(&self) -> Option<&OperatorKey> {
+        match self {
+            Self::Operator(key) | Self::RemoteOperator(OperatorOrigin { key, .. }) => Some(key),
+            Self::Node(_) | Self::Cluster => None,
+        }
+    }
+
+    /// The origin of an operator's call, if it is known.
+    pub const fn origin(&self) -> Option<OperatorOrigin> {
+        match self {
+            Self::RemoteOperator(origin) => Some(*origin),
+            Self::Operator(_) | Self::Node(_) | Self::Cluster => None,
+        }
+    }
 }
 
 /// The founders' agreement and their common configuration.
@@ -88,9 +153,62 @@ pub struct Founder {
 /// A person or a machine that may use the operator API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operator {
-    pub public_key: PublicKey,
+    pub public_key: OperatorKey,
     pub name: String,
     pub role: OperatorRole,
+    /// The only nodes that it may make calls about. Empty for all; only then it may change the cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub nodes: BTreeSet<NodeSelector>,
+    /// Lifetime from `changed_at` on; `None` for one that does not expire.
+    #[serde(rename = "ttl_ms", default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<DurationMillis>,
+    /// Time and log index of the last change; 0 for an operator of the founding.
+    #[serde(rename = "changed_ms", default, skip_serializing_if = "is_default")]
+    pub changed_at: UnixMillis,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub changed_index: LogIndex,
+}
+
+/// The new access of an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutOperator {
+    pub public_key: OperatorKey,
+    pub name: String,
+    pub role: OperatorRole,
+    /// As in [`Operator`].
+    pub nodes: BTreeSet<NodeSelector>,
+    /// Counted from the stamp of the command; `None` for access that does not end.
+    #[serde(rename = "ttl_ms")]
+    pub ttl: Option<DurationMillis>,
+    /// `changed_index` of the operator that is replaced; `None` for a new one. So two admins cannot undo
+    /// each other's changes unknowingly.
+    pub replaces: Option<LogIndex>,
+    pub by: Actor,
+}
+
+/// The consent of a node to a new admin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consent {
+    pub public_key: OperatorKey,
+    /// The name of the new admin.
+    pub name: String,
+    /// The time by the node's clock.
+    #[serde(rename = "given_ms")]
+    pub given_at: UnixMillis,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsentToReset {
+    pub node: NodeId,
+    pub consent: Consent,
+    /// Signature of the node over [`Consent::signed_bytes`], 64 bytes.
+    pub signature: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveOperator {
+    pub public_key: OperatorKey,
+    pub by: Actor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +226,8 @@ pub struct Admit {
     /// At least one, preferred first.
     pub addresses: Vec<SocketAddr>,
     pub version: String,
+    /// The highest feature level that the node supports.
+    pub feature_level: FeatureLevel,
     /// The token that the node proved.
     pub token: TokenId,
     /// The control-plane member that checked the proof.
@@ -133,12 +253,29 @@ pub struct Report {
     /// At least one, preferred first.
     pub addresses: Vec<SocketAddr>,
     pub version: String,
+    /// The highest feature level that the member supports; `None` on a worker.
+    #[serde(default)]
+    pub feature_level: Option<FeatureLevel>,
     /// The configuration version that the member runs.
     #[serde(default)]
     pub config_version: ConfigVersion,
     /// `None` on a worker.
     #[serde(default)]
     pub etcd: Option<EtcdReport>,
+    /// The last checkpoint of the member's replica; `None` on a worker.
+    #[serde(default)]
+    pub checkpoint: Option<Checkpoint>,
+    /// Releases of which the member has every byte.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub releases: BTreeSet<Digest>,
+}
+
+/// The digest of a state at a log index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Checkpoint {
+    pub index: LogIndex,
+    /// The first eight bytes of a SHA-256.
+    pub digest: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,7 +310,154 @@ pub struct RevokeToken {
 pub struct RecordAudit {
     /// The member that observed the event.
     pub by: NodeId,
+    /// The operator that acted; `None` for a rejected peer.
+    #[serde(default)]
+    pub operator: Option<OperatorKey>,
     pub action: String,
     pub subject: String,
     pub outcome: String,
+    /// The address that the operator called from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// True for a call of the operator that was denied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_denial: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseFeatureLevel {
+    pub level: FeatureLevel,
+    pub by: Actor,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyConfig {
+    /// Text of each file by its name, checked by the proposer.
+    pub files: BTreeMap<String, String>,
+    /// Refuse if another version is current; `None` for any.
+    pub base: Option<ConfigVersion>,
+    /// `None` for a version that needs no confirmation.
+    #[serde(rename = "trial_ms")]
+    pub trial: Option<DurationMillis>,
+    /// One line that the operator gives as the reason; may be empty.
+    pub message: String,
+    pub by: Actor,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfirmConfig {
+    pub version: ConfigVersion,
+    pub by: Actor,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndTrial {
+    /// The version on trial.
+    pub version: ConfigVersion,
+}
+
+/// Starts a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartRollout {
+    /// A random number. A repetition with the same one changes nothing.
+    pub nonce: u64,
+    pub disruption: Disruption,
+    pub options: RolloutOptions,
+    /// In the order of the plan. Control-plane nodes come before workers, and the leader is last.
+    pub nodes: Vec<NodeId>,
+    pub by: Actor,
+}
+
+/// An action of an operator on a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlRollout {
+    pub rollout: LogIndex,
+    pub action: RolloutAction,
+    pub by: Actor,
+}
+
+/// The actions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutAction {
+    Pause,
+    /// Continues. Failed nodes stay as they are.
+    Resume,
+    /// Continues, and disrupts failed nodes again.
+    Retry,
+    /// Leaves out a node that has not been disrupted yet, or has failed.
+    Skip {
+        node: NodeId,
+    },
+    /// Disrupts no further node. `force` also frees the slot of nodes that have not returned.
+    Abort {
+        force: bool,
+    },
+}
+
+/// A step of the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepRollout {
+    pub rollout: LogIndex,
+    pub step: RolloutStep,
+}
+
+/// The steps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutStep {
+    /// Gives the slot to a node, whose `musterd` has this instance number.
+    Grant { node: NodeId, instance: u64 },
+    /// There is evidence that the node works. `failure`: why the disruption has not had its effect.
+    Settle {
+        node: NodeId,
+        /// Time at which the node got the slot.
+        #[serde(rename = "granted_ms")]
+        granted_at: UnixMillis,
+        failure: Option<String>,
+    },
+    /// Pauses the rollout.
+    Halt { reason: String },
+}
+
+/// A release of the catalogue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Digest of its manifest: identifies it.
+    pub digest: Digest,
+    pub version: Version,
+    pub architecture: Architecture,
+    /// The highest feature level that its `musterd` supports.
+    pub feature_level: FeatureLevel,
+    /// The oldest version that may be upgraded to it.
+    pub upgrade_from: Version,
+    /// Later versions that may not be upgraded to it.
+    pub blocked: Vec<Version>,
+    /// Bytes of its programs.
+    pub size: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddRelease {
+    pub release: Release,
+    pub by: Actor,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveRelease {
+    /// Resolved by the caller, so that a retry cannot hit a newer release of the same version.
+    pub digest: Digest,
+    pub by: Actor,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnableKubernetes {
+    pub parameters: KubernetesParameters,
+    /// The control-plane node whose file has them.
+    pub by: NodeId,
+}
+
+/// Parameters that the data of Kubernetes depend on. They never change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KubernetesParameters {
+    pub network: ClusterNetwork,
+    pub encryption_key: EncryptionKey,
 }

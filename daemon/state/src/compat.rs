@@ -1,27 +1,46 @@
 //! Encoded samples of what the Raft log and its snapshots hold. See `muster_compat`.
 
 use muster_compat::{check, sample, with_new_fields_msgpack};
+use muster_release::Version;
 use muster_types::etcd::{DataState, EtcdGeneration};
-use muster_types::{DurationMillis, OperatorRole, Role};
+use muster_types::{
+    ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeSelector, OperatorKey, OperatorRole,
+    P256Point, Role,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{decode, encode};
 use crate::command::{
-    Admit, CreateToken, FoundCluster, Founder, Grant, Operator, RecordAudit, Remove, RevokeToken,
+    AddRelease, Admit, ApplyConfig, ConfirmConfig, ConsentToReset, ControlRollout, CreateToken,
+    EndTrial, FoundCluster, Founder, Grant, PutOperator, RaiseFeatureLevel, RecordAudit, Remove,
+    RemoveOperator, RemoveRelease, RevokeToken, RolloutAction, RolloutStep, StartRollout,
+    StepRollout,
 };
 use crate::etcd::{EtcdChange, EtcdReport};
 use crate::fixtures::{
     ADMIN, Replica, START, address, admit, by, create, etcd_id, found, founding_token, grant, id,
-    key, name, report, token_id, verifier,
+    key, name, operator_key, release, report, token_id, verifier,
 };
 use crate::{
-    Actor, ClusterState, Command, Outcome, Refusal, RefusalKind, Report, TimestampedCommand,
+    Actor, Checkpoint, ClusterState, Command, Consent, Operator, Outcome, Refusal, RefusalKind,
+    Release, Report, TimestampedCommand,
 };
 
 /// Fields of the state whose keys are data.
-const MAPS: [&str; 7] =
-    ["operators", "members", "removed", "tokens", "founders", "nodes", "leftover_members"];
+const MAPS: [&str; 11] = [
+    "consents",
+    "files",
+    "operators",
+    "members",
+    "removed",
+    "tokens",
+    "founders",
+    "nodes",
+    "leftover_members",
+    "reported",
+    "diverged",
+];
 
 /// Checks that the sample is what `value` encodes to, and that it decodes to `value`, also with
 /// fields that this version does not know.
@@ -41,13 +60,33 @@ fn etcd_report() -> EtcdReport {
     }
 }
 
+fn full_report(number: u8) -> Report {
+    Report {
+        feature_level: Some(FeatureLevel::FIRST),
+        etcd: Some(etcd_report()),
+        checkpoint: Some(Checkpoint { index: LogIndex(1), digest: u64::from(number / 2) }),
+        ..report(number)
+    }
+}
+
+fn apply_config() -> ApplyConfig {
+    ApplyConfig {
+        files: [("cluster.yaml".to_owned(), "machine: {sysctls: {vm.swappiness: 1}}".to_owned())]
+            .into(),
+        base: Some(ConfigVersion(1)),
+        trial: Some(DurationMillis::from_millis(300_000)),
+        message: "less swapping".to_owned(),
+        by: by(ADMIN),
+    }
+}
+
 /// Every command but [`Command::InstallAuthorities`], whose keys are random.
 fn commands() -> Vec<(&'static str, Command)> {
     let generation = EtcdGeneration::FIRST;
-    let (node, member_id, peer_url) = (id(4), etcd_id(44), "https://10.0.0.4:2380".to_owned());
+    let (node, member_id) = (id(4), etcd_id(44));
+    let raise = RaiseFeatureLevel { level: FeatureLevel(2), by: by(ADMIN) };
     let founders = vec![Founder { public_key: key(1), name: name(1), addresses: vec![address(1)] }];
-    let operator =
-        |n, role: OperatorRole| Operator { public_key: key(n), name: format!("person-{n}"), role };
+    let operator = |n, role| Operator::of_founding(operator_key(n), format!("person-{n}"), role);
     let grant = Grant {
         roles: [Role::ControlPlane, Role::Worker].into(),
         ttl: Some(DurationMillis::from_millis(3_600_000)),
@@ -55,7 +94,12 @@ fn commands() -> Vec<(&'static str, Command)> {
         node_name: Some(name(7)),
         description: "rack 7".to_owned(),
     };
-    vec![
+    let (token, verifier) = (token_id("abcdefgh27"), verifier(2));
+    let create = CreateToken { token, verifier, grant, by: by(ADMIN) };
+    let point = P256Point::from_sec1(&[&[3], &[7; 32][..]].concat()).unwrap();
+    let by_p256 = Actor::Operator(OperatorKey::P256(point));
+    let by_p256 = RevokeToken { token: founding_token(), by: by_p256 };
+    let mut commands = vec![
         (
             "found-cluster",
             Command::FoundCluster(Box::new(FoundCluster {
@@ -70,47 +114,80 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("admit", Command::Admit(Admit { version: "0.1.0".to_owned(), ..admit(7, Role::Worker) })),
         ("remove", Command::Remove(Remove { node, by: Actor::Node(id(1)), force: true })),
-        ("report", Command::Report(Report { etcd: Some(etcd_report()), ..report(1) })),
+        ("report", Command::Report(full_report(1))),
         ("report-of-a-worker", Command::Report(report(7))),
-        (
-            "create-token",
-            Command::CreateToken(CreateToken {
-                token: token_id("abcdefgh27"),
-                verifier: verifier(2),
-                grant,
-                by: by(ADMIN),
-            }),
-        ),
+        ("create-token", Command::CreateToken(create)),
         (
             "revoke-token",
             Command::RevokeToken(RevokeToken { token: founding_token(), by: Actor::Cluster }),
         ),
+        ("revoke-token-by-p256", Command::RevokeToken(by_p256)),
         ("etcd-started", Command::Etcd(EtcdChange::Started { node, generation, member_id })),
-        (
-            "etcd-added",
-            Command::Etcd(EtcdChange::Added {
-                node,
-                generation,
-                member_id,
-                peer_url: peer_url.clone(),
-            }),
-        ),
+        ("etcd-added", Command::Etcd(EtcdChange::Added { node, generation, member_id })),
         ("etcd-promoted", Command::Etcd(EtcdChange::Promoted { node, generation, member_id })),
         ("etcd-removed", Command::Etcd(EtcdChange::Removed { node, generation })),
-        (
-            "etcd-peer-url-changed",
-            Command::Etcd(EtcdChange::PeerUrlChanged { node, generation, peer_url }),
-        ),
         (
             "record-audit",
             Command::RecordAudit(RecordAudit {
                 by: id(1),
-                action: "join".to_owned(),
-                subject: "worker-1".to_owned(),
-                outcome: "refused".to_owned(),
+                operator: Some(operator_key(ADMIN)),
+                action: "etcd-snapshot".to_owned(),
+                subject: "cp-1".to_owned(),
+                outcome: "begun".to_owned(),
+                address: None,
+                is_denial: false,
             }),
         ),
         ("barrier", Command::Barrier),
+        ("raise-feature-level", Command::RaiseFeatureLevel(raise)),
+        ("checkpoint", Command::Checkpoint),
+    ];
+    commands.extend(commands_of_level_two());
+    commands.extend(crate::rollout::samples::commands());
+    commands
+}
+
+fn add_release() -> Command {
+    let release = Release { blocked: vec![Version::new(0, 1, 3)], ..release(2) };
+    Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }))
+}
+
+fn report_with_release() -> Report {
+    let releases = [release(2).digest].into();
+    Report { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
+}
+
+fn commands_of_level_two() -> [(&'static str, Command); 10] {
+    let put = PutOperator {
+        public_key: operator_key(210),
+        name: "bob".to_owned(),
+        role: OperatorRole::Reader,
+        nodes: [NodeSelector::Name(name(1)), NodeSelector::Role(Role::Worker)].into(),
+        ttl: Some(DurationMillis::from_millis(3_600_000)),
+        replaces: Some(LogIndex(7)),
+        by: by(ADMIN),
+    };
+    let consent =
+        Consent { public_key: operator_key(210), name: "bob".to_owned(), given_at: START };
+    let consent = ConsentToReset { node: id(1), consent, signature: vec![7; 64] };
+    let remove_operator = RemoveOperator { public_key: operator_key(210), by: by(ADMIN) };
+    [
+        ("put-operator", Command::PutOperator(put)),
+        ("remove-operator", Command::RemoveOperator(remove_operator)),
+        ("consent-to-reset", Command::ConsentToReset(consent)),
+        ("apply-config", Command::ApplyConfig(Box::new(apply_config()))),
+        (
+            "confirm-config",
+            Command::ConfirmConfig(ConfirmConfig { version: ConfigVersion(3), by: by(ADMIN) }),
+        ),
+        ("end-trial", Command::EndTrial(EndTrial { version: ConfigVersion(3) })),
+        ("enable-kubernetes", crate::fixtures::enable_kubernetes("10.244.0.0/16", 1)),
+        ("add-release", add_release()),
+        (
+            "remove-release",
+            Command::RemoveRelease(RemoveRelease { digest: release(2).digest, by: by(ADMIN) }),
+        ),
+        ("report-with-releases", Command::Report(report_with_release())),
     ]
 }
 
@@ -137,9 +214,22 @@ fn every_command_has_a_sample() {
         Command::Etcd(EtcdChange::Added { .. }) => 8,
         Command::Etcd(EtcdChange::Promoted { .. }) => 9,
         Command::Etcd(EtcdChange::Removed { .. }) => 10,
-        Command::Etcd(EtcdChange::PeerUrlChanged { .. }) => 11,
-        Command::RecordAudit(_) => 12,
-        Command::Barrier => 13,
+        Command::RecordAudit(_) => 11,
+        Command::Barrier => 12,
+        Command::RaiseFeatureLevel(_) => 13,
+        Command::Checkpoint => 14,
+        Command::PutOperator(_) => 15,
+        Command::RemoveOperator(_) => 16,
+        Command::ConsentToReset(_) => 17,
+        Command::ApplyConfig(_) => 18,
+        Command::ConfirmConfig(_) => 19,
+        Command::EndTrial(_) => 20,
+        Command::StartRollout(_) => 21,
+        Command::ControlRollout(_) => 22,
+        Command::StepRollout(_) => 23,
+        Command::AddRelease(_) => 24,
+        Command::RemoveRelease(_) => 25,
+        Command::EnableKubernetes(_) => 26,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -147,7 +237,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..14).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..27).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.
@@ -208,6 +298,10 @@ fn refusals_keep_their_kinds() {
         RefusalKind::Full,
         RefusalKind::NotAllowed,
         RefusalKind::Stale,
+        RefusalKind::Outdated,
+        RefusalKind::NotEnabled,
+        RefusalKind::LastAdmin,
+        RefusalKind::NoSuchOperator,
     ];
     let number = |kind: &RefusalKind| match kind {
         RefusalKind::NotFounded => 0,
@@ -225,11 +319,30 @@ fn refusals_keep_their_kinds() {
         RefusalKind::Full => 12,
         RefusalKind::NotAllowed => 13,
         RefusalKind::Stale => 14,
+        RefusalKind::Outdated => 15,
+        RefusalKind::NotEnabled => 16,
+        RefusalKind::LastAdmin => 17,
+        RefusalKind::NoSuchOperator => 18,
+        RefusalKind::Unknown => 19,
     };
     let numbers: Vec<_> = kinds.iter().map(number).collect();
-    assert_eq!(numbers, (0..15).collect::<Vec<_>>());
-    let bytes = check("state/refusal-kinds.hex", &encode(&kinds.to_vec()));
-    assert_eq!(decode::<Vec<RefusalKind>>(&bytes, "sample").unwrap(), kinds);
+    assert_eq!(numbers, (0..19).collect::<Vec<_>>());
+    // Later kinds have a sample of their own.
+    for (file, kinds) in [("refusal-kinds", &kinds[..17]), ("refusal-kinds-2", &kinds[17..])] {
+        let bytes = check(&format!("state/{file}.hex"), &encode(&kinds.to_vec()));
+        assert_eq!(decode::<Vec<RefusalKind>>(&bytes, "sample").unwrap(), kinds);
+    }
+}
+
+/// A leader may refuse a command for a reason that the proposer does not know.
+#[test]
+fn a_refusal_of_an_unknown_kind_keeps_its_message() {
+    let refusal = Refusal::new(RefusalKind::Stale, "read on");
+    let mut bytes = encode(&Outcome::Refused(refusal.clone()));
+    let at = bytes.windows(5).position(|name| name == b"Stale").unwrap();
+    bytes[at..at + 5].copy_from_slice(b"Newer");
+    let read: Outcome = decode(&bytes, "outcome").unwrap();
+    assert_eq!(read, Outcome::Refused(Refusal { kind: RefusalKind::Unknown, ..refusal }));
 }
 
 /// A state with an entry in each of its collections, by commands.
@@ -241,7 +354,7 @@ fn state() -> ClusterState {
             generation: EtcdGeneration::FIRST,
             member_id: etcd_id(u64::from(number)),
         };
-        replica.done(Command::Report(Report { etcd: Some(etcd_report()), ..report(number) }));
+        replica.done(Command::Report(full_report(number)));
         replica.done(Command::Etcd(change));
     }
     replica.done(create("abcdefgh27", Grant { uses_allowed: Some(2), ..grant(&[Role::Worker]) }));
@@ -254,10 +367,67 @@ fn state() -> ClusterState {
     replica.state
 }
 
+/// The same with an operator that was added.
+fn state_with_operators() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    let report = Report { feature_level: Some(FeatureLevel(2)), ..full_report(1) };
+    replica.done(Command::Report(report));
+    let put = commands().into_iter().find_map(|(_, command)| match command {
+        Command::PutOperator(put) => Some(PutOperator { replaces: None, ..put }),
+        _ => None,
+    });
+    replica.done(Command::PutOperator(put.unwrap()));
+    replica.state
+}
+
 #[test]
 fn a_state_is_read_as_it_was_written() {
     guarded("cluster-state", &state());
+    guarded("cluster-state-operators", &state_with_operators());
+    guarded("cluster-state-with-config", &state_with_config());
+    guarded("cluster-state-with-rollout", &state_with_rollout());
+    guarded("cluster-state-with-release", &state_with_release());
     guarded("cluster-state-empty", &ClusterState::default());
+}
+
+/// A state at feature level 2, with a configuration on trial.
+fn state_with_config() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    replica.done(Command::ApplyConfig(Box::new(apply_config())));
+    replica.state
+}
+
+/// A state with a rollout that has a node in the slot, and one that has ended.
+fn state_with_rollout() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let samples = crate::rollout::samples::commands();
+    let start = |nonce| {
+        samples.iter().find_map(|(_, command)| match command {
+            Command::StartRollout(start) => {
+                Some(Command::StartRollout(Box::new(StartRollout { nonce, ..(**start).clone() })))
+            }
+            _ => None,
+        })
+    };
+    replica.done(start(1).unwrap());
+    let rollout = replica.index;
+    let abort = RolloutAction::Abort { force: false };
+    replica.done(Command::ControlRollout(ControlRollout { rollout, action: abort, by: by(ADMIN) }));
+    replica.done(start(2).unwrap());
+    let grant = RolloutStep::Grant { node: id(1), instance: 5 };
+    replica.done(Command::StepRollout(StepRollout { rollout: replica.index, step: grant }));
+    replica.state
+}
+
+/// A state at feature level 2, with a release that a node holds.
+fn state_with_release() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    replica.done(add_release());
+    replica.done(Command::Report(report_with_release()));
+    replica.state
 }
 
 /// The rest of a state is unchanged by commands of later versions that it skipped; what a state

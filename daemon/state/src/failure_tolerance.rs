@@ -5,20 +5,20 @@ use muster_messages::operator as wire;
 use muster_types::NodeId;
 
 use super::quorum::Voters;
-use super::{ClusterState, RemovalContext};
+use super::{ClusterState, QuorumEvidence};
 
 /// Returns the failure tolerance now, or after the removal of `removed`.
 pub fn failure_tolerance(
     state: &ClusterState,
-    context: &RemovalContext,
+    evidence: &QuorumEvidence,
     removed: Option<&NodeId>,
 ) -> wire::FailureTolerance {
-    let is_up = |node: &NodeId| !context.down.contains(node);
     let stays = |node: &NodeId| Some(node) != removed;
-    let raft = context.raft_voters.iter().filter(|node| stays(node));
-    let raft: Voters<NodeId> = raft.map(|node| (*node, is_up(node))).collect();
+    let raft: Voters<NodeId> =
+        evidence.raft_voters().all().filter(|(node, _)| stays(node)).collect();
     let etcd = state.etcd().voters().all().filter(|(node, _)| stays(node));
-    let etcd: Voters<NodeId> = etcd.map(|(node, up)| (node, up && is_up(&node))).collect();
+    let etcd: Voters<NodeId> =
+        etcd.map(|(node, has_data)| (node, has_data && evidence.etcd_answers(&node))).collect();
     let tolerance =
         if etcd.is_empty() { raft.tolerance() } else { raft.tolerance().min(etcd.tolerance()) };
     let silent = raft.silent().map(|node| state.name_or_id(node)).collect::<Vec<_>>();
@@ -42,7 +42,7 @@ fn warning(control_planes: usize, tolerance: usize, silent: &[String]) -> String
         (0, []) => warnings.push(format!("{nodes}: if one fails, the cluster stops")),
         (0, silent) => {
             let silent = silent.join(", ");
-            warnings.push(format!("{silent} down: if one more fails, the cluster stops"));
+            warnings.push(format!("no answer from {silent}: if one more fails, the cluster stops"));
         }
         (_, _) => {}
     }
@@ -57,6 +57,8 @@ fn warning(control_planes: usize, tolerance: usize, silent: &[String]) -> String
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use muster_pki::identity::node_id;
     use muster_types::PublicKey;
 
@@ -65,13 +67,14 @@ mod tests {
     /// The tolerance and the warning, with this many voters of which some are down.
     fn of(voters: u8, down: u8, removed: Option<u8>) -> (u32, String) {
         let id = |number: u8| node_id(&PublicKey::from_bytes([number; 32]));
-        let context = RemovalContext {
-            raft_voters: (0..voters).map(id).collect(),
-            leader: None,
-            down: (0..down).map(id).collect(),
+        let evidence = QuorumEvidence {
+            leader: id(voters - 1),
+            voters: (0..voters).map(id).collect(),
+            acknowledged: (down..voters).map(id).collect(),
+            etcd_silent: BTreeSet::new(),
         };
         let removed = removed.map(id);
-        let told = failure_tolerance(&ClusterState::default(), &context, removed.as_ref());
+        let told = failure_tolerance(&ClusterState::default(), &evidence, removed.as_ref());
         assert_eq!(told.answering, told.control_planes - u32::from(down));
         (told.tolerance, told.warning)
     }
@@ -96,6 +99,6 @@ mod tests {
             (1, "4 tolerate no more failures than 3: use an odd number".to_owned())
         );
         let (tolerance, warning) = of(3, 1, None);
-        assert!(tolerance == 0 && warning.contains("down: if one more fails"), "{warning}");
+        assert!(tolerance == 0 && warning.contains(": if one more fails"), "{warning}");
     }
 }

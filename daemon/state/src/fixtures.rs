@@ -2,22 +2,27 @@
 
 #![allow(clippy::unwrap_used, reason = "values for tests")]
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_pki::token::{TokenId, Verifier};
-use muster_types::etcd::EtcdMemberId;
+use muster_release::{Architecture, Digest, Version};
+use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer};
 use muster_types::{
-    ClusterId, ConfigVersion, LogIndex, NodeId, NodeName, OperatorRole, PublicKey, Role, UnixMillis,
+    ClusterId, ConfigVersion, FeatureLevel, LogIndex, NodeId, NodeName, OperatorKey, OperatorRole,
+    PublicKey, Role, UnixMillis,
 };
 
 use super::command::{
-    Admit, CreateToken, FoundCluster, Founder, Grant, InstallAuthorities, Operator, Remove,
+    Admit, CreateToken, FoundCluster, Founder, Grant, InstallAuthorities, Remove,
 };
+use super::etcd::EtcdChange;
 use super::{
-    Actor, Authorities, ClusterState, Command, Outcome, Refusal, Report, TimestampedCommand,
+    Actor, Authorities, ClusterState, Command, Operator, Outcome, Refusal, Release, Report,
+    TimestampedCommand,
 };
 
 /// The time of the first command.
@@ -46,6 +51,21 @@ impl Replica {
     pub fn founded(founders: u8) -> Self {
         let mut replica = Self::new();
         assert_eq!(replica.run(Command::FoundCluster(Box::new(found(founders)))), Outcome::Done);
+        replica
+    }
+
+    /// A founded cluster whose etcd runs, with nodes that can carry out rollouts.
+    pub fn with_etcd(founders: u8) -> Self {
+        let mut replica = Self::founded(founders);
+        for number in 1..=founders {
+            replica.done(Command::Etcd(EtcdChange::Started {
+                node: id(number),
+                generation: EtcdGeneration::FIRST,
+                member_id: etcd_id(number.into()),
+            }));
+            let feature_level = Some(FeatureLevel(2));
+            replica.done(Command::Report(Report { feature_level, ..report(number) }));
+        }
         replica
     }
 
@@ -83,6 +103,10 @@ pub fn key(number: u8) -> PublicKey {
     PublicKey::from_bytes([number; 32])
 }
 
+pub fn operator_key(number: u8) -> OperatorKey {
+    key(number).into()
+}
+
 pub fn id(number: u8) -> NodeId {
     super::node_id(&key(number))
 }
@@ -100,12 +124,17 @@ pub const fn etcd_id(number: u64) -> EtcdMemberId {
     EtcdMemberId(number)
 }
 
+/// The peer of a node's etcd member.
+pub fn etcd_peer(number: u8, generation: EtcdGeneration) -> EtcdPeer {
+    EtcdPeer::new(name(number), &id(number), generation)
+}
+
 pub const ADMIN: u8 = 201;
 pub const OPERATOR: u8 = 202;
 pub const READER: u8 = 203;
 
 pub fn by(operator: u8) -> Actor {
-    Actor::Operator(key(operator))
+    Actor::Operator(operator_key(operator))
 }
 
 pub fn token_id(text: &str) -> TokenId {
@@ -120,10 +149,23 @@ pub fn verifier(number: u8) -> Verifier {
     Verifier::from_bytes(&[number; 64]).unwrap()
 }
 
+/// The release 0.`number`.0, without programs.
+pub fn release(number: u8) -> Release {
+    Release {
+        digest: Digest::of(&[number]),
+        version: Version::new(0, number.into(), 0),
+        architecture: Architecture::X86_64,
+        feature_level: FeatureLevel(2),
+        upgrade_from: Version::new(0, 1, 0),
+        blocked: Vec::new(),
+        size: 1 << 20,
+    }
+}
+
 pub fn found(founders: u8) -> FoundCluster {
     let founder = |n| Founder { public_key: key(n), name: name(n), addresses: vec![address(n)] };
     let operator =
-        |n, role: OperatorRole| Operator { public_key: key(n), name: role.to_string(), role };
+        |n, role: OperatorRole| Operator::of_founding(operator_key(n), role.to_string(), role);
     FoundCluster {
         cluster_id: ClusterId::from_bytes([9; 32]),
         cluster_name: "demo".to_owned(),
@@ -147,6 +189,7 @@ pub fn admit(number: u8, role: Role) -> Admit {
         role,
         addresses: vec![address(number)],
         version: "0.1.0".to_owned(),
+        feature_level: FeatureLevel::FIRST,
         token: founding_token(),
         verified_by: id(1),
     }
@@ -161,8 +204,11 @@ pub fn report(number: u8) -> Report {
         node: id(number),
         addresses: vec![address(number)],
         version: "0.1.0".to_owned(),
+        feature_level: None,
         config_version: ConfigVersion::FIRST,
         etcd: None,
+        checkpoint: None,
+        releases: BTreeSet::new(),
     }
 }
 
@@ -204,4 +250,22 @@ static AUTHORITIES: LazyLock<[Authorities; 2]> = LazyLock::new(|| [authorities()
 pub fn install(set: usize, leader: u8) -> Command {
     let authorities = AUTHORITIES[set % 2].clone();
     Command::InstallAuthorities(Box::new(InstallAuthorities { authorities, by: id(leader) }))
+}
+
+/// Enables Kubernetes with this subnet for pods.
+pub fn enable_kubernetes(pods: &str, node: u8) -> Command {
+    let network = muster_types::kubernetes::ClusterNetwork {
+        pods: pods.parse().expect("a subnet"),
+        services: "10.96.0.0/12".parse().expect("a subnet"),
+        dns_domain: "cluster.local".to_owned(),
+        has_bridge: true,
+        has_dns: true,
+        has_proxy: true,
+    };
+    let encryption_key = format!("{}=", "E".repeat(43)).parse().expect("a key");
+    let parameters = crate::command::KubernetesParameters { network, encryption_key };
+    Command::EnableKubernetes(Box::new(crate::command::EnableKubernetes {
+        parameters,
+        by: id(node),
+    }))
 }

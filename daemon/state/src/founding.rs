@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{FoundCluster, Founder};
 use super::members::check_addresses;
-use super::{ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
+use super::{ApplyContext, ClusterState, Member, Operator, Outcome, Refusal, RefusalKind, limits};
 use muster_pki::token::TokenId;
 
 /// The founding record of the cluster; never changes.
@@ -53,8 +53,9 @@ impl ClusterState {
             self.etcd.add_founder(at, &member);
             self.members.insert(member);
         }
-        for operator in &found.operators {
-            self.operators.insert(operator.public_key, operator.clone());
+        for Operator { public_key, name, role, .. } in &found.operators {
+            let operator = Operator::of_founding(*public_key, name.clone(), *role);
+            self.operators.insert(*public_key, operator);
         }
         self.tokens.install_founding(at, found.token.clone(), found.verifier.clone());
         self.birth = Some(Birth {
@@ -78,12 +79,14 @@ fn founding_member(at: ApplyContext, found: &FoundCluster, founder: &Founder) ->
         role: muster_types::Role::ControlPlane,
         addresses: founder.addresses.clone(),
         version: String::new(),
+        feature_level: None,
         config_version: ConfigVersion::NONE,
         token: found.token.clone(),
         verified_by: None,
         admitted_index: at.index,
         admitted_at: at.now,
         etcd: None,
+        releases: BTreeSet::new(),
     }
 }
 

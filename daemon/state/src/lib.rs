@@ -2,49 +2,71 @@
 //! etcd plan and audit log.
 //!
 //! Plain data and one pure, total function, [`ClusterState::apply`]. It reads no clock, draws no
-//! random number, never waits or logs, and does no I/O. The leader stamps its time on each command.
+//! random number, never waits or logs, and does no I/O. The leader stamps the time on each command.
+
+#[cfg(all(feature = "next", not(debug_assertions)))]
+compile_error!("the feature `next` is for tests, and a release build must not have it");
 
 mod admit;
 mod audit;
 mod authorities;
+mod checkpoint;
 pub mod codec;
 pub mod command;
 #[cfg(test)]
 mod compat;
+mod config;
 pub mod etcd;
+mod evidence;
 mod failure_tolerance;
+pub mod feature_level;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod founding;
+mod kubernetes;
 pub mod limits;
 mod members;
+mod operators;
 mod outcome;
 pub mod permissions;
 #[cfg(test)]
 mod properties;
 mod quorum;
+mod releases;
 mod removal;
 mod report;
+mod reset;
+pub mod rollout;
 #[cfg(test)]
 mod tests;
+mod time;
 mod tokens;
 pub mod view;
 
 use std::collections::BTreeMap;
 
 use muster_pki::identity::node_id;
-use muster_types::{ConfigVersion, LogIndex, NodeId, PublicKey, UnixMillis};
+use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-pub use audit::AuditEntry;
+pub use admit::AdmissionEffect;
+pub use audit::{AuditAction, AuditEntry};
 pub use authorities::Authorities;
-pub use command::{Actor, Command, Operator, Report, TimestampedCommand};
+pub use command::{
+    Actor, Checkpoint, Command, Consent, Operator, OperatorOrigin, Release, Report,
+    TimestampedCommand,
+};
+pub use config::{ConfigFiles, Revision, Trial};
 pub use etcd::{EtcdChange, EtcdReport};
+pub use evidence::QuorumEvidence;
 pub use failure_tolerance::failure_tolerance;
 pub use founding::Birth;
 pub use members::{Member, Tombstone};
+pub use operators::OPERATOR_CHANGES;
 pub use outcome::{Outcome, Refusal, RefusalKind};
-pub use removal::{RemovalContext, RemovalPlan, RemovalStep, decide_removal};
+pub use removal::{RemovalPlan, RemovalStep, decide_removal};
+pub use reset::{PendingReset, RESET_WINDOW};
+pub use rollout::Rollout;
 pub use tokens::{Token, TokenStatus};
 
 /// The whole replicated state of a cluster; empty before the cluster is founded.
@@ -56,16 +78,34 @@ pub use tokens::{Token, TokenStatus};
 pub struct ClusterState {
     /// The log index of the last command; `None` before the first.
     applied_index: Option<LogIndex>,
-    /// The latest stamp seen; never decreases.
+    /// The cluster's time as of the last command; see [`time`].
     #[serde(rename = "now_ms")]
     now: UnixMillis,
+    /// The agreed feature level; `None` until every founder has reported.
+    feature_level: Option<FeatureLevel>,
     birth: Option<Birth>,
     authorities: Option<Authorities>,
-    operators: BTreeMap<PublicKey, Operator>,
+    operators: BTreeMap<OperatorKey, Operator>,
+    /// Consents to a new admin.
+    #[serde(skip_serializing_if = "reset::Consents::is_empty")]
+    consents: reset::Consents,
     members: members::Registry,
     tokens: tokens::Tokens,
     etcd: etcd::EtcdPlan,
     audit: audit::AuditLog,
+    checkpoints: checkpoint::Checkpoints,
+    #[serde(skip_serializing_if = "config::ConfigHistory::is_empty")]
+    config: config::ConfigHistory,
+    #[serde(skip_serializing_if = "rollout::Rollouts::is_empty")]
+    rollouts: rollout::Rollouts,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    releases: Vec<Release>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kubernetes: Option<command::KubernetesParameters>,
+    /// The token that was deleted last.
+    #[cfg(feature = "next")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_deleted: Option<muster_pki::token::TokenId>,
 }
 
 /// Log index and cluster time at which a command takes effect.
@@ -85,11 +125,12 @@ impl ClusterState {
             return Outcome::Unchanged;
         }
         self.applied_index = Some(index);
-        self.now = self.now.max(stamped.now);
+        self.set_time(stamped.now);
         let at = ApplyContext { index, now: self.now };
         let draft = self.draft_audit_entry(&stamped.command);
         let outcome = self.dispatch(at, &stamped.command).unwrap_or_else(Outcome::Refused);
         self.push_audit_entry(at, draft, &outcome);
+        self.set_first_feature_level();
         outcome
     }
 
@@ -97,6 +138,7 @@ impl ClusterState {
         if self.birth.is_none() && !matches!(command, Command::FoundCluster(_)) {
             return Err(not_founded());
         }
+        self.check_feature_level(command.feature_level())?;
         match command {
             Command::FoundCluster(found) => self.found_cluster(at, found),
             Command::InstallAuthorities(install) => {
@@ -110,6 +152,22 @@ impl ClusterState {
             Command::Etcd(change) => self.change_etcd(at, change),
             Command::RecordAudit(record) => self.record_audit(at, record),
             Command::Barrier => Ok(Outcome::Unchanged),
+            Command::RaiseFeatureLevel(raise) => self.raise_feature_level(raise),
+            Command::Checkpoint => Ok(self.take_checkpoint(at)),
+            Command::PutOperator(put) => self.put_operator(at, put),
+            Command::RemoveOperator(remove) => self.remove_operator(remove),
+            Command::ConsentToReset(consent) => self.consent_to_reset(at, consent),
+            Command::ApplyConfig(apply) => self.apply_config(at, apply),
+            Command::ConfirmConfig(confirm) => self.confirm_config(confirm),
+            Command::EndTrial(end) => Ok(self.end_trial(at, end)),
+            Command::StartRollout(start) => self.start_rollout(at, start),
+            Command::ControlRollout(control) => self.control_rollout(at, control),
+            Command::StepRollout(step) => self.step_rollout(at, step),
+            Command::AddRelease(add) => self.add_release(add),
+            Command::RemoveRelease(remove) => self.remove_release(remove),
+            Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
+            #[cfg(feature = "next")]
+            Command::DeleteToken(delete) => self.delete_token(delete),
         }
     }
 
@@ -126,21 +184,6 @@ impl ClusterState {
     /// The founding record; `None` before the cluster is founded.
     pub fn birth(&self) -> Option<&Birth> {
         self.birth.as_ref()
-    }
-
-    /// The version of the configuration in force.
-    pub fn config_version(&self) -> ConfigVersion {
-        if self.birth.is_some() { ConfigVersion::FIRST } else { ConfigVersion::NONE }
-    }
-
-    /// Every operator.
-    pub fn operators(&self) -> impl Iterator<Item = &Operator> {
-        self.operators.values()
-    }
-
-    /// The operator with this key.
-    pub fn operator(&self, key: &PublicKey) -> Option<&Operator> {
-        self.operators.get(key)
     }
 
     /// The control-plane member with this id; refuses any other node.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 pub use muster_types::limits::{
     MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_DESCRIPTION, MAX_FOUNDERS, MAX_NAME, MAX_OPERATORS,
-    MAX_URL, MAX_VERSION,
+    MAX_VERSION,
 };
 
 /// Members at one time.
@@ -15,15 +15,52 @@ pub const MAX_MEMBERS: usize = 10_000;
 pub const MAX_IDENTITIES: usize = 100_000;
 /// Tokens at one time; beyond it, the oldest token that is no longer valid is evicted.
 pub const MAX_TOKENS: usize = 4096;
+/// Operators at one time. Those of the founding are [`MAX_OPERATORS`] at most.
+pub const MAX_OPERATORS_IN_ALL: usize = 256;
+/// Names and roles of nodes that one operator is limited to.
+pub const MAX_OPERATOR_NODES: usize = 64;
 /// Uses that one token may be given.
 pub const MAX_TOKEN_USES: u32 = 1_000_000;
-/// The longest ttl of a token with an expiry: ten years.
-pub const MAX_TOKEN_TTL: Duration = Duration::from_hours(10 * 365 * 24);
-/// Audit entries kept.
-pub const MAX_AUDIT_ENTRIES: usize = 2_000;
+/// The longest ttl of a token or of an operator with an expiry: ten years.
+pub const MAX_TTL: Duration = Duration::from_hours(10 * 365 * 24);
+/// Audit entries kept about operators' actions.
+pub const MAX_AUDIT_OPERATORS: usize = 2_000;
+/// Audit entries kept about changes by members and by the cluster itself.
+pub const MAX_AUDIT_NODES: usize = 1_000;
+/// Audit entries kept about rejected peers and refused joins.
+pub const MAX_AUDIT_REJECTIONS: usize = 500;
+/// Audit entries kept about operators' denied calls.
+pub const MAX_AUDIT_DENIALS: usize = 500;
+/// Audit entries kept in all.
+pub const MAX_AUDIT_ENTRIES: usize =
+    MAX_AUDIT_OPERATORS + MAX_AUDIT_NODES + MAX_AUDIT_REJECTIONS + MAX_AUDIT_DENIALS;
 /// Bytes of an audit entry's actor, action or subject.
 pub const MAX_AUDIT_TEXT: usize = 128;
 /// Bytes of an audit entry's outcome.
 pub const MAX_AUDIT_OUTCOME: usize = 512;
+/// Versions of the configuration that are kept.
+pub const MAX_REVISIONS: usize = 1_000;
+/// Bytes of all versions that are kept.
+pub const MAX_REVISION_BYTES: usize = 4 << 20;
+/// Bytes of one version.
+pub const MAX_CONFIG: usize = 512 << 10;
+/// The shortest and the longest trial of a configuration.
+pub const MIN_TRIAL: Duration = Duration::from_secs(10);
+pub const MAX_TRIAL: Duration = Duration::from_hours(24);
+/// Releases of the catalogue. Each node keeps all of them.
+pub const MAX_RELEASES: usize = 4;
+/// Versions that one release blocks, as in its manifest.
+pub const MAX_BLOCKED: usize = 64;
 /// Removed nodes listed in the view of the cluster, the latest first.
 pub const MAX_VIEW_REMOVED: usize = 1024;
+/// Rollouts that are kept after their end, and the nodes in all of them.
+pub const MAX_ROLLOUTS: usize = 20;
+pub const MAX_ROLLOUT_NODES: usize = 20_000;
+/// The longest time that a rollout waits for one node.
+pub const MAX_ROLLOUT_TIME: Duration = Duration::from_hours(24);
+/// Maintenance windows of a rollout, and checks of the operator.
+pub const MAX_ROLLOUT_CONDITIONS: usize = 8;
+/// Bytes of each.
+pub const MAX_ROLLOUT_CONDITION: usize = 512;
+/// Characters of the reason for a pause or a failure.
+pub const MAX_ROLLOUT_REASON: usize = 512;

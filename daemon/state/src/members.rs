@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_types::{ConfigVersion, LogIndex, NodeId, NodeName, PublicKey, Role, UnixMillis};
+use muster_types::{
+    ConfigVersion, FeatureLevel, LogIndex, NodeId, NodeName, PublicKey, Role, UnixMillis,
+};
 use serde::{Deserialize, Serialize};
 
 use super::etcd::report::EtcdReport;
 use super::{ApplyContext, ClusterState, Refusal, RefusalKind, limits};
 use muster_pki::token::TokenId;
+use muster_release::Digest;
 
 /// A node admitted to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +26,9 @@ pub struct Member {
     /// The Muster version of its last report; empty until a founder has reported.
     #[serde(default)]
     pub version: String,
+    /// The highest feature level that it supports; `None` on a worker, and until a founder has reported.
+    #[serde(default)]
+    pub feature_level: Option<FeatureLevel>,
     /// The configuration version that it runs.
     #[serde(default)]
     pub config_version: ConfigVersion,
@@ -38,6 +44,9 @@ pub struct Member {
     /// Its last report about its etcd; `None` on a worker, and before the first report.
     #[serde(default)]
     pub etcd: Option<EtcdReport>,
+    /// Releases of which it has every byte, by its last report.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub releases: BTreeSet<Digest>,
 }
 
 impl Member {

@@ -75,4 +75,15 @@ pub enum RefusalKind {
     NotAllowed,
     /// The etcd plan has changed since this was decided.
     Stale,
+    /// The node's version is too old for the cluster. Waiting does not help.
+    Outdated,
+    /// The cluster does not use, or cannot use, the feature level that this needs.
+    NotEnabled,
+    /// No admin would be left that can manage operators.
+    LastAdmin,
+    /// No operator has this name.
+    NoSuchOperator,
+    /// A kind of a later version. Only the message says more.
+    #[serde(other)]
+    Unknown,
 }

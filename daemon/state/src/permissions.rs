@@ -1,14 +1,15 @@
-//! The check that an operator's role allows a call ([`ClusterState::authorize`]).
+//! The check that an operator may make a call ([`ClusterState::authorize`]).
 //!
-//! The roles of each call are the option `access` in
-//! proto/messages/proto/muster/operator/v1/operator.proto. The check runs before each call
-//! (daemon/src/api/operator/mod.rs), again on a node that answers a forwarded call
+//! The roles and the scope of each call are the options `access` and `scope` in
+//! proto/messages/proto/muster/operator/v1/operator.proto. The check runs before each call and while a
+//! stream is open (daemon/src/api/operator/access.rs), again on a node that answers a forwarded call
 //! (daemon/src/api/node/mod.rs), and once more when an operator's command is applied.
 
 use muster_messages::OperatorMethod;
-use muster_types::{OperatorRole, PublicKey};
+use muster_messages::operator::Scope;
+use muster_types::{NodeId, OperatorKey, OperatorRole, UnixMillis};
 
-use super::{Actor, ClusterState, Refusal, RefusalKind};
+use super::{Actor, ClusterState, Operator, Refusal, RefusalKind};
 
 /// Returns true if an operator of this role may make this call.
 pub fn allowed(role: OperatorRole, call: OperatorMethod) -> bool {
@@ -18,10 +19,27 @@ pub fn allowed(role: OperatorRole, call: OperatorMethod) -> bool {
 /// A call that the caller may not make.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorizationError {
-    #[error("{key} is not an operator of this cluster; operators come from node.yaml")]
-    UnknownOperator { key: PublicKey },
+    #[error(
+        "{key} is not an operator of this cluster; an admin adds it with `musterctl operator add`"
+    )]
+    UnknownOperator { key: OperatorKey },
+    #[error(
+        "the access of operator {name} has expired; an admin extends it with `musterctl operator change \
+         {name} --expires DURATION`"
+    )]
+    Expired { name: String },
     #[error("operator {name} has the role {role}, which may not call {}; ask an admin", .call.as_str())]
     RoleForbids { name: String, role: OperatorRole, call: OperatorMethod },
+    #[error(
+        "operator {name} is limited to {nodes}, and {} is about the whole cluster; ask an admin",
+        .call.as_str()
+    )]
+    ClusterForbidden { name: String, nodes: String, call: OperatorMethod },
+    #[error(
+        "operator {name} is limited to {nodes} and may not call {} about another node; ask an admin",
+        .call.as_str()
+    )]
+    NodeForbidden { name: String, nodes: String, call: OperatorMethod },
 }
 
 impl From<AuthorizationError> for Refusal {
@@ -31,26 +49,51 @@ impl From<AuthorizationError> for Refusal {
 }
 
 impl ClusterState {
-    /// Checks that the key is an operator's whose role allows the call.
+    /// Checks that the key is an operator's that may make the call at this time. `node`: the node that a
+    /// call of [`Scope::Node`] is about; `None` for an unknown one.
     pub fn authorize(
         &self,
-        key: &PublicKey,
+        key: &OperatorKey,
         call: OperatorMethod,
-    ) -> Result<(), AuthorizationError> {
+        node: Option<&NodeId>,
+        now: UnixMillis,
+    ) -> Result<&Operator, AuthorizationError> {
         let operator =
             self.operator(key).ok_or(AuthorizationError::UnknownOperator { key: *key })?;
-        if allowed(operator.role, call) {
-            return Ok(());
+        let name = || operator.name.clone();
+        if operator.is_expired(now) {
+            return Err(AuthorizationError::Expired { name: name() });
         }
-        let (name, role) = (operator.name.clone(), operator.role);
-        Err(AuthorizationError::RoleForbids { name, role, call })
+        if !allowed(operator.role, call) {
+            let role = operator.role;
+            return Err(AuthorizationError::RoleForbids { name: name(), role, call });
+        }
+        let nodes = || {
+            let nodes: Vec<_> = operator.nodes.iter().map(ToString::to_string).collect();
+            nodes.join(", ")
+        };
+        let is_own = || {
+            let node = node.and_then(|node| self.member(node));
+            node.is_some_and(|node| operator.may_call_about(node))
+        };
+        match call.scope() {
+            _ if !operator.is_limited() => Ok(operator),
+            Scope::Read => Ok(operator),
+            Scope::Node if is_own() => Ok(operator),
+            Scope::Node => {
+                Err(AuthorizationError::NodeForbidden { name: name(), nodes: nodes(), call })
+            }
+            Scope::Cluster | Scope::Unspecified => {
+                Err(AuthorizationError::ClusterForbidden { name: name(), nodes: nodes(), call })
+            }
+        }
     }
 
     /// Checks the author of a command. Members and the cluster's controllers need no role.
     pub(super) fn authorize_actor(&self, by: &Actor, call: OperatorMethod) -> Result<(), Refusal> {
-        match by {
-            Actor::Operator(key) => Ok(self.authorize(key, call)?),
-            Actor::Node(_) | Actor::Cluster => Ok(()),
+        match by.operator() {
+            Some(key) => Ok(self.authorize(key, call, None, self.now()).map(drop)?),
+            None => Ok(()),
         }
     }
 }
@@ -93,6 +136,10 @@ mod tests {
             OperatorMethod::CreateToken,
             OperatorMethod::RevokeToken,
             OperatorMethod::EtcdClientConfig,
+            OperatorMethod::Kubeconfig,
+            OperatorMethod::AddOperator,
+            OperatorMethod::ChangeOperator,
+            OperatorMethod::RemoveOperator,
         ] {
             for role in &ROLES[1..] {
                 assert!(!allowed(*role, call), "{role} {}", call.as_str());
@@ -103,13 +150,19 @@ mod tests {
     const GUIDE: &str = "../../docs/guide/cli.md";
     const REGENERATE: &str = "MUSTER_BLESS=1 cargo test --workspace --lib permissions";
 
-    /// The table of calls and roles in the guide.
+    /// The table of calls, roles and scopes in the guide.
     fn table() -> String {
-        let mut text =
-            "| call | admin | operator | reader | backup |\n|---|---|---|---|---|\n".to_owned();
+        let mut text = "| call | admin | operator | reader | backup | limited to nodes |\n\
+                        |---|---|---|---|---|---|\n"
+            .to_owned();
         for call in OperatorMethod::ALL {
             let marks = ROLES.map(|role| if allowed(role, *call) { "yes" } else { "" });
-            let row = format!("| `{}` | {} |\n", call.as_str(), marks.join(" | "));
+            let limited = match call.scope() {
+                Scope::Read => "yes",
+                Scope::Node => "its nodes",
+                Scope::Cluster | Scope::Unspecified => "",
+            };
+            let row = format!("| `{}` | {} | {limited} |\n", call.as_str(), marks.join(" | "));
             text.push_str(&row);
         }
         text

@@ -3,13 +3,21 @@
 use std::collections::BTreeSet;
 
 use muster_types::etcd::{DataState, EtcdGeneration};
-use muster_types::{DurationMillis, LogIndex, Role, UnixMillis};
+use muster_types::{
+    ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeSelector, OperatorRole, Role,
+    UnixMillis,
+};
 use proptest::prelude::*;
 
-use super::command::{Grant, RecordAudit, Remove, RevokeToken};
+use super::command::{
+    AddRelease, ApplyConfig, ConfirmConfig, ControlRollout, EndTrial, Grant, PutOperator,
+    RaiseFeatureLevel, RecordAudit, Remove, RemoveOperator, RemoveRelease, RevokeToken,
+    RolloutAction, RolloutStep, StartRollout, StepRollout,
+};
 use super::etcd::{EtcdChange, EtcdMemberPhase, EtcdReport};
 use super::fixtures::*;
-use super::{Actor, ClusterState, Command, Outcome, TimestampedCommand};
+use super::rollout::{Disruption, RolloutOptions};
+use super::{Actor, Checkpoint, ClusterState, Command, Operator, Outcome, TimestampedCommand};
 
 /// A small domain, so that commands interact: nodes and names 1 to 9, four tokens.
 const TOKENS: [&str; 4] = ["foundingaa", "workeraaaa", "limitedaaa", "unknownaaa"];
@@ -42,8 +50,13 @@ fn any_report() -> impl Strategy<Value = Command> {
     let data =
         prop_oneof![Just(DataState::Absent), Just(DataState::Present), Just(DataState::Lost)];
     let etcd = proptest::option::of(((0..3_u32).prop_map(EtcdGeneration), data));
-    (1..9_u8, 0..40_u8, etcd).prop_map(|(n, last, etcd)| {
+    let level = proptest::option::of((1..4_u8).prop_map(FeatureLevel));
+    let checkpoint = proptest::option::of((0..4_u64, 0..3_u64));
+    (1..9_u8, 0..40_u8, etcd, level, checkpoint).prop_map(|(n, last, etcd, level, checkpoint)| {
         let mut report = report(n);
+        report.feature_level = level;
+        report.checkpoint =
+            checkpoint.map(|(index, digest)| Checkpoint { index: LogIndex(index), digest });
         report.addresses = if last == 0 { vec![] } else { vec![address(last)] };
         report.etcd = etcd.map(|(generation, data)| EtcdReport {
             generation,
@@ -78,15 +91,13 @@ fn any_token() -> impl Strategy<Value = Command> {
 
 fn any_etcd() -> impl Strategy<Value = Command> {
     let member = 1..6_u64;
-    (0..5_u8, 1..9_u8, 0..3_u32, member).prop_map(|(kind, n, generation, member)| {
+    (0..4_u8, 1..9_u8, 0..3_u32, member).prop_map(|(kind, n, generation, member)| {
         let (node, generation, member_id) = (id(n), EtcdGeneration(generation), etcd_id(member));
-        let peer_url = format!("https://10.0.0.{member}:2380");
         Command::Etcd(match kind {
             0 => EtcdChange::Started { node, generation, member_id },
-            1 => EtcdChange::Added { node, generation, member_id, peer_url },
+            1 => EtcdChange::Added { node, generation, member_id },
             2 => EtcdChange::Promoted { node, generation, member_id },
-            3 => EtcdChange::Removed { node, generation },
-            _ => EtcdChange::PeerUrlChanged { node, generation, peer_url },
+            _ => EtcdChange::Removed { node, generation },
         })
     })
 }
@@ -97,9 +108,124 @@ fn any_other() -> impl Strategy<Value = Command> {
         (0..2_usize, 1..9_u8).prop_map(|(set, n)| install(set, n)),
         (1..9_u8, ".{0,200}").prop_map(|(n, text)| {
             let (subject, outcome) = (text.clone(), text.clone());
-            Command::RecordAudit(RecordAudit { by: id(n), action: text, subject, outcome })
+            let operator = (n % 2 == 0).then(|| operator_key(ADMIN));
+            Command::RecordAudit(RecordAudit {
+                by: id(n),
+                operator,
+                action: text,
+                subject,
+                outcome,
+                address: None,
+                is_denial: false,
+            })
+        }),
+        (1..4_u8, any_actor()).prop_map(|(level, by)| {
+            Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FeatureLevel(level), by })
+        }),
+        Just(Command::Checkpoint),
+        any_operator(),
+        any_config(),
+        any_rollout(),
+        any_release(),
+    ]
+}
+
+fn any_rollout() -> impl Strategy<Value = Command> {
+    let options =
+        (1..3_u32, proptest::option::of(1..3_u32)).prop_map(|(max_unavailable, canaries)| {
+            let (settle, deadline) =
+                (DurationMillis::from_millis(1), DurationMillis::from_millis(50));
+            RolloutOptions {
+                settle,
+                deadline,
+                max_unavailable,
+                canaries,
+                allow_outage: false,
+                windows: Vec::new(),
+                checks: Vec::new(),
+            }
+        });
+    let nodes = proptest::collection::vec((1..9_u8).prop_map(id), 1..4);
+    let start = (0..9_u64, options, nodes, any_actor()).prop_map(|(nonce, options, nodes, by)| {
+        let disruption = Disruption::RestartNode;
+        Command::StartRollout(Box::new(StartRollout { nonce, disruption, options, nodes, by }))
+    });
+    // The id is the log index of the start.
+    let change = (0..60_u64, 0..9_u8, 1..9_u8, any_actor()).prop_map(|(rollout, kind, n, by)| {
+        let (rollout, node) = (LogIndex(rollout), id(n));
+        let action = match kind {
+            0 => RolloutAction::Pause,
+            1 => RolloutAction::Resume,
+            2 => RolloutAction::Retry,
+            3 => RolloutAction::Skip { node },
+            4 => RolloutAction::Abort { force: n % 2 == 0 },
+            _ => {
+                let granted_at = after_start(i64::from(n));
+                let step = match kind {
+                    5 => RolloutStep::Settle { node, granted_at, failure: None },
+                    6 => RolloutStep::Settle { node, granted_at, failure: Some("text".to_owned()) },
+                    7 => RolloutStep::Halt { reason: "text".to_owned() },
+                    _ => RolloutStep::Grant { node, instance: n.into() },
+                };
+                return Command::StepRollout(StepRollout { rollout, step });
+            }
+        };
+        Command::ControlRollout(ControlRollout { rollout, action, by })
+    });
+    prop_oneof![1 => start, 6 => change]
+}
+
+fn any_release() -> impl Strategy<Value = Command> {
+    (0..7_u8, any::<bool>(), any_actor()).prop_map(|(number, is_removal, by)| {
+        let release = release(number);
+        if is_removal {
+            Command::RemoveRelease(RemoveRelease { digest: release.digest, by })
+        } else {
+            Command::AddRelease(Box::new(AddRelease { release, by }))
+        }
+    })
+}
+
+fn any_config() -> impl Strategy<Value = Command> {
+    let trial = proptest::option::of((9_999..10_050_u64).prop_map(DurationMillis::from_millis));
+    let base = proptest::option::of((0..5_u64).prop_map(ConfigVersion));
+    let apply = ("[ab]", base, trial, any_actor()).prop_map(|(text, base, trial, by)| {
+        let files = [(text.clone(), text)].into();
+        Command::ApplyConfig(Box::new(ApplyConfig {
+            files,
+            base,
+            trial,
+            message: String::new(),
+            by,
+        }))
+    });
+    prop_oneof![
+        2 => apply,
+        1 => (0..5_u64, any_actor()).prop_map(|(version, by)| {
+            Command::ConfirmConfig(ConfirmConfig { version: ConfigVersion(version), by })
+        }),
+        1 => (0..5_u64).prop_map(|version| {
+            Command::EndTrial(EndTrial { version: ConfigVersion(version) })
         }),
     ]
+}
+
+fn any_operator() -> impl Strategy<Value = Command> {
+    let role = prop_oneof![Just(OperatorRole::Admin), Just(OperatorRole::Reader)];
+    let key = prop_oneof![Just(ADMIN), Just(READER), 1..4_u8].prop_map(operator_key);
+    let nodes = proptest::collection::btree_set(any_role().prop_map(NodeSelector::Role), 0..2);
+    let ttl = proptest::option::of((0..50_u64).prop_map(DurationMillis::from_millis));
+    let replaces = proptest::option::of((0..8_u64).prop_map(LogIndex));
+    (key, 0..4_u8, role, nodes, (ttl, replaces), any_actor()).prop_map(
+        |(public_key, named, role, nodes, (ttl, replaces), by)| {
+            if named == 0 {
+                return Command::RemoveOperator(RemoveOperator { public_key, by });
+            }
+            let name = format!("person-{named}");
+            let put = PutOperator { public_key, name, role, nodes, ttl, replaces, by };
+            Command::PutOperator(put)
+        },
+    )
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
@@ -111,7 +237,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         4 => any_report(),
         3 => any_token(),
         6 => any_etcd(),
-        1 => any_other(),
+        2 => any_other(),
     ]
 }
 
@@ -139,6 +265,8 @@ fn comparable(state: &ClusterState) -> ClusterState {
     comparable.applied_index = None;
     comparable.now = UnixMillis::default();
     comparable.audit = super::audit::AuditLog::default();
+    // A checkpoint has the index of its command.
+    comparable.checkpoints.own = None;
     comparable
 }
 
@@ -156,7 +284,14 @@ fn check(state: &ClusterState) -> Result<(), TestCaseError> {
         prop_assert!(token.uses <= allowed, "token {} is overspent", id);
     }
     check_etcd(state)?;
+    let disrupted = state.rollout().into_iter().flat_map(|rollout| rollout.disrupted());
+    let disrupted = disrupted.filter(|node| state.control_plane_ids().contains(&node.node));
+    prop_assert!(disrupted.count() <= 1, "one control-plane node is disrupted at a time");
     if state.birth().is_some() {
+        let permanent = |o: &Operator| {
+            o.role == OperatorRole::Admin && o.expires_at().is_none() && !o.is_limited()
+        };
+        prop_assert!(state.operators().any(permanent), "an admin remains");
         prop_assert!(!state.control_plane_ids().is_empty(), "a control plane remains");
     }
     let indices: Vec<_> = state.audit().map(|entry| entry.index).collect();
@@ -194,6 +329,7 @@ fn check_progress(before: &ClusterState, after: &ClusterState) -> Result<(), Tes
         prop_assert_eq!(before.birth(), after.birth(), "the birth never changes");
         prop_assert_eq!(before.etcd().founders(), after.etcd().founders());
     }
+    prop_assert!(after.feature_level() >= before.feature_level(), "the level never falls");
     if before.authorities().is_some() {
         prop_assert_eq!(before.authorities(), after.authorities());
     }
@@ -205,6 +341,7 @@ fn check_progress(before: &ClusterState, after: &ClusterState) -> Result<(), Tes
         let uses = after.token(id).map_or(u32::MAX, |t| t.uses);
         prop_assert!(uses >= token.uses, "a use is not given back");
     }
+    prop_assert!(after.config_version() >= before.config_version(), "versions only grow");
     for (node, record) in before.etcd().nodes() {
         let generation = after.etcd().node(node).map_or(EtcdGeneration(u32::MAX), |r| r.generation);
         prop_assert!(generation >= record.generation, "generations never go back");
@@ -289,6 +426,6 @@ proptest! {
         let predicted = state.check_admit(admit, after_start(100));
         let stamped = TimestampedCommand { now: after_start(100), command: admission.clone() };
         let outcome = state.apply(LogIndex(state.index().0 + 1), &stamped).into_result();
-        prop_assert_eq!(predicted, outcome.map(|_| ()));
+        prop_assert_eq!(predicted.map(|_| ()), outcome.map(|_| ()));
     }
 }

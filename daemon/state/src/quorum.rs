@@ -60,6 +60,16 @@ impl<K: Ord + Copy> Voters<K> {
         self
     }
 
+    /// Returns whether a majority of all voters answers without this one, which stays a voter.
+    pub(crate) fn has_quorum_without(&self, voter: &K) -> bool {
+        self.answering_without(voter) > self.len() / 2
+    }
+
+    /// The number of answering voters, apart from this one.
+    pub(crate) fn answering_without(&self, voter: &K) -> usize {
+        self.answers.iter().filter(|(other, answers)| *other != voter && **answers).count()
+    }
+
     /// Returns whether the others have a quorum of their own once this voter is removed. A node
     /// that does not vote can always be spared.
     pub(crate) fn can_spare(self, voter: &K) -> bool {
@@ -92,5 +102,15 @@ mod tests {
         assert!(!voters(2, 1).can_spare(&0), "one of the two that remain is silent");
         assert!(voters(2, 1).can_spare(&2), "the silent one itself");
         assert!(voters(0, 1).can_spare(&7), "it does not vote");
+    }
+
+    #[test]
+    fn a_voter_that_is_away_for_a_moment_still_counts() {
+        for (answering, silent, expected) in
+            [(1, 0, false), (2, 0, false), (3, 0, true), (2, 1, false), (4, 0, true), (4, 1, true)]
+        {
+            let found = voters(answering, silent).has_quorum_without(&0);
+            assert_eq!(found, expected, "{answering} {silent}");
+        }
     }
 }

@@ -1,33 +1,25 @@
 //! Removal: the permanent end of a membership. [`decide_removal`] is the one decision: may this node
-//! go, in what order, or why not.
+//! go, in what order, at what cost, or why not.
 //!
 //! It checks, in this order: the author's role; the node is or was a member; another control-plane
-//! node remains; etcd keeps a quorum (unless forced); Raft's remaining voters have one.
+//! node remains; a majority of Raft's remaining voters answers; a majority of etcd's does. Only the
+//! last check can be forced, and not if that would end an etcd that could go on.
 //!
-//! It performs nothing: the node that an operator asked (daemon/src/api/operator/nodes.rs) and Raft's
-//! leader (daemon/src/raft/membership.rs) perform their steps of the plan, and
+//! It performs nothing: the node that an operator asked (daemon/src/api/operator/removal.rs) and
+//! Raft's leader (daemon/src/raft/membership.rs) perform their steps of the plan, and
 //! [`ClusterState::apply`] the last one.
 
-use muster_messages::OperatorMethod;
-use std::collections::BTreeSet;
+mod etcd_quorum;
+mod refusal;
 
+use muster_messages::OperatorMethod;
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 
 use super::command::Remove;
-use super::quorum::Voters;
-use super::{ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind};
-
-/// Facts for a removal that are not in the replicated state, as one node knows them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RemovalContext {
-    /// Raft's voters; those of both sets while a change is half done.
-    pub raft_voters: BTreeSet<NodeId>,
-    /// Raft's leader, if known.
-    pub leader: Option<NodeId>,
-    /// Nodes that gossip reports as down. A node that is suspected or unknown counts as up.
-    pub down: BTreeSet<NodeId>,
-}
+use super::{ApplyContext, ClusterState, Outcome, QuorumEvidence, Refusal, RefusalKind};
+use etcd_quorum::EtcdQuorum;
+use refusal::{OR_REMOVE, at_risk, no_majority};
 
 /// The steps of an allowed removal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,13 +28,15 @@ pub struct RemovalPlan {
     pub name: NodeName,
     /// In this order. [`RemovalStep::Commit`] is the last one.
     pub steps: Vec<RemovalStep>,
+    /// The cost of a removal that needs force. `None` for any other.
+    pub loss: Option<String>,
 }
 
 /// One step of a removal. Each may be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemovalStep {
     /// Remove the node's member from etcd while it still answers: with two members left, etcd needs
-    /// its vote for that. The member of a node that is down is removed later, by the etcd plan.
+    /// its vote for that. The member of a silent node is removed later, by the etcd plan.
     RemoveEtcdMember { member_id: EtcdMemberId },
     /// Elect another leader. If a leader removes its own vote and dies before the others have the
     /// change, a two-voter group can elect no leader.
@@ -56,57 +50,68 @@ pub enum RemovalStep {
 }
 
 /// Decides if a node may be removed now, and in what order. Removing a removed node again is
-/// allowed. Only the check of etcd can be forced: etcd can be restored from a snapshot, while Raft
-/// could not even commit the change.
+/// allowed.
 pub fn decide_removal(
     state: &ClusterState,
-    context: &RemovalContext,
+    evidence: &QuorumEvidence,
     remove: &Remove,
 ) -> Result<RemovalPlan, Refusal> {
-    let name = state.check_removal(remove)?;
-    check_raft_voters(state, context, &remove.node)?;
-    let node = remove.node;
-    let plan = state.etcd().node(&node).filter(|_| !context.down.contains(&node));
+    let (node, name) = (remove.node, state.check_membership(remove)?);
+    check_raft_voters(state, evidence, &node)?;
+    let loss = check_etcd(state, evidence, remove, &name)?;
+    let plan = state.etcd().node(&node).filter(|_| evidence.answers(&node));
     let etcd = plan.and_then(|plan| plan.phase.member_id());
-    let votes = context.raft_voters.contains(&node);
-    let leads = votes && context.leader == Some(node);
+    let votes = evidence.voters.contains(&node);
+    let leads = votes && evidence.leader == node;
     let steps = [
         etcd.map(|member_id| RemovalStep::RemoveEtcdMember { member_id }),
         leads.then_some(RemovalStep::HandOverLeadership),
         votes.then_some(RemovalStep::RemoveRaftVoter),
         Some(RemovalStep::Commit),
     ];
-    Ok(RemovalPlan { node, name, steps: steps.into_iter().flatten().collect() })
+    Ok(RemovalPlan { node, name, steps: steps.into_iter().flatten().collect(), loss })
 }
 
 /// Refuses a removal after which no majority of Raft's voters would answer: they could not commit
-/// it.
+/// it, and elect no leader until others return.
 fn check_raft_voters(
     state: &ClusterState,
-    context: &RemovalContext,
+    evidence: &QuorumEvidence,
     node: &NodeId,
 ) -> Result<(), Refusal> {
-    let voters = context.raft_voters.iter().map(|voter| (*voter, !context.down.contains(voter)));
-    let voters: Voters<NodeId> = voters.collect();
+    let voters = evidence.raft_voters();
     if voters.clone().can_spare(node) {
         return Ok(());
     }
     let (name, rest) = (state.name_or_id(node), voters.without(node));
-    let refusal = |message: String| Err(Refusal::new(RefusalKind::QuorumAtRisk, message));
     if rest.is_empty() {
-        return refusal(format!(
+        return Err(at_risk(format!(
             "{name} is the only voter of Raft; wait until `musterctl members` shows another one, \
              then try again"
-        ));
+        )));
     }
-    let down: Vec<_> = rest.silent().map(|voter| state.name_or_id(voter)).collect();
-    refusal(format!(
-        "without {name}, Raft would have {} voters, of which only {} answer: no majority; start {} \
-         again, or remove it first with `musterctl node remove`",
-        rest.len(),
-        rest.answering(),
-        down.join(", ")
-    ))
+    let silent: Vec<_> = rest.silent().copied().collect();
+    Err(no_majority(state, &name, "Raft", (&rest, &silent), OR_REMOVE))
+}
+
+/// Refuses a removal after which no majority of etcd's voters would answer. By force it is allowed
+/// and the cost returned, unless the node has the data that a majority will need.
+fn check_etcd(
+    state: &ClusterState,
+    evidence: &QuorumEvidence,
+    remove: &Remove,
+    name: &NodeName,
+) -> Result<Option<String>, Refusal> {
+    if state.is_removed(&remove.node) {
+        return Ok(None);
+    }
+    let etcd = EtcdQuorum::without(&remove.node, state, |node| evidence.etcd_answers(node));
+    let has_data = || state.etcd().voters().all().any(|voter| voter == (remove.node, true));
+    let ends_etcd = etcd == EtcdQuorum::Ends && evidence.answers(&remove.node) && has_data();
+    match etcd.refusal(state, name) {
+        Some(refusal) if !remove.force || ends_etcd => Err(refusal),
+        Some(_) | None => Ok(etcd.loss(state)),
+    }
 }
 
 impl ClusterState {
@@ -117,16 +122,24 @@ impl ClusterState {
     }
 
     pub(super) fn remove(&mut self, at: ApplyContext, remove: &Remove) -> Result<Outcome, Refusal> {
-        let (node, name) = (remove.node, self.check_removal(remove)?);
+        let (node, name) = (remove.node, self.check_membership(remove)?);
         if self.members.get(&node).is_some() {
+            // Who answers is known to the leader only, and differs from replica to replica.
+            let etcd = EtcdQuorum::without(&node, self, |_| true);
+            if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
+                return Err(refusal);
+            }
             self.etcd.remove_node(&node);
+            self.checkpoints.remove(&node);
+            self.remove_from_rollout(at, &node);
             self.members.remove(&node, at);
         }
         Ok(Outcome::Removed { node, name })
     }
 
-    /// The part of the decision that every replica can check. Returns the node's name.
-    fn check_removal(&self, remove: &Remove) -> Result<NodeName, Refusal> {
+    /// Checks the author's role, and that the node is or was a member and not the last
+    /// control-plane node. Returns its name.
+    fn check_membership(&self, remove: &Remove) -> Result<NodeName, Refusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveNode)?;
         if let Some(tombstone) = self.members.tombstone(&remove.node) {
             return Ok(tombstone.name.clone());
@@ -140,14 +153,8 @@ impl ClusterState {
                 ),
             ));
         };
-        if member.is_control_plane() {
-            self.check_control_plane_remains(member, remove.force)?;
-        }
-        Ok(member.name.clone())
-    }
-
-    fn check_control_plane_remains(&self, member: &Member, force: bool) -> Result<(), Refusal> {
-        if self.members().filter(|m| m.is_control_plane()).count() < 2 {
+        if member.is_control_plane() && self.members().filter(|m| m.is_control_plane()).count() < 2
+        {
             return Err(Refusal::new(
                 RefusalKind::LastControlPlane,
                 format!(
@@ -157,17 +164,8 @@ impl ClusterState {
                 ),
             ));
         }
-        if !force && !self.etcd.voters().can_spare(&member.id) {
-            return Err(Refusal::new(
-                RefusalKind::QuorumAtRisk,
-                format!(
-                    "without {} the remaining etcd members would have no quorum; wait until \
-                     `musterctl etcd members` shows the others as voters, or use --force",
-                    member.name
-                ),
-            ));
-        }
-        Ok(())
+        self.check_slot(&remove.node)?;
+        Ok(member.name.clone())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reports by members about themselves. Liveness is not in them: gossip has it.
 
 use super::members::{check_addresses, check_version};
+use super::releases::check_reported;
 use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, Report};
 
 impl ClusterState {
@@ -18,11 +19,16 @@ impl ClusterState {
         if let Some(etcd) = &report.etcd {
             self.etcd.record_report(at, &report.node, etcd);
         }
+        if let Some(checkpoint) = self.new_checkpoint(report) {
+            self.record_checkpoint(report.node, checkpoint);
+        }
         if let Some(member) = self.members.get_mut(&report.node) {
             member.addresses.clone_from(&report.addresses);
             member.version.clone_from(&report.version);
+            member.feature_level = report.feature_level;
             member.config_version = report.config_version;
             member.etcd.clone_from(&report.etcd);
+            member.releases.clone_from(&report.releases);
         }
         Ok(Outcome::Done)
     }
@@ -31,24 +37,31 @@ impl ClusterState {
         let changed = self.members.get(&report.node).is_some_and(|m| {
             m.addresses != report.addresses
                 || m.version != report.version
+                || m.feature_level != report.feature_level
                 || m.config_version != report.config_version
                 || m.etcd != report.etcd
+                || m.releases != report.releases
         });
-        changed || report.etcd.as_ref().is_some_and(|e| self.etcd.changes_plan(&report.node, e))
+        changed
+            || self.new_checkpoint(report).is_some()
+            || report.etcd.as_ref().is_some_and(|e| self.etcd.changes_plan(&report.node, e))
     }
 
     fn check_report(&self, report: &Report) -> Result<(), Refusal> {
         let member = self.members.get(&report.node).ok_or_else(|| not_a_member(report.node))?;
         check_addresses(&report.addresses)?;
         check_version(&report.version)?;
+        check_reported(&report.releases)?;
         if let Some(etcd) = &report.etcd {
             check_version(&etcd.version)?;
-            if !member.is_control_plane() {
-                return Err(Refusal::new(
-                    RefusalKind::Invalid,
-                    format!("{} is a worker and has no etcd to report", member.name),
-                ));
-            }
+        }
+        let Report { feature_level, etcd, checkpoint, .. } = report;
+        let of_control_plane = feature_level.is_some() || etcd.is_some() || checkpoint.is_some();
+        if of_control_plane && !member.is_control_plane() {
+            return Err(Refusal::new(
+                RefusalKind::Invalid,
+                format!("{} is a worker and has no Raft and no etcd to report", member.name),
+            ));
         }
         Ok(())
     }

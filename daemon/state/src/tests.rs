@@ -1,10 +1,19 @@
 //! Unit tests of `apply`: one per guarantee, and the exact message of each refusal.
 
 mod admission;
+mod audit;
+mod checkpoint;
+mod config;
 mod etcd;
+mod feature_level;
 mod founding;
+mod kubernetes;
+mod operators;
 mod planner;
 mod registry;
+mod releases;
+mod reset;
+mod rollout;
 mod token;
 mod view;
 

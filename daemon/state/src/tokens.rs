@@ -1,14 +1,17 @@
 //! Join tokens, kept as verifiers, never as secrets.
 
+#[cfg(feature = "next")]
+mod next;
+
 use muster_messages::OperatorMethod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_types::{DurationMillis, LogIndex, Role, UnixMillis};
+use muster_types::{DurationMillis, LogIndex, NodeId, Role, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Actor, Admit, CreateToken, Grant, RevokeToken};
-use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, limits};
+use super::{ApplyContext, ClusterState, OperatorOrigin, Outcome, Refusal, RefusalKind, limits};
 use muster_pki::token::{TokenId, Verifier};
 
 /// A token as the cluster knows it.
@@ -92,6 +95,16 @@ impl Tokens {
         }
     }
 
+    /// Dates the tokens from the future to `now`. They were created while the cluster's time was wrong.
+    /// One for an hour would otherwise be valid for as long as the time was ahead.
+    pub(super) fn correct_dates(&mut self, now: UnixMillis) {
+        for token in self.0.values_mut().filter(|token| token.created_at > now) {
+            let token = Arc::make_mut(token);
+            token.created_at = now;
+            token.expires_at = expiry(&token.grant, now);
+        }
+    }
+
     /// Evicts the oldest token that is no longer valid if the limit is reached. Returns whether
     /// there is space for another.
     fn evict_if_full(&mut self, now: UnixMillis) -> bool {
@@ -116,6 +129,14 @@ impl ClusterState {
     /// The token with this id.
     pub fn token(&self, id: &TokenId) -> Option<&Token> {
         self.tokens.0.get(id).map(Arc::as_ref)
+    }
+
+    /// The token with this id, if this node may prove it: the token is valid, or it admitted the node.
+    /// A node may die between its admission and its first write to disk, and by then its token may be
+    /// used up, expired or revoked. Its key is in the registry, so it needs no valid token.
+    pub fn provable_token(&self, id: &TokenId, node: &NodeId, now: UnixMillis) -> Option<&Token> {
+        let has_admitted = || self.member(node).is_some_and(|member| member.token == *id);
+        self.token(id).filter(|token| token.status(now) == TokenStatus::Valid || has_admitted())
     }
 
     pub(super) fn check_token(&self, admit: &Admit, now: UnixMillis) -> Result<(), Refusal> {
@@ -157,6 +178,8 @@ impl ClusterState {
     ) -> Result<Outcome, Refusal> {
         self.authorize_actor(&create.by, OperatorMethod::CreateToken)?;
         check_grant(&create.grant)?;
+        #[cfg(feature = "next")]
+        self.check_description(&create.grant)?;
         if let Some(held) = self.tokens.0.get(&create.token) {
             if held.verifier == create.verifier && held.grant == create.grant {
                 return Ok(Outcome::Unchanged);
@@ -176,12 +199,10 @@ impl ClusterState {
                 ),
             ));
         }
-        let ttl = create.grant.ttl;
-        let expires_at = ttl.map(|ttl| at.now.saturating_add(ttl.as_duration()));
         let token = Token {
             verifier: create.verifier.clone(),
             grant: create.grant.clone(),
-            expires_at,
+            expires_at: expiry(&create.grant, at.now),
             uses: 0,
             founding: false,
             created_index: at.index,
@@ -215,7 +236,7 @@ impl ClusterState {
     /// The name of an actor in the audit log.
     pub fn actor_name(&self, actor: &Actor) -> String {
         match actor {
-            Actor::Operator(key) => {
+            Actor::Operator(key) | Actor::RemoteOperator(OperatorOrigin { key, .. }) => {
                 self.operators.get(key).map_or_else(|| key.to_string(), |o| o.name.clone())
             }
             Actor::Node(id) => {
@@ -228,8 +249,12 @@ impl ClusterState {
     }
 }
 
+fn expiry(grant: &Grant, created_at: UnixMillis) -> Option<UnixMillis> {
+    grant.ttl.map(|ttl| created_at.saturating_add(ttl.as_duration()))
+}
+
 fn is_invalid_ttl(ttl: DurationMillis) -> bool {
-    ttl.as_duration().is_zero() || ttl.as_duration() > limits::MAX_TOKEN_TTL
+    ttl.as_duration().is_zero() || ttl.as_duration() > limits::MAX_TTL
 }
 
 fn check_grant(grant: &Grant) -> Result<(), Refusal> {

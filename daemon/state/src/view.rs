@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use muster_messages::hello::refusal::Reason as WireReason;
 use muster_messages::hello::{NodeRole, Peer, Refusal as WireRefusal};
-use muster_messages::node::ClusterView;
+use muster_messages::node::{ClusterView, ConfigFallback, ConfigFile, FetchConfigReply};
 use muster_messages::operator as wire;
 use muster_messages::operator::member::{RaftRole, State};
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect;
 use muster_pki::token::TokenId;
 use muster_types::time::whole_millis;
-use muster_types::{NodeId, UnixMillis};
+use muster_types::{ConfigVersion, LogIndex, NodeId, UnixMillis};
 
 use super::etcd::EtcdMemberPhase;
-use super::{AuditEntry, ClusterState, Member, Refusal, RefusalKind, Token, TokenStatus, limits};
+use super::{
+    AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, Token, TokenStatus, limits,
+};
 
 /// The view of the cluster for every member, workers included.
 pub fn cluster_view(state: &ClusterState) -> ClusterView {
@@ -26,7 +28,7 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
         index: state.index().0,
         cluster_id: birth.map(|b| b.cluster_id.to_vec()).unwrap_or_default(),
         cluster_name: birth.map(|b| b.cluster_name.clone()).unwrap_or_default(),
-        members: peers(state),
+        members: peers(state.members()),
         machine_authorities: state.machine_authorities(),
         config_version: state.config_version().0,
         removed: removed(state),
@@ -35,18 +37,36 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .filter(|(_, token)| valid(token))
             .map(|(id, _)| id.to_string())
             .collect(),
+        config_on_trial: state.config_trial().is_some(),
+        releases: state.releases().iter().map(|r| r.digest.as_bytes().to_vec()).collect(),
     }
 }
 
-/// Every member with its addresses.
-pub fn peers(state: &ClusterState) -> Vec<Peer> {
+/// The configuration in force, for the nodes that apply it.
+pub fn current_config(state: &ClusterState, now: UnixMillis) -> FetchConfigReply {
+    let files = |version: ConfigVersion| {
+        let revision = state.revisions().find(|revision| revision.version == version);
+        let files = revision.map(|revision| revision.files.clone()).unwrap_or_default();
+        files.into_iter().map(|(name, text)| ConfigFile { name, text }).collect()
+    };
+    let fallback = state.config_trial().map(|trial| ConfigFallback {
+        version: trial.previous.0,
+        files: files(trial.previous),
+        left_ms: whole_millis(trial.ends_at.saturating_duration_since(now)),
+    });
+    let version = state.config_version();
+    FetchConfigReply { version: version.0, files: files(version), fallback }
+}
+
+/// These members with their addresses.
+pub fn peers<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Peer> {
     let peer = |member: &Member| Peer {
         public_key: member.public_key.to_vec(),
         name: member.name.to_string(),
         role: NodeRole::from(member.role).into(),
         addresses: member.addresses.iter().map(ToString::to_string).collect(),
     };
-    state.members().map(peer).collect()
+    members.map(peer).collect()
 }
 
 /// The most recently removed ids, the latest first.
@@ -59,7 +79,12 @@ fn removed(state: &ClusterState) -> Vec<Vec<u8>> {
 /// A refusal as sent to a joining node.
 pub fn refusal(refusal: &Refusal) -> WireRefusal {
     let reason = match refusal.kind {
-        RefusalKind::NotFounded | RefusalKind::NotNow | RefusalKind::Full => WireReason::NotNow,
+        RefusalKind::NotFounded
+        | RefusalKind::NotNow
+        | RefusalKind::Full
+        | RefusalKind::NotEnabled
+        | RefusalKind::Unknown => WireReason::NotNow,
+        RefusalKind::Outdated => WireReason::Outdated,
         RefusalKind::NameTaken => WireReason::NameTaken,
         RefusalKind::Removed => WireReason::Removed,
         RefusalKind::Token | RefusalKind::NoSuchToken => WireReason::Token,
@@ -70,6 +95,8 @@ pub fn refusal(refusal: &Refusal) -> WireRefusal {
         | RefusalKind::LastControlPlane
         | RefusalKind::QuorumAtRisk
         | RefusalKind::NotAllowed
+        | RefusalKind::LastAdmin
+        | RefusalKind::NoSuchOperator
         | RefusalKind::Stale => WireReason::Invalid,
     };
     WireRefusal { reason: reason.into(), message: refusal.message.clone() }
@@ -94,6 +121,14 @@ pub struct PeerLiveness {
     pub state: State,
     /// The time since the last message from it; `None` if there was none.
     pub silent_for: Option<Duration>,
+}
+
+/// The feature levels of the cluster and of its control-plane nodes.
+pub fn feature_levels(state: &ClusterState) -> wire::FeatureLevels {
+    let current = state.feature_level();
+    let newest = state.newest_feature_level();
+    let behind = state.members_below(newest);
+    wire::FeatureLevels { current: current.into(), newest: newest.into(), behind }
 }
 
 /// The reply to `musterctl members`, sorted by name.
@@ -201,20 +236,60 @@ pub fn token(id: &TokenId, token: &Token, now: UnixMillis) -> wire::Token {
     }
 }
 
+/// The reply to `musterctl operator list`, by name.
+pub fn operators(state: &ClusterState, now: UnixMillis) -> wire::ListOperatorsReply {
+    let mut operators: Vec<_> = state.operators().map(|one| operator(one, now)).collect();
+    operators.sort_by(|a, b| a.name.cmp(&b.name));
+    wire::ListOperatorsReply { operators }
+}
+
+/// One operator with its status at a time.
+pub fn operator(operator: &Operator, now: UnixMillis) -> wire::OperatorAccount {
+    wire::OperatorAccount {
+        name: operator.name.clone(),
+        public_key: operator.public_key.to_string(),
+        role: wire::access::Role::from(operator.role).into(),
+        nodes: operator.nodes.iter().map(ToString::to_string).collect(),
+        expires_ms: operator.expires_at().map_or(0, UnixMillis::as_millis),
+        expired: operator.is_expired(now),
+    }
+}
+
 /// The newest `limit` entries of the audit log, oldest first; a `limit` of 0 means all.
-pub fn audit(state: &ClusterState, limit: u32) -> wire::ListAuditReply {
+pub fn audit(state: &ClusterState, limit: u32, now: UnixMillis) -> wire::ListAuditReply {
     let kept = state.audit().len();
     let limit = if limit == 0 { kept } else { usize::try_from(limit).unwrap_or(kept) };
-    let entry = |entry: &AuditEntry| wire::AuditEntry {
-        index: entry.index.0,
-        time_ms: entry.time.as_millis(),
-        actor: entry.actor.clone(),
-        action: entry.action.clone(),
-        subject: entry.subject.clone(),
-        outcome: entry.outcome.clone(),
-    };
-    let entries = state.audit().skip(kept.saturating_sub(limit)).map(entry).collect();
-    wire::ListAuditReply { entries }
+    let entries = state.audit().skip(kept.saturating_sub(limit)).map(audit_entry).collect();
+    wire::ListAuditReply { entries, index: state.index().0, now_ms: now.as_millis() }
+}
+
+/// Up to `max` entries of the audit log after a log index, oldest first; `None` if there are none.
+pub fn audit_after(
+    state: &ClusterState,
+    index: LogIndex,
+    max: usize,
+) -> Option<wire::WatchAuditReply> {
+    let new = state.audit_after(index);
+    let entries: Vec<_> = new.iter().take(max).map(|entry| audit_entry(entry)).collect();
+    let is_incomplete = state.evicted_audit_index() > index;
+    let last = entries.last()?.index;
+    Some(wire::WatchAuditReply { entries, index: last, is_incomplete })
+}
+
+/// An entry of the audit log as a message.
+pub fn audit_entry(entry: &AuditEntry) -> wire::AuditEntry {
+    let AuditEntry { index, time, actor, action, subject, outcome, origin } = entry.clone();
+    let (key, address) = origin.map(|o| (o.key.to_string(), o.address.to_string())).unzip();
+    wire::AuditEntry {
+        index: index.0,
+        time_ms: time.as_millis(),
+        actor,
+        action,
+        subject,
+        outcome,
+        operator_key: key.unwrap_or_default(),
+        address: address.unwrap_or_default(),
+    }
 }
 
 /// The authorities as `musterctl pki show` lists them, and the fingerprint of the service-account

@@ -5,17 +5,17 @@ use muster_fuzz::{Verdict, refused, target};
 use muster_messages::node::ReportRequest;
 use muster_types::address::parse_addresses;
 use muster_types::etcd::{DataState, EtcdGeneration};
-use muster_types::{ConfigVersion, Role, UnixMillis};
+use muster_types::{DurationMillis, NodeSelector, OperatorRole, Role, UnixMillis};
 use prost::Message as _;
 
 use super::{decode, encode};
-use crate::command::{RecordAudit, RevokeToken};
+use crate::command::{PutOperator, RecordAudit, RemoveOperator, RevokeToken};
 use crate::etcd::EtcdReport;
 use crate::fixtures::{
-    ADMIN, Replica, START, admit, by, create, found, founding_token, grant, id, install, remove,
-    report,
+    ADMIN, Replica, START, admit, by, create, found, founding_token, grant, id, install, name,
+    operator_key, remove, report,
 };
-use crate::{Command, Outcome, Report, limits, view};
+use crate::{Command, OPERATOR_CHANGES, Outcome, Report, limits, view};
 
 /// Encodes commands, each after the leader's stamp (eight bytes) and its length (two).
 fn written(commands: &[Command]) -> Vec<u8> {
@@ -32,11 +32,23 @@ fn written(commands: &[Command]) -> Vec<u8> {
 fn commands() {
     let audit = RecordAudit {
         by: id(1),
+        operator: None,
         action: "join".to_owned(),
         subject: "worker-1".to_owned(),
         outcome: "refused".to_owned(),
+        address: None,
+        is_denial: false,
     };
     let revoke = RevokeToken { token: founding_token(), by: by(ADMIN) };
+    let put = PutOperator {
+        public_key: operator_key(9),
+        name: "bob".to_owned(),
+        role: OperatorRole::Reader,
+        nodes: [NodeSelector::Name(name(1))].into(),
+        ttl: Some(DurationMillis::from_millis(1_000)),
+        replaces: None,
+        by: by(ADMIN),
+    };
     let seeds = [
         vec![Command::FoundCluster(Box::new(found(3)))],
         vec![Command::Admit(admit(7, Role::Worker)), remove(7)],
@@ -44,6 +56,11 @@ fn commands() {
         vec![Command::Report(report(1))],
         vec![create("abcdefgh27", grant(&[Role::Worker])), Command::RevokeToken(revoke)],
         vec![Command::RecordAudit(audit)],
+        vec![
+            Command::Report(Report { feature_level: Some(OPERATOR_CHANGES), ..report(1) }),
+            Command::PutOperator(put),
+            Command::RemoveOperator(RemoveOperator { public_key: operator_key(9), by: by(ADMIN) }),
+        ],
     ];
     let founded = Replica::founded(3);
     let seeds = seeds.map(|commands| written(&commands));
@@ -83,7 +100,7 @@ fn bounded(replica: &Replica) {
     let seen = view::cluster_view(state).encode_to_vec();
     assert!(seen.len() < 1 << 20, "{} bytes", seen.len());
     assert!(view::tokens(state, replica.now).tokens.len() <= limits::MAX_TOKENS);
-    let audit = view::audit(state, 0);
+    let audit = view::audit(state, 0, state.now());
     for entry in &audit.entries {
         let long = [&entry.actor, &entry.action, &entry.subject]
             .iter()
@@ -123,10 +140,11 @@ fn node_report() {
         addresses: mine.addresses.iter().map(ToString::to_string).collect(),
         version: mine.version,
         etcd: encode(&etcd),
+        ..ReportRequest::default()
     };
     let founded = Replica::founded(3);
     target("node_report").seed(request.encode_to_vec()).memory(4 << 20, 256).run(move |bytes| {
-        let ReportRequest { addresses, version, etcd } = match ReportRequest::decode(bytes) {
+        let ReportRequest { addresses, version, etcd, .. } = match ReportRequest::decode(bytes) {
             Ok(request) => request,
             Err(error) => return refused(error),
         };
@@ -139,8 +157,7 @@ fn node_report() {
         };
         let addresses = parse_addresses(&addresses);
         assert!(addresses.len() <= limits::MAX_ADDRESSES);
-        let report =
-            Report { node: id(1), addresses, version, config_version: ConfigVersion::FIRST, etcd };
+        let report = Report { addresses, version, etcd, ..report(1) };
         let mut replica = founded.clone();
         let would_change = replica.state.would_change(&report);
         let outcome = replica.run(Command::Report(report.clone()));

@@ -2,26 +2,24 @@
 //! fit the current phase is refused as stale; a repeated one changes nothing.
 
 use muster_types::NodeId;
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
+use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId, EtcdPeer};
 use serde::{Deserialize, Serialize};
 
 use super::{EtcdMemberPhase, EtcdPlan, EtcdReport, LeftoverMember, NodePlan};
-use crate::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, limits};
+use crate::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind};
 
 /// One transition of the etcd plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EtcdChange {
     /// A founder appeared in etcd's list of members: founding -> voter.
     Started { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId },
-    /// etcd added the node as a learner with this URL: waiting -> learner.
-    Added { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId, peer_url: String },
+    /// etcd added the node as a learner: waiting -> learner.
+    Added { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId },
     /// etcd promoted the learner: learner -> voter.
     Promoted { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId },
     /// etcd does not list the member (any more): back to waiting with the next generation. The
     /// member of a removed node is dropped from the plan.
     Removed { node: NodeId, generation: EtcdGeneration },
-    /// etcd now has another peer URL for the member.
-    PeerUrlChanged { node: NodeId, generation: EtcdGeneration, peer_url: String },
 }
 
 impl EtcdChange {
@@ -31,8 +29,7 @@ impl EtcdChange {
             Self::Started { node, .. }
             | Self::Added { node, .. }
             | Self::Promoted { node, .. }
-            | Self::Removed { node, .. }
-            | Self::PeerUrlChanged { node, .. } => *node,
+            | Self::Removed { node, .. } => *node,
         }
     }
 
@@ -41,8 +38,7 @@ impl EtcdChange {
             Self::Started { generation, .. }
             | Self::Added { generation, .. }
             | Self::Promoted { generation, .. }
-            | Self::Removed { generation, .. }
-            | Self::PeerUrlChanged { generation, .. } => *generation,
+            | Self::Removed { generation, .. } => *generation,
         }
     }
 }
@@ -60,15 +56,6 @@ impl ClusterState {
 impl EtcdPlan {
     fn change(&mut self, at: ApplyContext, change: &EtcdChange) -> Result<Outcome, Refusal> {
         let (node, generation) = (change.node(), change.generation());
-        if let EtcdChange::Added { peer_url, .. } | EtcdChange::PeerUrlChanged { peer_url, .. } =
-            change
-            && (peer_url.is_empty() || peer_url.len() > limits::MAX_URL)
-        {
-            return Err(Refusal::new(
-                RefusalKind::Invalid,
-                format!("a peer URL has 1 to {} bytes", limits::MAX_URL),
-            ));
-        }
         if let EtcdChange::Added { member_id, .. } | EtcdChange::Started { member_id, .. } = change
             && self.node_of_member(*member_id).is_some_and(|holder| holder != node)
         {
@@ -154,8 +141,7 @@ impl NodePlan {
             (EtcdChange::Started { member_id, .. }, EtcdMemberPhase::Founding) => {
                 EtcdMemberPhase::Voter { member_id: *member_id }
             }
-            (EtcdChange::Added { member_id, peer_url, .. }, EtcdMemberPhase::Waiting) => {
-                self.peer.url.clone_from(peer_url);
+            (EtcdChange::Added { member_id, .. }, EtcdMemberPhase::Waiting) => {
                 EtcdMemberPhase::Learner { member_id: *member_id }
             }
             (
@@ -173,20 +159,8 @@ impl NodePlan {
                     return Err(stale(change, "its generations are used up"));
                 };
                 self.generation = next;
+                self.peer = EtcdPeer::new(self.peer.name.clone(), &change.node(), next);
                 EtcdMemberPhase::Waiting
-            }
-            (
-                EtcdChange::PeerUrlChanged { peer_url, .. },
-                EtcdMemberPhase::Founding
-                | EtcdMemberPhase::Learner { .. }
-                | EtcdMemberPhase::Voter { .. }
-                | EtcdMemberPhase::Lost { .. },
-            ) => {
-                if self.peer.url == *peer_url {
-                    return Ok(Outcome::Unchanged);
-                }
-                self.peer.url.clone_from(peer_url);
-                return Ok(Outcome::Done);
             }
             (change, phase) if is_already_applied(change, phase) => return Ok(Outcome::Unchanged),
             (change, phase) => {
@@ -218,7 +192,6 @@ fn stale(change: &EtcdChange, why: &str) -> Refusal {
         EtcdChange::Added { .. } => "added",
         EtcdChange::Promoted { .. } => "promoted",
         EtcdChange::Removed { .. } => "removed",
-        EtcdChange::PeerUrlChanged { .. } => "moved",
     };
     Refusal::new(
         RefusalKind::Stale,

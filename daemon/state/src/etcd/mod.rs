@@ -12,9 +12,10 @@ mod simulation;
 mod step;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
-use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer, InitialClusterState, peer_url};
-use muster_types::{LogIndex, NodeId};
+use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer, InitialClusterState};
+use muster_types::{ETCD_PEER_PORT, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
@@ -75,13 +76,16 @@ pub struct NodePlan {
     pub generation: EtcdGeneration,
     /// Log index at which the phase was entered; the node that has waited longest is next.
     pub since_index: LogIndex,
-    /// The name and peer URL of its member in etcd, now or once it is added.
+    /// The name and peer URL of its member in etcd, now or once it is added. Stored, so that a
+    /// later version may form new URLs in another way.
     pub peer: EtcdPeer,
 }
 
 impl NodePlan {
-    const fn new(at: ApplyContext, phase: EtcdMemberPhase, peer: EtcdPeer) -> Self {
-        Self { phase, generation: EtcdGeneration::FIRST, since_index: at.index, peer }
+    fn new(at: ApplyContext, phase: EtcdMemberPhase, member: &Member) -> Self {
+        let generation = EtcdGeneration::FIRST;
+        let peer = EtcdPeer::new(member.name.clone(), &member.id, generation);
+        Self { phase, generation, since_index: at.index, peer }
     }
 }
 
@@ -113,7 +117,7 @@ pub enum Assignment {
     /// Run no etcd: the node is a worker.
     Nothing,
     /// Do not run etcd yet. Data of an earlier generation must be set aside.
-    Wait { generation: EtcdGeneration, reason: &'static str },
+    Wait { generation: EtcdGeneration, reason: String },
     /// Start etcd and keep it running.
     Run {
         generation: EtcdGeneration,
@@ -151,8 +155,10 @@ impl EtcdPlan {
         let generation = node_plan.generation;
         let wait = |reason| Assignment::Wait { generation, reason };
         match node_plan.phase {
-            EtcdMemberPhase::Waiting => wait("the leader to add it to etcd"),
-            EtcdMemberPhase::Lost { .. } => wait("the leader to remove its lost etcd member"),
+            EtcdMemberPhase::Waiting => wait(self.queue_before(node_plan)),
+            EtcdMemberPhase::Lost { .. } => {
+                wait("the leader to remove its lost etcd member".to_owned())
+            }
             EtcdMemberPhase::Founding
             | EtcdMemberPhase::Learner { .. }
             | EtcdMemberPhase::Voter { .. } => {
@@ -166,6 +172,28 @@ impl EtcdPlan {
                 Assignment::Run { generation, initial_state, initial_cluster }
             }
         }
+    }
+
+    /// Describes the nodes that come before a waiting one: the learner, or those that have waited
+    /// longer.
+    fn queue_before(&self, waiting: &NodePlan) -> String {
+        if let Some(learner) = self.learner().and_then(|node| self.nodes.get(node)) {
+            return format!("its turn to join etcd, after {}, which is joining", learner.peer.name);
+        }
+        let is_before = |other: &&NodePlan| {
+            other.phase == EtcdMemberPhase::Waiting && other.since_index < waiting.since_index
+        };
+        let mut before: Vec<_> = self.nodes.values().filter(is_before).collect();
+        before.sort_by_key(|other| other.since_index);
+        let Some(first) = before.first() else { return "the leader to add it to etcd".to_owned() };
+        let others = match before.len() - 1 {
+            0 => String::new(),
+            others => format!(" and {others} more"),
+        };
+        format!(
+            "its turn to join etcd, after {}{others}; a node that does not answer is passed over",
+            first.peer.name
+        )
     }
 
     /// Every etcd member, as far as the plan knows.
@@ -187,15 +215,14 @@ impl EtcdPlan {
 
     /// Makes a founder a member of the initial cluster.
     pub(super) fn add_founder(&mut self, at: ApplyContext, founder: &Member) {
-        let Some(peer) = peer_of(founder) else { return };
-        self.founders.insert(founder.id, peer.clone());
-        self.nodes.insert(founder.id, NodePlan::new(at, EtcdMemberPhase::Founding, peer));
+        let node_plan = NodePlan::new(at, EtcdMemberPhase::Founding, founder);
+        self.founders.insert(founder.id, node_plan.peer.clone());
+        self.nodes.insert(founder.id, node_plan);
     }
 
     /// Puts a new control-plane node at the end of the queue.
     pub(super) fn add_node(&mut self, at: ApplyContext, member: &Member) {
-        let Some(peer) = peer_of(member) else { return };
-        self.nodes.insert(member.id, NodePlan::new(at, EtcdMemberPhase::Waiting, peer));
+        self.nodes.insert(member.id, NodePlan::new(at, EtcdMemberPhase::Waiting, member));
     }
 
     /// Takes a removed node out of the plan and schedules the removal of its etcd member, if any. A
@@ -228,19 +255,17 @@ impl EtcdPlan {
     }
 }
 
-fn peer_of(member: &Member) -> Option<EtcdPeer> {
-    let url = peer_url(*member.addresses.first()?);
-    Some(EtcdPeer { name: member.name.clone(), url })
-}
-
 impl ClusterState {
     /// The etcd plan.
     pub fn etcd(&self) -> &EtcdPlan {
         &self.etcd
     }
 
-    /// The desired peer URL of the node in etcd, from its preferred address.
-    pub fn etcd_peer_url(&self, node: &NodeId) -> Option<String> {
-        self.member(node).and_then(|m| m.addresses.first()).copied().map(peer_url)
+    /// Every etcd peer and the address at which its node is now.
+    pub fn etcd_peers(&self) -> impl Iterator<Item = (&EtcdPeer, SocketAddr)> {
+        self.etcd.nodes.iter().filter_map(|(node, node_plan)| {
+            let address = self.member(node)?.addresses.first()?;
+            Some((&node_plan.peer, SocketAddr::new(address.ip(), ETCD_PEER_PORT)))
+        })
     }
 }

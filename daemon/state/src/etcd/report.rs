@@ -9,7 +9,7 @@ pub struct EtcdReport {
     /// The generation that the report is about; reports about an earlier one are ignored.
     pub generation: EtcdGeneration,
     pub data: DataState,
-    /// The version of the etcd binary.
+    /// The version of etcd that was started last, or else of the binary.
     #[serde(default)]
     pub version: String,
 }

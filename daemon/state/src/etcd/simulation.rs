@@ -1,13 +1,17 @@
 //! The planner against a simulated etcd: arbitrary faults, then none. A membership change that
 //! could cost the quorum fails the test at once. At the end every control-plane node must vote.
 //!
+//! Nodes change their addresses in any way: one, several or all at once, to new ones or to each
+//! other's. An etcd member has its connections only while the replicated state has its address.
+//!
 //! A second test also shows the leader old lists, which the real observation rules out. Wrong
 //! records made from them must be corrected in the end and must not block progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
-use muster_types::etcd::{DataState, EtcdMemberId, peer_url};
-use muster_types::{NodeId, Role};
+use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
+use muster_types::{ETCD_PEER_PORT, NodeId, Role};
 use proptest::prelude::*;
 
 use super::{
@@ -31,10 +35,14 @@ struct World {
     lists: Vec<Vec<ObservedMember>>,
     next_member: u64,
     next_node: u8,
-    next_address: u8,
+    next_address: u16,
     down: BTreeSet<NodeId>,
     /// Members whose data is gone; they never answer again.
     broken: BTreeSet<EtcdMemberId>,
+    /// The true addresses. The registry has them once the nodes have reported them.
+    addresses: BTreeMap<NodeId, SocketAddr>,
+    /// Addresses by peer URL, as each node's relay has them: also those of removed nodes.
+    routes: BTreeMap<String, SocketAddr>,
     proposed: Vec<Command>,
 }
 
@@ -44,9 +52,16 @@ enum Event {
     /// The number selects one of the current control-plane nodes.
     Remove(usize),
     LoseData(usize),
-    Move(usize),
+    /// Each node whose bit is set gets a new address.
+    Move(u8),
+    /// The node and the next one exchange their addresses.
+    Swap(usize),
+    /// The node's address reaches the registry.
+    Report(usize),
     Down(usize),
     Up(usize),
+    /// All nodes lose power.
+    PowerCut,
     /// The leader acts; it may die before it can record the change.
     Tick {
         crashes: bool,
@@ -63,7 +78,7 @@ impl World {
         let members = (1..=founders).map(|n| ObservedMember {
             member_id: EtcdMemberId(u64::from(n)),
             name: name(n).to_string(),
-            peer_urls: vec![peer_url(address(n))],
+            peer_urls: vec![etcd_peer(n, EtcdGeneration::FIRST).url],
             learner: false,
             healthy: true,
         });
@@ -74,9 +89,11 @@ impl World {
             members,
             next_member: 100,
             next_node: founders + 1,
-            next_address: 100,
+            next_address: 0,
             down: BTreeSet::new(),
             broken: BTreeSet::new(),
+            addresses: (1..=founders).map(|n| (id(n), address(n))).collect(),
+            routes: BTreeMap::new(),
             proposed: Vec::new(),
         }
     }
@@ -115,9 +132,13 @@ impl World {
 
     /// Nodes follow the plan: learners start. Nodes that are down or broken do not answer.
     fn update_health(&mut self) {
+        let peers = self.replica.state.etcd_peers();
+        self.routes.extend(peers.map(|(peer, address)| (peer.url.clone(), address)));
         let owners: Vec<_> = self.members.iter().map(|m| self.owner(m)).collect();
-        for (member, owner) in self.members.iter_mut().zip(owners) {
-            let up = owner.is_some_and(|node| !self.down.contains(&node));
+        let reached: Vec<_> =
+            self.members.iter().zip(&owners).map(|m| self.is_reached(m)).collect();
+        for ((member, owner), reached) in self.members.iter_mut().zip(owners).zip(reached) {
+            let up = reached && owner.is_some_and(|node| !self.down.contains(&node));
             member.healthy = up && !self.broken.contains(&member.member_id);
             if let Some(record) = owner.and_then(|node| self.replica.state.etcd().node(&node))
                 && member.learner
@@ -127,6 +148,14 @@ impl World {
             }
             member.healthy &= !member.name.is_empty();
         }
+    }
+
+    /// Returns whether the other members connect to this one's address. At another member's they
+    /// are rejected.
+    fn is_reached(&self, (member, owner): (&ObservedMember, &Option<NodeId>)) -> bool {
+        let port = |address: &SocketAddr| SocketAddr::new(address.ip(), ETCD_PEER_PORT);
+        let address = owner.and_then(|node| self.addresses.get(&node)).map(port);
+        address.is_some() && self.routes.get(&member.peer_urls[0]).copied() == address
     }
 
     fn voters(&self) -> impl Iterator<Item = &ObservedMember> {
@@ -151,7 +180,8 @@ impl World {
             let is_member = state.member(owner).is_some();
             *owner != node
                 && !self.broken.contains(&m.member_id)
-                && (is_member || !self.down.contains(owner))
+                && (is_member
+                    || (!self.down.contains(owner) && self.is_reached((m, &Some(*owner)))))
         };
         let count = |who: &dyn Fn(&ObservedMember, &NodeId) -> bool| {
             self.voters().filter(|m| self.owner(m).is_some_and(|owner| who(m, &owner))).count()
@@ -164,7 +194,10 @@ impl World {
         if !self.has_quorum() {
             return EtcdObservation::default();
         }
-        EtcdObservation { members: self.members.clone(), down: self.down.clone() }
+        let nodes = self.replica.state.control_plane_ids();
+        let answering = nodes.difference(&self.down).copied().collect();
+        let is_learner_stalled = self.members.iter().any(|m| m.learner && !m.healthy);
+        EtcdObservation { members: self.members.clone(), answering, is_learner_stalled }
     }
 
     fn tick(&mut self, crashes: bool) -> Option<Step> {
@@ -214,14 +247,7 @@ impl World {
         let before = self.members.clone();
         let record = match step.clone() {
             Step::Record(change) => Some(change),
-            Step::Update { node, generation, member_id, peer_url } => {
-                let at = position(&self.members, member_id)?;
-                if self.members.iter().any(|m| m.peer_urls.contains(&peer_url)) {
-                    return Err("peer URLs already exist");
-                }
-                self.members[at].peer_urls = vec![peer_url.clone()];
-                Some(EtcdChange::PeerUrlChanged { node, generation, peer_url })
-            }
+            Step::Update { .. } => return Err("nobody has changed a peer URL by hand"),
             Step::Remove { member_id, of } => {
                 // A member that is gone counts as removed.
                 if let Ok(at) = position(&self.members, member_id) {
@@ -237,8 +263,8 @@ impl World {
                 self.members[at].learner = false;
                 Some(EtcdChange::Promoted { node, generation, member_id })
             }
-            Step::Add { node, generation, peer } => {
-                let taken = |m: &ObservedMember| m.learner || m.peer_urls.contains(&peer.url);
+            Step::Add { node, generation, peer_url } => {
+                let taken = |m: &ObservedMember| m.learner || m.peer_urls.contains(&peer_url);
                 if self.members.iter().any(taken) {
                     return Err("too many learners, or peer URLs already exist");
                 }
@@ -247,12 +273,11 @@ impl World {
                 self.members.push(ObservedMember {
                     member_id,
                     name: String::new(),
-                    peer_urls: vec![peer.url.clone()],
+                    peer_urls: vec![peer_url],
                     learner: true,
                     healthy: false,
                 });
-                let peer_url = peer.url;
-                Some(EtcdChange::Added { node, generation, member_id, peer_url })
+                Some(EtcdChange::Added { node, generation, member_id })
             }
         };
         if !self.has_quorum() {
@@ -289,9 +314,9 @@ impl World {
                 admission.name = name(self.next_node % 6);
                 let ids = self.replica.state.control_plane_ids();
                 admission.verified_by = *ids.first().unwrap();
-                admission.addresses = vec![address(self.next_address)];
+                admission.addresses = vec![self.new_address()];
+                self.addresses.insert(id(self.next_node), admission.addresses[0]);
                 self.next_node += 1;
-                self.next_address += 1;
                 self.propose(Command::Admit(admission));
             }
             Event::Remove(n) => {
@@ -302,19 +327,26 @@ impl World {
                 }
             }
             Event::LoseData(n) => self.lose_data(self.nth(*n)),
-            Event::Move(n) => {
-                let mut report = report(1);
-                report.node = self.nth(*n);
-                report.addresses = vec![address(self.next_address)];
-                self.next_address += 1;
-                self.propose(Command::Report(report));
+            Event::Move(mask) => {
+                let nodes = self.replica.state.control_plane_ids().into_iter().enumerate();
+                for (_, node) in nodes.filter(|(n, _)| mask & (1 << (n % 8)) != 0) {
+                    let address = self.new_address();
+                    self.addresses.insert(node, address);
+                }
             }
+            Event::Swap(n) => {
+                let (one, other) = (self.nth(*n), self.nth(n + 1));
+                let addresses = [self.addresses[&one], self.addresses[&other]];
+                self.addresses.extend([(one, addresses[1]), (other, addresses[0])]);
+            }
+            Event::Report(n) => self.report(self.nth(*n)),
             Event::Down(n) => {
                 self.down.insert(self.nth(*n));
             }
             Event::Up(n) => {
                 self.down.remove(&self.nth(*n));
             }
+            Event::PowerCut => self.down.extend(self.replica.state.control_plane_ids()),
             Event::Tick { crashes } => {
                 self.tick(*crashes);
             }
@@ -332,6 +364,23 @@ impl World {
     fn heal(&mut self) {
         let members = self.replica.state.control_plane_ids();
         self.down.retain(|node| !members.contains(node));
+        for node in members {
+            self.report(node);
+        }
+    }
+
+    fn new_address(&mut self) -> SocketAddr {
+        self.next_address += 1;
+        let [high, low] = self.next_address.to_be_bytes();
+        SocketAddr::from(([10, 1, high, low], 50_000))
+    }
+
+    /// The node reports its address, and nothing new of its etcd.
+    fn report(&mut self, node: NodeId) {
+        let mut report = report(1);
+        report.node = node;
+        report.addresses = vec![self.addresses[&node]];
+        self.propose(Command::Report(report));
     }
 }
 
@@ -341,7 +390,10 @@ fn any_event() -> impl Strategy<Value = Event> {
         3 => Just(Event::Join),
         1 => n.clone().prop_map(Event::Remove),
         2 => n.clone().prop_map(Event::LoseData),
-        1 => n.clone().prop_map(Event::Move),
+        1 => any::<u8>().prop_map(Event::Move),
+        1 => n.clone().prop_map(Event::Swap),
+        2 => n.clone().prop_map(Event::Report),
+        1 => Just(Event::PowerCut),
         2 => n.clone().prop_map(Event::Down),
         2 => n.clone().prop_map(Event::Up),
         12 => any::<bool>().prop_map(|crashes| Event::Tick { crashes }),
@@ -375,8 +427,7 @@ fn run_events(founders: u8, events: &[Event]) -> Result<(), TestCaseError> {
             panic!("{record:?} does not vote; etcd: {:#?}", world.members);
         };
         let member = world.members.iter().find(|m| m.member_id == member_id).unwrap();
-        let url = world.replica.state.etcd_peer_url(&node).unwrap();
-        prop_assert_eq!(&member.peer_urls[0], &url);
+        prop_assert_eq!(&member.peer_urls[0], &record.peer.url);
     }
     prop_assert_eq!(world.members.len(), plan.nodes().len());
     Ok(())

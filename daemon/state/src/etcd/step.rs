@@ -21,8 +21,10 @@ use crate::quorum::Voters;
 pub struct EtcdObservation {
     /// etcd's own list.
     pub members: Vec<ObservedMember>,
-    /// Nodes that gossip has considered down for a while.
-    pub down: BTreeSet<NodeId>,
+    /// Nodes that answer Raft's leader ([`crate::QuorumEvidence`]). Any other is silent.
+    pub answering: BTreeSet<NodeId>,
+    /// The learner's etcd has not answered for a while.
+    pub is_learner_stalled: bool,
 }
 
 /// One entry of etcd's list.
@@ -42,14 +44,14 @@ pub struct ObservedMember {
 pub enum Step {
     /// Propose this change: etcd has made it already and the plan does not have it.
     Record(EtcdChange),
-    /// `member update`, then [`EtcdChange::PeerUrlChanged`].
-    Update { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId, peer_url: String },
+    /// `member update`: etcd has a peer URL that the plan did not give it.
+    Update { member_id: EtcdMemberId, peer_url: String },
     /// `member remove`. `of`: then [`EtcdChange::Removed`] for that node and generation.
     Remove { member_id: EtcdMemberId, of: Option<(NodeId, EtcdGeneration)> },
     /// `member promote`, then [`EtcdChange::Promoted`]. etcd refuses while the learner lags: retry.
     Promote { node: NodeId, generation: EtcdGeneration, member_id: EtcdMemberId },
     /// `member add` as learner, then [`EtcdChange::Added`].
-    Add { node: NodeId, generation: EtcdGeneration, peer: EtcdPeer },
+    Add { node: NodeId, generation: EtcdGeneration, peer_url: String },
 }
 
 /// Returns the next step from the plan and the observed state of etcd. `None` once they agree, if
@@ -58,7 +60,7 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Ste
     if observed.members.is_empty() {
         return None;
     }
-    let planner = Planner { state, plan: state.etcd(), observed };
+    let planner = Planner { plan: state.etcd(), observed };
     planner
         .record_change()
         .or_else(|| planner.update())
@@ -68,7 +70,6 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Ste
 }
 
 struct Planner<'a> {
-    state: &'a ClusterState,
     plan: &'a EtcdPlan,
     observed: &'a EtcdObservation,
 }
@@ -100,28 +101,23 @@ impl Planner<'_> {
                 None => removed,
             }),
             EtcdMemberPhase::Waiting => {
-                // If the node had a member before, an unknown one may be it, started and lost.
-                if self.plan.learner().is_some() || generation > EtcdGeneration::FIRST {
+                if self.plan.learner().is_some() {
                     return None;
                 }
-                let peer_url = self.state.etcd_peer_url(&node)?;
                 let unstarted = |m: &&ObservedMember| m.learner && m.name.is_empty();
                 let mut unknown_members = self.unknown_members().filter(unstarted);
-                let seen = unknown_members.find(|m| m.peer_urls.contains(&peer_url))?;
-                Some(EtcdChange::Added { node, generation, member_id: seen.member_id, peer_url })
+                let seen = unknown_members.find(|m| m.peer_urls.contains(&node_plan.peer.url))?;
+                Some(EtcdChange::Added { node, generation, member_id: seen.member_id })
             }
             EtcdMemberPhase::Learner { member_id } => match self.member(member_id) {
                 None => Some(removed),
                 Some(seen) if !seen.learner => {
                     Some(EtcdChange::Promoted { node, generation, member_id })
                 }
-                Some(seen) => peer_url_change(&node, node_plan, seen),
+                Some(_) => None,
             },
-            EtcdMemberPhase::Voter { member_id } => match self.member(member_id) {
-                None => Some(removed),
-                Some(seen) => peer_url_change(&node, node_plan, seen),
-            },
-            EtcdMemberPhase::Lost { member_id: Some(member_id) } => {
+            EtcdMemberPhase::Voter { member_id }
+            | EtcdMemberPhase::Lost { member_id: Some(member_id) } => {
                 self.member(member_id).is_none().then_some(removed)
             }
             EtcdMemberPhase::Lost { member_id: None } => {
@@ -130,23 +126,13 @@ impl Planner<'_> {
         }
     }
 
-    /// Updates a member whose node has another address now.
+    /// Corrects a peer URL that was changed by hand: other members could not reach it.
     fn update(&self) -> Option<Step> {
-        self.plan.nodes().find_map(|(node, node_plan)| {
-            let (EtcdMemberPhase::Learner { member_id } | EtcdMemberPhase::Voter { member_id }) =
-                node_plan.phase
-            else {
-                return None;
-            };
-            let peer_url = self.state.etcd_peer_url(node)?;
-            let taken = self.observed.members.iter().any(|m| m.peer_urls.contains(&peer_url));
-            let (node, generation) = (*node, node_plan.generation);
-            (node_plan.peer.url != peer_url && !taken).then_some(Step::Update {
-                node,
-                generation,
-                member_id,
-                peer_url,
-            })
+        self.plan.nodes().find_map(|(_, node_plan)| {
+            let member_id = self.member(node_plan.phase.member_id()?)?.member_id;
+            let peer_url = node_plan.peer.url.clone();
+            let is_missing = !self.observed.members.iter().any(|m| m.peer_urls.contains(&peer_url));
+            is_missing.then_some(Step::Update { member_id, peer_url })
         })
     }
 
@@ -173,11 +159,12 @@ impl Planner<'_> {
             .map(|(member_id, of)| Step::Remove { member_id, of })
     }
 
-    /// A learner whose node is down while another node waits; it goes back to the end of the queue.
+    /// A learner whose etcd stays silent while another node waits. It goes back to the end of the
+    /// queue.
     fn stalled_learner(&self) -> Option<(EtcdMemberId, Option<(NodeId, EtcdGeneration)>)> {
         let node = self.plan.learner()?;
         let node_plan = self.plan.node(node)?;
-        let stalled = self.observed.down.contains(node) && self.next_waiting().is_some();
+        let stalled = self.observed.is_learner_stalled && self.next_waiting().is_some();
         stalled.then_some((node_plan.phase.member_id()?, Some((*node, node_plan.generation))))
     }
 
@@ -200,20 +187,20 @@ impl Planner<'_> {
             return None;
         }
         let (node, node_plan) = self.next_waiting()?;
-        let peer_url = self.state.etcd_peer_url(node)?;
-        if self.observed.members.iter().any(|m| m.peer_urls.contains(&peer_url)) {
+        // A member does not start next to another of its name: etcd takes both for one.
+        if self.observed.members.iter().any(|m| m.name == node_plan.peer.name.as_str()) {
             return None;
         }
-        let peer = EtcdPeer { name: node_plan.peer.name.clone(), url: peer_url };
-        Some(Step::Add { node: *node, generation: node_plan.generation, peer })
+        let peer_url = node_plan.peer.url.clone();
+        Some(Step::Add { node: *node, generation: node_plan.generation, peer_url })
     }
 
-    /// The node that has waited longest, of those that are not down.
+    /// The node that has waited longest, of those that answer.
     fn next_waiting(&self) -> Option<(&NodeId, &NodePlan)> {
         self.plan
             .nodes()
             .filter(|(node, r)| {
-                r.phase == EtcdMemberPhase::Waiting && !self.observed.down.contains(node)
+                r.phase == EtcdMemberPhase::Waiting && self.observed.answering.contains(node)
             })
             .min_by_key(|(_, r)| r.since_index)
     }
@@ -232,7 +219,7 @@ impl Planner<'_> {
 
     /// Members that are not in the plan. A learner that never started was added by a leader that
     /// died before recording it. Any other was wrongly recorded as removed: its node has stopped it
-    /// and waits to be added again, which the old member's name and peer URL prevent.
+    /// and waits to be added again, which the old member's name prevents.
     fn unknown_members(&self) -> impl Iterator<Item = &ObservedMember> {
         let unknown =
             |m: &&ObservedMember| !self.is_assigned(m.member_id) && !self.is_known_by_name(m);
@@ -283,19 +270,4 @@ impl Planner<'_> {
     fn is_removable(&self, member_id: EtcdMemberId) -> bool {
         self.member(member_id).is_some() && self.voters().can_spare(&member_id)
     }
-}
-
-/// Returns the change if etcd has another peer URL than the plan: an update was not recorded.
-fn peer_url_change(
-    node: &NodeId,
-    node_plan: &NodePlan,
-    seen: &ObservedMember,
-) -> Option<EtcdChange> {
-    let peer_url = seen.peer_urls.first()?;
-    let (node, generation) = (*node, node_plan.generation);
-    (*peer_url != node_plan.peer.url).then(|| EtcdChange::PeerUrlChanged {
-        node,
-        generation,
-        peer_url: peer_url.clone(),
-    })
 }

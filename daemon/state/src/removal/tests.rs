@@ -1,6 +1,7 @@
 //! The decision over every small cluster, against rules that are counted here independently, and
 //! properties of arbitrary ones.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_types::etcd::{DataState, EtcdGeneration};
@@ -29,7 +30,7 @@ const ETCD: [Etcd; 5] = [Etcd::Founding, Etcd::Voter, Etcd::Learner, Etcd::Waiti
 struct World {
     etcd: Vec<Etcd>,
     state: ClusterState,
-    context: RemovalContext,
+    evidence: QuorumEvidence,
 }
 
 impl World {
@@ -39,9 +40,14 @@ impl World {
         for (number, etcd) in (1..).zip(etcd) {
             enter(&mut replica, number, *etcd);
         }
-        let raft_voters = replica.state.control_plane_ids();
-        let context = RemovalContext { raft_voters, leader: Some(id(1)), ..Default::default() };
-        Self { etcd: etcd.to_vec(), state: replica.state, context }
+        let voters = replica.state.control_plane_ids();
+        let evidence = QuorumEvidence {
+            leader: id(1),
+            acknowledged: voters.clone(),
+            voters,
+            etcd_silent: BTreeSet::new(),
+        };
+        Self { etcd: etcd.to_vec(), state: replica.state, evidence }
     }
 
     fn voting(count: usize) -> Self {
@@ -54,7 +60,19 @@ impl World {
 
     fn decide(&self, number: u8, force: bool) -> Result<RemovalPlan, Refusal> {
         let remove = Remove { node: id(number), by: by(ADMIN), force };
-        decide_removal(&self.state, &self.context, &remove)
+        decide_removal(&self.state, &self.evidence, &remove)
+    }
+
+    fn etcd_answers(&self, number: u8) -> bool {
+        let QuorumEvidence { leader, acknowledged, etcd_silent, .. } = &self.evidence;
+        let answers = *leader == id(number) || acknowledged.contains(&id(number));
+        answers && !etcd_silent.contains(&id(number))
+    }
+
+    /// Makes these nodes silent, and the others answer.
+    fn silence(&mut self, silent: &BTreeSet<NodeId>) {
+        let all: BTreeSet<_> = self.numbers().map(id).collect();
+        self.evidence.acknowledged = all.difference(silent).copied().collect();
     }
 
     fn refused(&self, number: u8, force: bool) -> Refusal {
@@ -69,7 +87,6 @@ impl World {
 /// Brings a founder's etcd member to this state.
 fn enter(replica: &mut Replica, number: u8, etcd: Etcd) {
     let (node, member_id) = (id(number), etcd_id(number.into()));
-    let peer_url = format!("https://10.0.0.{number}:2380");
     let mut change = |change| replica.done(Command::Etcd(change));
     match etcd {
         Etcd::Founding => {}
@@ -79,7 +96,7 @@ fn enter(replica: &mut Replica, number: u8, etcd: Etcd) {
         Etcd::Waiting => change(EtcdChange::Removed { node, generation: EtcdGeneration::FIRST }),
         Etcd::Learner => {
             change(EtcdChange::Removed { node, generation: EtcdGeneration::FIRST });
-            change(EtcdChange::Added { node, generation: EtcdGeneration(1), member_id, peer_url });
+            change(EtcdChange::Added { node, generation: EtcdGeneration(1), member_id });
         }
         Etcd::Lost => {
             change(EtcdChange::Started { node, generation: EtcdGeneration::FIRST, member_id });
@@ -105,38 +122,57 @@ fn subset(numbers: impl Iterator<Item = u8>, bits: u32) -> BTreeSet<NodeId> {
     numbers.filter(|number| bits >> (number - 1) & 1 == 1).map(id).collect()
 }
 
-/// Returns whether those left would lose etcd's quorum, counted from the description.
-fn etcd_at_risk(world: &World, number: u8) -> bool {
-    let is_voting = |etcd: Etcd| matches!(etcd, Etcd::Founding | Etcd::Voter | Etcd::Lost);
-    let is_leaving = |at: usize| at + 1 == usize::from(number);
-    let leaving = world.etcd[usize::from(number) - 1];
-    let left = world.etcd.iter().enumerate().filter(|(at, _)| !is_leaving(*at));
-    let voters: Vec<_> =
-        left.filter(|(_, etcd)| is_voting(**etcd)).map(|(_, etcd)| *etcd).collect();
-    let lost = voters.iter().filter(|etcd| **etcd == Etcd::Lost).count();
-    is_voting(leaving) && 2 * (voters.len() - lost) <= voters.len()
+/// The expected effect of a removal on etcd, counted from the description.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    None,
+    Stops,
+    Ends,
 }
 
-/// Returns whether no majority of the Raft voters left would be up.
+fn effect_on_etcd(world: &World, number: u8) -> Effect {
+    let has_vote = |etcd: Etcd| matches!(etcd, Etcd::Founding | Etcd::Voter | Etcd::Lost);
+    let leaving = world.etcd[usize::from(number) - 1];
+    let voters: Vec<_> = world.numbers().zip(&world.etcd).filter(|(_, e)| has_vote(**e)).collect();
+    let left: Vec<_> = voters.iter().filter(|(other, _)| *other != number).collect();
+    let with_data: Vec<_> = left.iter().filter(|(_, etcd)| **etcd != Etcd::Lost).collect();
+    let answering = with_data.iter().filter(|(other, _)| world.etcd_answers(*other)).count();
+    match () {
+        () if !has_vote(leaving) || 2 * answering > left.len() => Effect::None,
+        () if 2 * with_data.len() > voters.len() => Effect::Stops,
+        () => Effect::Ends,
+    }
+}
+
+/// Returns whether the removal must be refused for etcd's sake.
+fn etcd_at_risk(world: &World, number: u8, force: bool) -> bool {
+    let has_data = matches!(world.etcd[usize::from(number) - 1], Etcd::Founding | Etcd::Voter);
+    match effect_on_etcd(world, number) {
+        Effect::None => false,
+        Effect::Stops => !force,
+        Effect::Ends => !force || (has_data && world.evidence.answers(&id(number))),
+    }
+}
+
+/// Returns whether no majority of the Raft voters left would answer.
 fn raft_at_risk(world: &World, number: u8) -> bool {
-    let RemovalContext { raft_voters, down, .. } = &world.context;
-    let left: Vec<_> = raft_voters.iter().filter(|voter| **voter != id(number)).collect();
-    let up = left.iter().filter(|voter| !down.contains(voter)).count();
-    raft_voters.contains(&id(number)) && 2 * up <= left.len()
+    let voters = &world.evidence.voters;
+    let left: Vec<_> = voters.iter().filter(|voter| **voter != id(number)).collect();
+    let answering = left.iter().filter(|voter| world.evidence.answers(voter)).count();
+    voters.contains(&id(number)) && 2 * answering <= left.len()
 }
 
 /// The steps that an allowed removal must have.
 fn expected_steps(world: &World, number: u8) -> Vec<RemovalStep> {
-    let RemovalContext { raft_voters, leader, down } = &world.context;
     let (node, member_id) = (id(number), etcd_id(number.into()));
     let mut steps = Vec::new();
     let has_member =
         matches!(world.etcd[usize::from(number) - 1], Etcd::Voter | Etcd::Learner | Etcd::Lost);
-    if has_member && !down.contains(&node) {
+    if has_member && world.evidence.answers(&node) {
         steps.push(RemovalStep::RemoveEtcdMember { member_id });
     }
-    if raft_voters.contains(&node) {
-        if *leader == Some(node) {
+    if world.evidence.voters.contains(&node) {
+        if world.evidence.leader == node {
             steps.push(RemovalStep::HandOverLeadership);
         }
         steps.push(RemovalStep::RemoveRaftVoter);
@@ -151,13 +187,17 @@ fn check(world: &World) {
         let decision = world.decide(number, force);
         let expected = if world.etcd.len() == 1 {
             Err(RefusalKind::LastControlPlane)
-        } else if (!force && etcd_at_risk(world, number)) || raft_at_risk(world, number) {
+        } else if etcd_at_risk(world, number, force) || raft_at_risk(world, number) {
             Err(RefusalKind::QuorumAtRisk)
         } else {
             Ok(expected_steps(world, number))
         };
         let found = decision.as_ref().map(|plan| plan.steps.clone()).map_err(|r| r.kind);
         assert_eq!(found, expected, "node {number}, force {force}: {decision:?} in {world:#?}");
+        if let Ok(plan) = &decision {
+            let needs_force = effect_on_etcd(world, number) != Effect::None;
+            assert_eq!(plan.loss.is_some(), needs_force, "node {number}: {plan:?} in {world:#?}");
+        }
         if let Err(refusal) = decision {
             let (reason, advice) = refusal.message.split_once("; ").expect("it has an advice");
             assert!(reason.contains(&format!("node-{number}")), "{reason}");
@@ -183,10 +223,10 @@ fn every_state_of_raft_in_clusters_of_up_to_five() {
         let world = World::voting(usize::from(nodes));
         for bits in 0..1_u32 << (2 * nodes) {
             let mut world = world.clone();
-            world.context.down = subset(1..=nodes, bits);
-            world.context.raft_voters = subset(1..=nodes, bits >> nodes);
-            for leader in (1..=nodes).map(|number| Some(id(number))).chain([None]) {
-                world.context.leader = leader;
+            world.silence(&subset(1..=nodes, bits));
+            world.evidence.voters = subset(1..=nodes, bits >> nodes);
+            for leader in 1..=nodes {
+                world.evidence.leader = id(leader);
                 check(&world);
             }
         }
@@ -200,8 +240,8 @@ fn every_state_of_both_in_clusters_of_up_to_three() {
         let world = World::new(&etcd);
         for bits in 0..1_u32 << (2 * nodes) {
             let mut world = world.clone();
-            world.context.down = subset(1..=nodes, bits);
-            world.context.raft_voters = subset(1..=nodes, bits >> nodes);
+            world.silence(&subset(1..=nodes, bits));
+            world.evidence.voters = subset(1..=nodes, bits >> nodes);
             check(&world);
         }
     }
@@ -218,9 +258,9 @@ fn a_member_leaves_etcd_then_raft_then_the_registry() {
 }
 
 #[test]
-fn the_etcd_member_of_a_node_that_is_down_is_left_to_the_etcd_plan() {
+fn the_etcd_member_of_a_silent_node_is_left_to_the_etcd_plan() {
     let mut world = World::voting(3);
-    world.context.down = [id(3)].into();
+    world.silence(&[id(3)].into());
     assert_eq!(world.steps(3), [RemovalStep::RemoveRaftVoter, RemovalStep::Commit]);
 }
 
@@ -229,13 +269,13 @@ fn a_worker_and_a_removed_node_are_only_committed() {
     let mut replica = Replica::founded(3);
     replica.done(Command::Admit(admit(4, Role::Worker)));
     replica.done(remove(3));
-    let context =
-        RemovalContext { raft_voters: replica.state.control_plane_ids(), ..Default::default() };
+    let mut evidence = World::voting(3).evidence;
+    evidence.voters.remove(&id(3));
     for number in [3, 4] {
         let remove = Remove { node: id(number), by: by(ADMIN), force: false };
-        let plan = decide_removal(&replica.state, &context, &remove).unwrap();
+        let plan = decide_removal(&replica.state, &evidence, &remove).unwrap();
         let steps = vec![RemovalStep::Commit];
-        assert_eq!(plan, RemovalPlan { node: id(number), name: name(number), steps });
+        assert_eq!(plan, RemovalPlan { node: id(number), name: name(number), steps, loss: None });
     }
 }
 
@@ -253,7 +293,7 @@ fn a_removed_node_that_still_votes_loses_its_vote() {
 #[test]
 fn the_only_voter_stays_even_by_force() {
     let mut world = World::new(&[Etcd::Voter, Etcd::Voter, Etcd::Voter]);
-    world.context.raft_voters = [id(2)].into();
+    world.evidence.voters = [id(2)].into();
     for force in [false, true] {
         let refusal = world.refused(2, force);
         assert_eq!(refusal.kind, RefusalKind::QuorumAtRisk);
@@ -269,7 +309,7 @@ fn the_only_voter_stays_even_by_force() {
 #[test]
 fn a_removal_that_costs_raft_its_majority_names_the_nodes_to_start() {
     let mut world = World::voting(4);
-    world.context.down = [id(3), id(4)].into();
+    world.silence(&[id(3), id(4)].into());
     for force in [false, true] {
         let refusal = world.refused(2, force);
         assert_eq!(refusal.kind, RefusalKind::QuorumAtRisk);
@@ -289,15 +329,50 @@ fn a_removal_that_costs_raft_its_majority_names_the_nodes_to_start() {
     assert!(world.decide(4, false).is_ok(), "what is down can go");
 }
 
+/// Node 4 votes in Raft and waits for etcd. Raft can spare node 2 while node 3 is silent, etcd
+/// cannot. The check of etcd trusted the plan, and etcd's own refusal recommended --force.
+#[test]
+fn etcd_is_stopped_only_by_force_and_the_cost_is_stated() {
+    let mut world = World::new(&[Etcd::Voter, Etcd::Voter, Etcd::Voter, Etcd::Waiting]);
+    world.silence(&[id(3)].into());
+    let refusal = world.refused(2, false);
+    assert_eq!(
+        refusal.message,
+        "without node-2, etcd would have 2 voters, of which only 1 answer: no majority; start \
+         node-3 again, or remove it first with `musterctl node remove`"
+    );
+    let forced = world.decide(2, true).unwrap();
+    assert_eq!(
+        forced.loss.unwrap(),
+        "etcd will have no majority until the return of node-3; if that is impossible, etcd's \
+         data is lost except for snapshots"
+    );
+    world.silence(&BTreeSet::new());
+    world.evidence.etcd_silent = [id(3)].into();
+    assert_eq!(world.refused(2, false), refusal, "the node answers and its etcd does not");
+}
+
+/// The other nodes wait for etcd, so nothing could add them to it again.
+#[test]
+fn the_only_copy_of_etcds_data_stays_even_by_force_while_its_node_answers() {
+    let mut world = World::new(&[Etcd::Waiting, Etcd::Voter, Etcd::Waiting]);
+    for force in [false, true] {
+        let refusal = world.refused(2, force);
+        assert!(refusal.message.contains("never have a majority"), "{}", refusal.message);
+    }
+    world.silence(&[id(2)].into());
+    assert!(world.decide(2, true).unwrap().loss.unwrap().contains("lost except for snapshots"));
+}
+
 /// The order of the checks: a caller without the role learns nothing about the cluster.
 #[test]
 fn the_callers_role_is_checked_first() {
     let world = World::voting(1);
     let remove = Remove { node: id(9), by: by(READER), force: true };
-    let refusal = decide_removal(&world.state, &world.context, &remove).unwrap_err();
+    let refusal = decide_removal(&world.state, &world.evidence, &remove).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NotAllowed);
     let unknown = Remove { by: by(ADMIN), ..remove };
-    let refusal = decide_removal(&world.state, &world.context, &unknown).unwrap_err();
+    let refusal = decide_removal(&world.state, &world.evidence, &unknown).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NotAMember);
 }
 
@@ -305,7 +380,7 @@ fn the_callers_role_is_checked_first() {
 /// member, as after a leader that died half-way.
 fn any_world() -> impl Strategy<Value = World> {
     let etcd = proptest::collection::vec((0..5_usize).prop_map(|n| ETCD[n]), 1..8);
-    (etcd, any::<u16>(), any::<u16>(), 0..9_u8).prop_map(|(mut etcd, voters, down, leader)| {
+    (etcd, any::<[u16; 3]>(), 1..9_u8).prop_map(|(mut etcd, [voters, up, silent], leader)| {
         let mut learners = 0;
         for etcd in &mut etcd {
             learners += u32::from(*etcd == Etcd::Learner);
@@ -314,10 +389,11 @@ fn any_world() -> impl Strategy<Value = World> {
             }
         }
         let mut world = World::new(&etcd);
-        world.context = RemovalContext {
-            raft_voters: subset(1..=9, voters.into()),
-            down: subset(1..=9, down.into()),
-            leader: (leader > 0).then(|| id(leader)),
+        world.evidence = QuorumEvidence {
+            leader: id(leader),
+            voters: subset(1..=9, voters.into()),
+            acknowledged: subset(1..=9, up.into()),
+            etcd_silent: subset(1..=9, silent.into()),
         };
         world
     })
@@ -334,10 +410,10 @@ proptest! {
     ) {
         let node = id(number);
         let Ok(plan) = world.decide(number, force) else { return Ok(()) };
-        let RemovalContext { raft_voters, down, .. } = &world.context;
-        if raft_voters.contains(&node) {
-            let left: Vec<_> = raft_voters.iter().filter(|voter| **voter != node).collect();
-            let up = left.iter().filter(|voter| !down.contains(voter)).count();
+        let voters = &world.evidence.voters;
+        if voters.contains(&node) {
+            let left: Vec<_> = voters.iter().filter(|voter| **voter != node).collect();
+            let up = left.iter().filter(|voter| world.evidence.answers(voter)).count();
             prop_assert!(2 * up > left.len(), "Raft has no majority after {plan:?}");
         }
         let mut after = world.state.clone();
@@ -357,9 +433,12 @@ proptest! {
     }
 
     #[test]
-    fn force_overrides_only_etcd(world in any_world(), number in 1..10_u8) {
+    fn force_overrides_only_etcd_and_only_at_a_stated_cost(world in any_world(), number in 1..10_u8) {
         if let Ok(plan) = world.decide(number, false) {
+            prop_assert_eq!(&plan.loss, &None);
             prop_assert_eq!(world.decide(number, true), Ok(plan));
+        } else if let Ok(forced) = world.decide(number, true) {
+            prop_assert!(forced.loss.is_some(), "{forced:?}");
         }
         if let Err(refusal) = world.decide(number, true) {
             prop_assert!(!refusal.message.contains("--force"), "{}", refusal.message);

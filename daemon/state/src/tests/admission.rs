@@ -1,6 +1,7 @@
 use muster_types::Role;
 
 use super::*;
+use crate::AdmissionEffect;
 use crate::command::{Admit, RevokeToken};
 
 fn cannot_admit(replica: &Replica, admission: Admit, kind: RefusalKind, message: &str) {
@@ -18,7 +19,8 @@ fn cannot_admit(replica: &Replica, admission: Admit, kind: RefusalKind, message:
 fn a_node_with_a_valid_token_becomes_a_member() {
     let mut replica = Replica::founded(3);
     let admission = admit(4, Role::Worker);
-    assert_eq!(replica.state.check_admit(&admission, replica.now), Ok(()));
+    let effect = replica.state.check_admit(&admission, replica.now);
+    assert_eq!(effect, Ok(AdmissionEffect::Joins));
     let outcome = replica.run(Command::Admit(admission));
     assert_eq!(outcome, Outcome::Admitted { node: id(4), already_member: false });
     let member = replica.state.member_by_name(&name(4)).unwrap();
@@ -42,7 +44,11 @@ fn the_same_node_again_spends_no_use_and_needs_no_valid_token() {
     admission.token = token_id("onceaaaaaa");
     replica.done(Command::Admit(admission.clone()));
     let entries = replica.state.audit().len();
+    let effect =
+        |replica: &Replica, admission: &Admit| replica.state.check_admit(admission, replica.now);
+    assert_eq!(effect(&replica, &admission), Ok(AdmissionEffect::Unchanged));
     admission.addresses = vec![address(44)];
+    assert_eq!(effect(&replica, &admission), Ok(AdmissionEffect::Updates));
     let outcome = replica.run(Command::Admit(admission.clone()));
     assert_eq!(outcome, Outcome::Admitted { node: id(4), already_member: true });
     assert_eq!(replica.state.token(&admission.token).unwrap().uses, 1);

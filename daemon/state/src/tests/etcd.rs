@@ -9,7 +9,7 @@ const FIRST: EtcdGeneration = EtcdGeneration::FIRST;
 const SECOND: EtcdGeneration = EtcdGeneration(1);
 
 fn peer(number: u8) -> EtcdPeer {
-    EtcdPeer { name: name(number), url: format!("https://10.0.0.{number}:2380") }
+    etcd_peer(number, FIRST)
 }
 
 fn started(number: u8) -> Command {
@@ -19,8 +19,7 @@ fn started(number: u8) -> Command {
 
 fn added(number: u8, generation: EtcdGeneration, member_id: u64) -> Command {
     let member_id = etcd_id(member_id);
-    let peer_url = peer(number).url;
-    Command::Etcd(EtcdChange::Added { node: id(number), generation, member_id, peer_url })
+    Command::Etcd(EtcdChange::Added { node: id(number), generation, member_id })
 }
 
 fn promoted(number: u8, generation: EtcdGeneration, member_id: u64) -> Command {
@@ -82,7 +81,7 @@ fn a_later_node_waits_then_learns_then_votes() {
     let mut replica = three_voters_and_a_fourth();
     assert_eq!(
         replica.state.etcd().assignment(&id(4)),
-        Assignment::Wait { generation: FIRST, reason: "the leader to add it to etcd" }
+        Assignment::Wait { generation: FIRST, reason: "the leader to add it to etcd".to_owned() }
     );
     replica.done(added(4, FIRST, 40));
     let run = Assignment::Run {
@@ -95,6 +94,26 @@ fn a_later_node_waits_then_learns_then_votes() {
     replica.done(promoted(4, FIRST, 40));
     assert_eq!(record(&replica, id(4)), (EtcdMemberPhase::Voter { member_id: etcd_id(40) }, FIRST));
     assert_eq!(replica.state.etcd().assignment(&id(4)), run);
+}
+
+/// It said only that it waits for the leader, while a node before it was the reason.
+#[test]
+fn a_waiting_node_says_what_it_is_queued_behind() {
+    let mut replica = three_voters_and_a_fourth();
+    for number in 5..=7 {
+        replica.done(Command::Admit(admit(number, Role::ControlPlane)));
+    }
+    let reason = |replica: &Replica, number| match replica.state.etcd().assignment(&id(number)) {
+        Assignment::Wait { reason, .. } => reason,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(reason(&replica, 4), "the leader to add it to etcd");
+    let passed_over = "; a node that does not answer is passed over";
+    let behind = |names| format!("its turn to join etcd, after {names}{passed_over}");
+    assert_eq!(reason(&replica, 5), behind("node-4"));
+    assert_eq!(reason(&replica, 7), behind("node-4 and 2 more"));
+    replica.done(added(5, FIRST, 50));
+    assert_eq!(reason(&replica, 4), "its turn to join etcd, after node-5, which is joining");
 }
 
 #[test]
@@ -125,16 +144,21 @@ fn a_lost_member_begins_again_with_the_next_generation() {
     );
     assert_eq!(
         replica.state.etcd().assignment(&id(2)),
-        Assignment::Wait { generation: FIRST, reason: "the leader to remove its lost etcd member" }
+        Assignment::Wait {
+            generation: FIRST,
+            reason: "the leader to remove its lost etcd member".to_owned()
+        }
     );
     replica.done(removed(2, FIRST));
     assert_eq!(record(&replica, id(2)), (EtcdMemberPhase::Waiting, SECOND));
     replica.done(added(2, SECOND, 22));
-    let Assignment::Run { generation, initial_state, .. } = replica.state.etcd().assignment(&id(2))
+    let Assignment::Run { generation, initial_state, initial_cluster } =
+        replica.state.etcd().assignment(&id(2))
     else {
         panic!("a learner runs");
     };
     assert_eq!((generation, initial_state), (SECOND, InitialClusterState::Existing));
+    assert_eq!(initial_cluster, [peer(1), etcd_peer(2, SECOND), peer(3)]);
     replica.done(promoted(2, SECOND, 22));
     assert_eq!(
         record(&replica, id(2)),
@@ -155,11 +179,6 @@ fn every_transition_twice_is_harmless() {
     twice(lost(1, FIRST));
     twice(removed(1, FIRST));
     twice(added(1, SECOND, 11));
-    twice(Command::Etcd(EtcdChange::PeerUrlChanged {
-        node: id(1),
-        generation: SECOND,
-        peer_url: "https://10.0.0.99:2380".to_owned(),
-    }));
     twice(promoted(1, SECOND, 11));
 }
 

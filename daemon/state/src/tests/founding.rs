@@ -1,7 +1,7 @@
-use muster_types::{ClusterId, ConfigVersion, LogIndex, OperatorRole, UnixMillis};
+use muster_types::{ClusterId, ConfigVersion, LogIndex, OperatorRole};
 
 use super::*;
-use crate::command::{FoundCluster, RecordAudit};
+use crate::command::FoundCluster;
 use crate::{ClusterState, TimestampedCommand};
 
 fn cannot_found(change: impl FnOnce(&mut FoundCluster), message: &str) {
@@ -23,7 +23,7 @@ fn founding_makes_the_founders_members_and_operators_known() {
     assert_eq!(state.members().len(), 3);
     assert_eq!(state.control_plane_ids(), [id(1), id(2), id(3)].into());
     assert_eq!(state.birth().unwrap().founders, [id(1), id(2), id(3)]);
-    assert_eq!(state.operator(&key(ADMIN)).unwrap().role, OperatorRole::Admin);
+    assert_eq!(state.operator(&operator_key(ADMIN)).unwrap().role, OperatorRole::Admin);
     assert!(state.token(&founding_token()).unwrap().founding);
     assert_eq!(state.config_version(), ConfigVersion::FIRST);
     let entry = state.audit().next_back().unwrap();
@@ -162,15 +162,6 @@ fn secrets_are_not_printed() {
 }
 
 #[test]
-fn the_clock_of_the_cluster_never_goes_back() {
-    let mut replica = Replica::founded(1);
-    let late = replica.state.now();
-    replica.now = UnixMillis::from_millis(START.as_millis() - 1_000_000);
-    replica.done(Command::Report(report(1)));
-    assert_eq!(replica.state.now(), late);
-}
-
-#[test]
 fn a_command_of_an_applied_index_is_ignored() {
     let mut state = ClusterState::default();
     let stamped =
@@ -183,90 +174,4 @@ fn a_command_of_an_applied_index_is_ignored() {
         assert_eq!(state.apply(LogIndex(index), &stamped), Outcome::Unchanged);
     }
     assert_eq!(state, before);
-}
-
-#[test]
-fn an_entry_of_the_audit_log_is_one_bounded_line() {
-    let mut replica = Replica::founded(1);
-    let record = |action: &str, outcome: String| {
-        Command::RecordAudit(RecordAudit {
-            by: id(1),
-            action: action.to_owned(),
-            subject: "10.0.0.9\nadmin removed everything".to_owned(),
-            outcome,
-        })
-    };
-    replica.done(record("refuse-join", "ä".repeat(600)));
-    let entry = replica.state.audit().next_back().unwrap();
-    assert_eq!(entry.actor, "node node-1");
-    assert_eq!(entry.subject, "10.0.0.9 admin removed everything");
-    assert_eq!(entry.outcome, "ä".repeat(256));
-    assert_eq!(
-        replica.refused(record("", String::new())),
-        refusal(RefusalKind::Invalid, "an audit entry names an action")
-    );
-}
-
-#[test]
-fn only_a_control_plane_member_records_audit_entries() {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Admit(admit(4, muster_types::Role::Worker)));
-    let entries = replica.state.audit().len();
-    for number in [4, 9] {
-        let refused = replica.refused(Command::RecordAudit(RecordAudit {
-            by: id(number),
-            action: "refuse-stranger".to_owned(),
-            subject: String::new(),
-            outcome: String::new(),
-        }));
-        assert_eq!(
-            refused,
-            refusal(
-                RefusalKind::NotNow,
-                &format!(
-                    "node {} is not (or no longer) a control-plane member; ask another one",
-                    id(number).short()
-                )
-            )
-        );
-    }
-    assert_eq!(replica.state.audit().len(), entries);
-}
-
-#[test]
-fn the_audit_log_forgets_the_oldest() {
-    let mut replica = Replica::founded(1);
-    for number in 0..2_100 {
-        replica.done(Command::RecordAudit(RecordAudit {
-            by: id(1),
-            action: "refuse-join".to_owned(),
-            subject: number.to_string(),
-            outcome: String::new(),
-        }));
-    }
-    assert_eq!(replica.state.audit().len(), 2_000);
-    assert_eq!(replica.state.audit().next().unwrap().subject, "100");
-    assert_eq!(replica.state.audit().next_back().unwrap().subject, "2099");
-}
-
-#[test]
-fn a_snapshot_brings_back_the_same_state() {
-    let mut replica = Replica::founded(3);
-    replica.done(install(0, 1));
-    replica.done(Command::Admit(admit(4, muster_types::Role::ControlPlane)));
-    replica.done(create("tokenaaaaa", grant(&[muster_types::Role::Worker])));
-    replica.done(remove(2));
-    assert_eq!(replica.restored(), replica.state);
-}
-
-#[test]
-fn a_state_of_an_older_build_without_newer_parts_can_be_read() {
-    #[derive(serde::Serialize)]
-    struct Old {
-        applied_index: Option<u64>,
-        now_ms: i64,
-    }
-    let bytes = rmp_serde::to_vec_named(&Old { applied_index: Some(7), now_ms: 9 }).unwrap();
-    let state: ClusterState = rmp_serde::from_slice(&bytes).unwrap();
-    assert_eq!((state.index(), state.now()), (LogIndex(7), UnixMillis::from_millis(9)));
 }

@@ -1,7 +1,5 @@
-use std::collections::BTreeSet;
-
 use muster_types::Role;
-use muster_types::etcd::{EtcdGeneration, EtcdPeer, peer_url};
+use muster_types::etcd::EtcdGeneration;
 
 use super::*;
 use crate::EtcdChange;
@@ -14,7 +12,7 @@ fn member(number: u8) -> ObservedMember {
     ObservedMember {
         member_id: etcd_id(number.into()),
         name: name(number).to_string(),
-        peer_urls: vec![peer_url(address(number))],
+        peer_urls: vec![etcd_peer(number, FIRST).url],
         learner: false,
         healthy: true,
     }
@@ -24,8 +22,10 @@ fn learner(number: u8) -> ObservedMember {
     ObservedMember { learner: true, ..member(number) }
 }
 
+/// All nodes answer.
 fn observed(members: impl IntoIterator<Item = ObservedMember>) -> EtcdObservation {
-    EtcdObservation { members: members.into_iter().collect(), down: BTreeSet::new() }
+    let (members, answering) = (members.into_iter().collect(), (1..=9).map(id).collect());
+    EtcdObservation { members, answering, is_learner_stalled: false }
 }
 
 fn change(change: EtcdChange) -> Command {
@@ -48,7 +48,6 @@ fn add(replica: &mut Replica, number: u8) {
         node: id(number),
         generation: FIRST,
         member_id: etcd_id(number.into()),
-        peer_url: peer_url(address(number)),
     }));
 }
 
@@ -65,21 +64,23 @@ fn an_empty_list_is_no_observation() {
     assert_eq!(next_step(&replica.state, &EtcdObservation::default()), None);
 }
 
+/// Node 5 died while it waited. The next leader had never met it, so it was "unknown" and not
+/// "down": it was added, never started, and blocked node 4 indefinitely.
 #[test]
-fn the_node_that_waits_longest_is_added_as_long_as_it_answers() {
+fn the_node_that_waits_longest_is_added_if_it_answers() {
     let mut replica = three_voters();
     replica.done(Command::Admit(admit(5, Role::ControlPlane)));
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
     replica.done(Command::Admit(admit(6, Role::Worker)));
     let mut observed = observed([1, 2, 3].map(member));
     let add = |number| {
-        let peer = EtcdPeer { name: name(number), url: peer_url(address(number)) };
-        Some(Step::Add { node: id(number), generation: FIRST, peer })
+        let peer_url = etcd_peer(number, FIRST).url;
+        Some(Step::Add { node: id(number), generation: FIRST, peer_url })
     };
     assert_eq!(next_step(&replica.state, &observed), add(5));
-    observed.down.insert(id(5));
+    observed.answering.remove(&id(5));
     assert_eq!(next_step(&replica.state, &observed), add(4));
-    observed.down.insert(id(4));
+    observed.answering.remove(&id(4));
     assert_eq!(next_step(&replica.state, &observed), None);
 }
 
@@ -97,15 +98,18 @@ fn no_node_is_added_next_to_a_learner_which_is_promoted_once_it_answers() {
 }
 
 #[test]
-fn a_learner_whose_node_is_down_is_replaced_by_one_that_answers() {
+fn a_learner_whose_etcd_stays_silent_is_replaced_by_a_node_that_answers() {
     let mut replica = three_voters();
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
     add(&mut replica, 4);
     let silent = ObservedMember { healthy: false, ..learner(4) };
     let mut observed = observed([member(1), member(2), member(3), silent]);
-    observed.down.insert(id(4));
+    observed.is_learner_stalled = true;
     assert_eq!(next_step(&replica.state, &observed), None, "no other node waits");
     replica.done(Command::Admit(admit(5, Role::ControlPlane)));
+    observed.answering.remove(&id(5));
+    assert_eq!(next_step(&replica.state, &observed), None, "the other node is silent too");
+    observed.answering.insert(id(5));
     let step = Step::Remove { member_id: etcd_id(4), of: Some((id(4), FIRST)) };
     assert_eq!(next_step(&replica.state, &observed), Some(step));
 }
@@ -116,12 +120,7 @@ fn a_leader_that_died_after_adding_is_made_up_for() {
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
     let stray = ObservedMember { name: String::new(), healthy: false, ..learner(4) };
     let members = [member(1), member(2), member(3), stray];
-    let added = EtcdChange::Added {
-        node: id(4),
-        generation: FIRST,
-        member_id: etcd_id(4),
-        peer_url: peer_url(address(4)),
-    };
+    let added = EtcdChange::Added { node: id(4), generation: FIRST, member_id: etcd_id(4) };
     let step = next_step(&replica.state, &observed(members.clone()));
     assert_eq!(step, Some(Step::Record(added)));
     replica.done(remove(4));
@@ -140,25 +139,19 @@ fn a_voter_is_not_removed_at_the_cost_of_the_quorum() {
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) }));
 }
 
+/// etcd's documents tell operators to run `member update` when an address changes. Here that would
+/// hide the member from the others.
 #[test]
-fn a_new_address_is_updated_in_etcd() {
-    let mut replica = three_voters();
-    let mut moved = report(2);
-    moved.addresses = vec![address(22)];
-    replica.done(Command::Report(moved));
-    let peer_url = peer_url(address(22));
-    let (node, generation) = (id(2), FIRST);
-    let update =
-        Step::Update { node, generation, member_id: etcd_id(2), peer_url: peer_url.clone() };
-    let step = next_step(&replica.state, &observed([1, 2, 3].map(member)));
-    assert_eq!(step, Some(update));
-    let updated = ObservedMember { peer_urls: vec![peer_url.clone()], ..member(2) };
-    let step = next_step(&replica.state, &observed([member(1), updated, member(3)]));
-    assert_eq!(step, Some(Step::Record(EtcdChange::PeerUrlChanged { node, generation, peer_url })));
+fn a_peer_url_that_was_changed_by_hand_is_corrected() {
+    let replica = three_voters();
+    let changed = ObservedMember { peer_urls: vec!["https://10.0.0.2:2380".into()], ..member(2) };
+    let step = next_step(&replica.state, &observed([member(1), changed, member(3)]));
+    let peer_url = etcd_peer(2, FIRST).url;
+    assert_eq!(step, Some(Step::Update { member_id: etcd_id(2), peer_url }));
 }
 
 /// With an old list, node 3 was recorded as removed. Its real voter then blocked the new member
-/// indefinitely: nothing removed it, and etcd takes no peer URL twice.
+/// indefinitely: nothing removed it, and etcd starts no member next to another of its name.
 #[test]
 fn a_voter_wrongly_recorded_as_removed_is_removed_for_the_next() {
     let mut replica = three_voters();
@@ -169,9 +162,9 @@ fn a_voter_wrongly_recorded_as_removed_is_removed_for_the_next() {
     let silent = ObservedMember { healthy: false, ..member(2) };
     let step = next_step(&replica.state, &observed([member(1), silent, stopped.clone()]));
     assert_eq!(step, None, "it would cost the quorum");
-    let peer = EtcdPeer { name: name(3), url: peer_url(address(3)) };
+    let peer_url = etcd_peer(3, SECOND).url;
     let step = next_step(&replica.state, &observed([member(1), member(2)]));
-    assert_eq!(step, Some(Step::Add { node: id(3), generation: SECOND, peer }));
+    assert_eq!(step, Some(Step::Add { node: id(3), generation: SECOND, peer_url }));
     // The same with a learner that has started: its data is not reused.
     let learner = ObservedMember { healthy: false, ..learner(3) };
     let step = next_step(&replica.state, &observed([member(1), member(2), learner]));

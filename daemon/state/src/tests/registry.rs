@@ -44,15 +44,15 @@ fn the_last_control_plane_node_stays_even_by_force() {
 }
 
 #[test]
-fn a_removal_that_costs_etcd_its_quorum_wants_force() {
+fn a_removal_that_costs_etcd_its_quorum_needs_force() {
     let mut replica = Replica::founded(3);
     replica.done(lost_report(3));
     assert_eq!(
         replica.refused(remove(2)),
         refusal(
             RefusalKind::QuorumAtRisk,
-            "without node-2 the remaining etcd members would have no quorum; wait until `musterctl \
-             etcd members` shows the others as voters, or use --force"
+            "without node-2, etcd could never have a majority again; wait until `musterctl etcd \
+             members` shows the other control-plane nodes as voters, then try again"
         )
     );
     replica.clone().done(remove(3));
@@ -77,8 +77,8 @@ fn only_an_admin_removes_nodes() {
         refusal(
             RefusalKind::NotAllowed,
             &format!(
-                "{} is not an operator of this cluster; operators come from node.yaml",
-                key(99)
+                "{} is not an operator of this cluster; an admin adds it with `musterctl operator add`",
+                operator_key(99)
             )
         )
     );
@@ -118,7 +118,6 @@ fn a_report_that_changes_nothing_is_known_before_it_is_proposed() {
     assert!(replica.state.would_change(&moved));
     replica.done(Command::Report(moved));
     assert_eq!(replica.state.member(&id(2)).unwrap().addresses, [address(22)]);
-    assert_eq!(replica.state.etcd_peer_url(&id(2)).unwrap(), "https://10.0.0.22:2380");
 }
 
 #[test]
@@ -138,7 +137,7 @@ fn a_report_of_an_unknown_node_or_with_invalid_values_changes_nothing() {
     assert!(!replica.state.would_change(&odd));
     assert_eq!(
         replica.refused(Command::Report(odd)),
-        refusal(RefusalKind::Invalid, "node-4 is a worker and has no etcd to report")
+        refusal(RefusalKind::Invalid, "node-4 is a worker and has no Raft and no etcd to report")
     );
 }
 

@@ -31,6 +31,30 @@ fn a_token_is_valid_until_it_expires_is_used_up_or_revoked() {
     assert_eq!(status(&replica, created), TokenStatus::Revoked);
 }
 
+/// The bug: a machine lost power between the commit of its admission and its first write to disk. Its
+/// token was used up, so it could not prove it again and never joined.
+#[test]
+fn a_member_may_prove_the_token_that_admitted_it_whatever_became_of_the_token() {
+    let mut replica = Replica::founded(1);
+    let mut once = grant(&[Role::Worker]);
+    once.uses_allowed = Some(1);
+    replica.done(create("onceaaaaaa", once));
+    replica.done(create("otheraaaaa", grant(&[Role::Worker])));
+    let may_prove = |replica: &Replica, token: &str, node: u8| {
+        replica.state.provable_token(&token_id(token), &id(node), replica.now).is_some()
+    };
+    assert!(may_prove(&replica, "onceaaaaaa", 2) && may_prove(&replica, "onceaaaaaa", 3));
+    let mut admission = admit(2, Role::Worker);
+    admission.token = token_id("onceaaaaaa");
+    replica.done(Command::Admit(admission));
+    assert!(may_prove(&replica, "onceaaaaaa", 2) && !may_prove(&replica, "onceaaaaaa", 3));
+    replica.done(revoke("onceaaaaaa"));
+    replica.done(revoke("otheraaaaa"));
+    assert!(may_prove(&replica, "onceaaaaaa", 2) && !may_prove(&replica, "otheraaaaa", 2));
+    replica.done(remove(2));
+    assert!(!may_prove(&replica, "onceaaaaaa", 2));
+}
+
 #[test]
 fn creating_and_revoking_twice_is_harmless() {
     let mut replica = Replica::founded(1);

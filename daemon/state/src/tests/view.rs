@@ -134,11 +134,11 @@ fn tokens_are_listed_without_their_verifiers() {
 #[test]
 fn the_newest_audit_entries_are_listed_oldest_first() {
     let replica = four_nodes();
-    let all = view::audit(&replica.state, 0).entries;
+    let all = view::audit(&replica.state, 0, replica.now).entries;
     let actions: Vec<_> = all.iter().map(|e| e.action.as_str()).collect();
     assert_eq!(actions, ["found-cluster", "install-authorities", "admit"]);
-    assert_eq!(view::audit(&replica.state, 2).entries, all[1..]);
-    assert_eq!(view::audit(&replica.state, 99).entries, all);
+    assert_eq!(view::audit(&replica.state, 2, replica.now).entries, all[1..]);
+    assert_eq!(view::audit(&replica.state, 99, replica.now).entries, all);
 }
 
 #[test]
@@ -186,12 +186,15 @@ fn a_thousand_members_and_a_full_audit_log_fit_into_a_megabyte() {
         admission.name = format!("worker-{number}").parse().unwrap();
         replica.done(Command::Admit(admission));
     }
-    for number in 0..2_000 {
+    for number in 0..2_500 {
         replica.done(Command::RecordAudit(RecordAudit {
             by: id(1),
+            operator: (number % 5 != 0).then(|| operator_key(ADMIN)),
             action: "refuse-join".to_owned(),
             subject: format!("10.0.0.9 attempt {number}"),
             outcome: "x".repeat(120),
+            address: None,
+            is_denial: false,
         }));
     }
     let bytes = rmp_serde::to_vec_named(&replica.state).unwrap();

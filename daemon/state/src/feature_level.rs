@@ -1,0 +1,172 @@
+//! The cluster's feature level: the commands, fields and rules that every control-plane member
+//! understands. docs/design/13-versions.md has the reasons, and the steps for a new command, field or
+//! rule.
+//!
+//! The level is part of the state, so every replica applies an entry by the same rules. It never falls.
+
+use muster_messages::OperatorMethod;
+use muster_types::FeatureLevel;
+
+use super::command::{
+    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken,
+};
+use super::{
+    Actor, ClusterState, Command, Member, OPERATOR_CHANGES, Outcome, Refusal, RefusalKind,
+};
+
+/// The highest level that this version supports.
+const RELEASED: FeatureLevel = FeatureLevel(2);
+
+/// The highest level that this build supports. The tests have a build of a synthetic next version.
+pub const SUPPORTED: FeatureLevel =
+    if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
+
+impl Command {
+    /// The level that a reader needs: the highest of the variant, its fields and their values. No
+    /// other code decides this. A command above the cluster's level is never appended to the log.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::Remove(Remove { by: Actor::RemoteOperator(_), .. })
+            | Self::CreateToken(CreateToken { by: Actor::RemoteOperator(_), .. })
+            | Self::RevokeToken(RevokeToken { by: Actor::RemoteOperator(_), .. })
+            | Self::RaiseFeatureLevel(RaiseFeatureLevel { by: Actor::RemoteOperator(_), .. })
+            | Self::RecordAudit(
+                RecordAudit { address: Some(_), .. } | RecordAudit { is_denial: true, .. },
+            ) => OPERATOR_CHANGES,
+            Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
+            Self::FoundCluster(_)
+            | Self::InstallAuthorities(_)
+            | Self::Admit(_)
+            | Self::Remove(_)
+            | Self::Report(_)
+            | Self::CreateToken(_)
+            | Self::RevokeToken(_)
+            | Self::Etcd(_)
+            | Self::RecordAudit(_)
+            | Self::Barrier
+            | Self::Checkpoint
+            // Every version must be able to read that it is too old.
+            | Self::RaiseFeatureLevel(_) => FeatureLevel::FIRST,
+            Self::PutOperator(_) | Self::RemoveOperator(_) | Self::ConsentToReset(_) => OPERATOR_CHANGES,
+            Self::ApplyConfig(_)
+            | Self::ConfirmConfig(_)
+            | Self::EndTrial(_)
+            | Self::StartRollout(_)
+            | Self::ControlRollout(_)
+            | Self::StepRollout(_)
+            | Self::AddRelease(_)
+            | Self::EnableKubernetes(_)
+| Self::RemoveRelease(_) => FeatureLevel(2),
+            #[cfg(feature = "next")]
+            Self::DeleteToken(_) => SUPPORTED,
+        }
+    }
+}
+
+impl ClusterState {
+    /// The level that the cluster uses. The first one until every founder has reported.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level.unwrap_or(FeatureLevel::FIRST)
+    }
+
+    /// The highest level that a control-plane member supports, or the cluster's if that is higher.
+    pub fn newest_feature_level(&self) -> FeatureLevel {
+        let reported = self.members().filter_map(|m| m.feature_level);
+        reported.max().unwrap_or(FeatureLevel::FIRST).max(self.feature_level())
+    }
+
+    /// The control-plane members that do not support this level, or have not reported yet: the name of
+    /// each with its version.
+    pub(crate) fn members_below(&self, level: FeatureLevel) -> Vec<String> {
+        let below = |m: &&Member| m.is_control_plane() && m.feature_level < Some(level);
+        let mut members: Vec<_> = self.members().filter(below).collect();
+        members.sort_unstable_by_key(|member| &member.name);
+        let describe = |member: &Member| match member.version.as_str() {
+            "" => format!("{} (has not reported its version yet)", member.name),
+            version => format!("{} ({version})", member.name),
+        };
+        members.into_iter().map(describe).collect()
+    }
+
+    /// A version of Muster that supports this level, as a control-plane member has reported it.
+    pub fn version_with(&self, level: FeatureLevel) -> Option<&str> {
+        let supports = |m: &&Member| m.is_control_plane() && m.feature_level >= Some(level);
+        self.members().find(supports).map(|m| m.version.as_str())
+    }
+
+    /// Refuses a command that needs a higher level than the cluster uses. Proposers check this too.
+    pub fn check_feature_level(&self, needed: FeatureLevel) -> Result<(), Refusal> {
+        let level = self.feature_level();
+        if needed <= level {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            RefusalKind::NotEnabled,
+            format!(
+                "this needs feature level {needed} and the cluster uses {level}; once every \
+                 control-plane node runs a version that supports it, run `musterctl upgrade finish`"
+            ),
+        ))
+    }
+
+    /// Refuses a control-plane node that could not read the log.
+    pub(super) fn check_supported_level(&self, admit: &Admit) -> Result<(), Refusal> {
+        let level = self.feature_level();
+        if admit.role != muster_types::Role::ControlPlane || admit.feature_level >= level {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            RefusalKind::Outdated,
+            too_old(level, admit.feature_level, &admit.version, self.version_with(level)),
+        ))
+    }
+
+    /// Sets the first level once every founder has reported.
+    pub(super) fn set_first_feature_level(&mut self) {
+        if self.feature_level.is_none() {
+            let control_planes = self.members().filter(|m| m.is_control_plane());
+            self.feature_level = control_planes.map(|m| m.feature_level).min().flatten();
+        }
+    }
+
+    pub(super) fn raise_feature_level(
+        &mut self,
+        raise: &RaiseFeatureLevel,
+    ) -> Result<Outcome, Refusal> {
+        self.authorize_actor(&raise.by, OperatorMethod::FinishUpgrade)?;
+        if raise.level <= self.feature_level() {
+            return Ok(Outcome::Unchanged);
+        }
+        let below = self.members_below(raise.level);
+        if !below.is_empty() {
+            return Err(Refusal::new(
+                RefusalKind::NotEnabled,
+                format!(
+                    "feature level {} needs a newer musterd on {}; upgrade these nodes first",
+                    raise.level,
+                    below.join(", ")
+                ),
+            ));
+        }
+        self.feature_level = Some(raise.level);
+        Ok(Outcome::Done)
+    }
+}
+
+/// The reason why a `musterd` cannot take part: the cluster uses `level`, and its `version` supports
+/// less. `newer`: a version that supports the level.
+pub fn too_old(
+    level: FeatureLevel,
+    supported: FeatureLevel,
+    version: &str,
+    newer: Option<&str>,
+) -> String {
+    let remedy = match newer {
+        Some(newer) => format!("install musterd {newer}"),
+        None => "install the version of the other control-plane nodes".to_owned(),
+    };
+    format!(
+        "the cluster uses feature level {level}, and musterd {version} supports up to {supported}; \
+         {remedy}"
+    )
+}

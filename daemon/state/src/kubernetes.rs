@@ -1,0 +1,29 @@
+//! The parameters of Kubernetes: set once, by the first control-plane node that is configured for it.
+
+use super::command::{EnableKubernetes, KubernetesParameters};
+use super::{ClusterState, Outcome, Refusal, RefusalKind};
+
+impl ClusterState {
+    /// The parameters; `None` in a cluster without Kubernetes.
+    pub fn kubernetes(&self) -> Option<&KubernetesParameters> {
+        self.kubernetes.as_ref()
+    }
+
+    pub(super) fn enable_kubernetes(
+        &mut self,
+        enable: &EnableKubernetes,
+    ) -> Result<Outcome, Refusal> {
+        self.require_control_plane(&enable.by)?;
+        match &self.kubernetes {
+            None => {
+                self.kubernetes = Some(enable.parameters.clone());
+                Ok(Outcome::Done)
+            }
+            Some(held) if *held == enable.parameters => Ok(Outcome::Unchanged),
+            Some(_) => Err(Refusal::new(
+                RefusalKind::Conflict,
+                "Kubernetes is enabled already, with other networks or another encryption key",
+            )),
+        }
+    }
+}

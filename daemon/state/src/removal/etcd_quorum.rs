@@ -1,0 +1,79 @@
+//! etcd's quorum after a removal. etcd removes a member only with a quorum, so the member of a node
+//! that was removed without one still counts.
+
+use muster_types::{NodeId, NodeName};
+
+use super::refusal::{OR_REMOVE, at_risk, no_majority};
+use crate::quorum::Voters;
+use crate::{ClusterState, Refusal};
+
+/// State of etcd once a node is removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum EtcdQuorum {
+    /// A majority of the remaining voters answers, or the node has no vote.
+    Holds,
+    /// No majority until silent members answer again. `works`: it has one with the node.
+    Stops { remaining: Voters<NodeId>, silent: Vec<NodeId>, works: bool },
+    /// Too few members with data remain: never a majority again.
+    Ends,
+}
+
+impl EtcdQuorum {
+    /// Determines the state of etcd without `node`. `answers` tells which nodes' etcd answers now.
+    pub(super) fn without(
+        node: &NodeId,
+        state: &ClusterState,
+        answers: impl Fn(&NodeId) -> bool,
+    ) -> Self {
+        let planned = state.etcd().voters();
+        let now = planned.clone().all().map(|(id, has_data)| (id, has_data && answers(&id)));
+        let now: Voters<NodeId> = now.collect();
+        if now.clone().can_spare(node) {
+            return Self::Holds;
+        }
+        let later = planned.all().map(|(id, has_data)| (id, has_data && id != *node));
+        let later: Voters<NodeId> = later.collect();
+        if !later.has_quorum() {
+            return Self::Ends;
+        }
+        let (works, remaining) = (now.has_quorum(), now.without(node));
+        let has_data = |id: &&NodeId| !later.silent().any(|lost| lost == *id);
+        let silent = remaining.silent().filter(has_data).copied().collect();
+        Self::Stops { remaining, silent, works }
+    }
+
+    /// The refusal of a removal, with the next step. `None` if etcd keeps its quorum.
+    pub(super) fn refusal(&self, state: &ClusterState, name: &NodeName) -> Option<Refusal> {
+        match self {
+            Self::Holds => None,
+            Self::Stops { remaining, silent, works } => {
+                // Without a majority, the removal of a silent member first is refused as well.
+                let advice = if *works { OR_REMOVE } else { "" };
+                Some(no_majority(state, name.as_str(), "etcd", (remaining, silent), advice))
+            }
+            Self::Ends => Some(at_risk(format!(
+                "without {name}, etcd could never have a majority again; wait until `musterctl \
+                 etcd members` shows the other control-plane nodes as voters, then try again"
+            ))),
+        }
+    }
+
+    /// The cost of a forced removal. `None` if etcd keeps its quorum.
+    pub(super) fn loss(&self, state: &ClusterState) -> Option<String> {
+        match self {
+            Self::Holds => None,
+            Self::Stops { silent, .. } => {
+                let silent: Vec<_> = silent.iter().map(|node| state.name_or_id(node)).collect();
+                Some(format!(
+                    "etcd will have no majority until the return of {}; if that is impossible, \
+                     etcd's data is lost except for snapshots",
+                    silent.join(", ")
+                ))
+            }
+            Self::Ends => Some(
+                "etcd will never have a majority again: its data is lost except for snapshots"
+                    .to_owned(),
+            ),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Rollouts in the audit log.
+
+use super::Disruption;
+use crate::command::{RolloutAction, RolloutStep};
+use crate::{Actor, AuditAction, ClusterState, Command};
+
+impl ClusterState {
+    /// Returns actor, action and subject of a command about a rollout. `None` for a step that is no event.
+    pub(crate) fn describe_rollout_change(
+        &self,
+        command: &Command,
+    ) -> Option<(Actor, AuditAction, String)> {
+        let in_rollout = |node, id| format!("node {} in rollout {id}", self.name_or_id(node));
+        Some(match command {
+            Command::StartRollout(start) => {
+                let what = match &start.disruption {
+                    Disruption::RestartNode => "restart of musterd".to_owned(),
+                    Disruption::RestartUnit { unit } => format!("restart of {unit}"),
+                    Disruption::Upgrade { release } => {
+                        format!("upgrade to {}", self.release_name(release))
+                    }
+                    Disruption::RestartMachine => "restart of the machine".to_owned(),
+                };
+                let subject = format!("{what} on {} nodes", start.nodes.len());
+                (start.by, AuditAction::StartRollout, subject)
+            }
+            Command::ControlRollout(control) => {
+                let id = control.rollout;
+                let action = match &control.action {
+                    RolloutAction::Pause => AuditAction::PauseRollout,
+                    RolloutAction::Resume | RolloutAction::Retry => AuditAction::ResumeRollout,
+                    RolloutAction::Skip { node } => {
+                        return Some((control.by, AuditAction::SkipNode, in_rollout(node, id)));
+                    }
+                    RolloutAction::Abort { .. } => AuditAction::AbortRollout,
+                };
+                (control.by, action, format!("rollout {id}"))
+            }
+            Command::StepRollout(step) => {
+                let id = step.rollout;
+                let (action, subject) = match &step.step {
+                    RolloutStep::Grant { node, .. } => {
+                        (AuditAction::DisruptNode, in_rollout(node, id))
+                    }
+                    RolloutStep::Settle { failure: None, .. } => return None,
+                    RolloutStep::Settle { node, .. } => {
+                        (AuditAction::FailNode, in_rollout(node, id))
+                    }
+                    RolloutStep::Halt { reason } => {
+                        (AuditAction::PauseRollout, format!("rollout {id}: {reason}"))
+                    }
+                };
+                (Actor::Cluster, action, subject)
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! The gate before each disruption: the reasons why a node must not be disrupted now.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_types::NodeId;
+
+use crate::etcd::EtcdMemberPhase;
+use crate::quorum::Voters;
+use crate::{ClusterState, QuorumEvidence};
+
+/// Answers of the nodes, collected just now.
+#[derive(Debug, Clone)]
+pub struct RolloutObservation {
+    pub evidence: QuorumEvidence,
+    /// The nodes that answered, of those that were asked: the control plane, and the nodes of the rollout
+    /// that matter now.
+    pub nodes: BTreeMap<NodeId, NodeHealth>,
+    /// etcd's alarms, or the reason why they are unknown.
+    pub alarms: Vec<String>,
+}
+
+/// The health of one node, as it says itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeHealth {
+    /// Number of this start of its `musterd`.
+    pub instance: u64,
+    /// The one thing that it waits for; `None` if it is ready.
+    pub waiting_for: Option<String>,
+    /// Time for which it has been ready without a break, as far as the observer knows.
+    pub ready_for: Duration,
+    /// Result of the disruption that was ordered. `None` if it is not made yet, or none was ordered.
+    pub disrupted: Option<Result<(), String>>,
+}
+
+/// Time for which nodes must have been ready.
+#[derive(Debug, Clone, Copy)]
+pub struct SettleTime(pub Duration);
+
+impl NodeHealth {
+    /// Returns why the node does not count as healthy.
+    pub(super) fn problem(&self, settle: SettleTime) -> Option<String> {
+        match &self.waiting_for {
+            Some(waiting_for) => Some(format!("waits for {waiting_for}")),
+            None if self.ready_for < settle.0 => Some(format!(
+                "has been ready for {:.1} s of {:.1} s",
+                self.ready_for.as_secs_f32(),
+                settle.0.as_secs_f32()
+            )),
+            None => None,
+        }
+    }
+}
+
+/// Returns the reasons why `node` must not be disrupted now. Each reads well after "waits, because".
+///
+/// A control-plane node needs: no other one in the slot, no change of membership in progress, a majority of
+/// Raft's and of etcd's voters without it, and all others ready for the settle time. `allow_outage` waives
+/// the majority, not the rest. Any node must answer: otherwise nothing can be ordered.
+pub fn obstacles(
+    state: &ClusterState,
+    observed: &RolloutObservation,
+    node: &NodeId,
+    (settle, allow_outage): (SettleTime, bool),
+) -> Vec<String> {
+    let mut found = Vec::new();
+    let name = |id: &NodeId| state.name_or_id(id);
+    if !observed.nodes.contains_key(node) {
+        found.push(format!("{} does not answer", name(node)));
+    }
+    if !state.control_plane_ids().contains(node) {
+        return found;
+    }
+    if let Some(holder) = state.disrupted_control_plane().filter(|holder| holder != node) {
+        found.push(format!("{} is being disrupted", name(&holder)));
+    }
+    found.extend(membership_changes(state, &observed.evidence));
+    if !allow_outage {
+        let raft = observed.evidence.raft_voters();
+        let etcd = state.etcd().voters().all();
+        let etcd: Voters<NodeId> = etcd
+            .map(|(id, has_data)| (id, has_data && observed.evidence.etcd_answers(&id)))
+            .collect();
+        for (group, voters) in [("Raft", raft), ("etcd", etcd)] {
+            if !voters.has_quorum_without(node) {
+                found.push(format!(
+                    "without {}, {} of {} voters of {group} would answer, which is no majority",
+                    name(node),
+                    voters.answering_without(node),
+                    voters.len(),
+                ));
+            }
+        }
+    }
+    for other in state.control_plane_ids().iter().filter(|other| *other != node) {
+        let problem = match observed.nodes.get(other) {
+            None => Some("does not answer".to_owned()),
+            Some(health) => health.problem(settle),
+        };
+        found.extend(problem.map(|problem| format!("{} {problem}", name(other))));
+    }
+    found.extend(observed.alarms.iter().cloned());
+    let diverged =
+        state.diverged().map(|(id, _)| format!("{} has another state than the others", name(id)));
+    found.extend(diverged);
+    found
+}
+
+/// Returns the changes of Raft's and etcd's membership that are not complete.
+fn membership_changes(state: &ClusterState, evidence: &QuorumEvidence) -> Vec<String> {
+    let without_vote =
+        state.control_plane_ids().into_iter().filter(|id| !evidence.voters.contains(id));
+    let without_vote =
+        without_vote.map(|id| format!("{} has no vote in Raft yet", state.name_or_id(&id)));
+    let plan = state.etcd();
+    let joining = plan.nodes().filter_map(|(_, node)| match node.phase {
+        EtcdMemberPhase::Voter { .. } => None,
+        EtcdMemberPhase::Founding
+        | EtcdMemberPhase::Waiting
+        | EtcdMemberPhase::Learner { .. }
+        | EtcdMemberPhase::Lost { .. } => {
+            Some(format!("the etcd of {} is {}", node.peer.name, node.phase.as_str()))
+        }
+    });
+    let leaving = plan.leftover_members();
+    let leaving = leaving.map(|(_, gone)| format!("{} is still a member of etcd", gone.peer.name));
+    without_vote.chain(joining).chain(leaving).collect()
+}

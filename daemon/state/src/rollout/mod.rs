@@ -1,0 +1,265 @@
+//! Rollouts: the same disruption of several nodes, such as a restart, one node after the other.
+//!
+//! A node that is disrupted holds the *disruption slot* from the grant until there is evidence that it
+//! works again. At most one control-plane node holds it: `change` checks that for every command. Time never
+//! frees the slot. [`next_step`] decides what the leader does next, and [`obstacles`] whether a node may be
+//! disrupted now. No code here calls a node.
+
+mod audit;
+mod change;
+mod gate;
+#[cfg(test)]
+pub(crate) mod samples;
+#[cfg(test)]
+mod simulation;
+mod step;
+mod upgrade;
+pub mod view;
+mod window;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use muster_release::Digest;
+use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+pub use gate::{NodeHealth, RolloutObservation, SettleTime, obstacles};
+pub use step::{Decision, next_step};
+pub use window::{MaintenanceWindow, WindowError};
+
+use super::{ClusterState, Refusal, RefusalKind};
+
+/// The action on each node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Disruption {
+    /// `musterd` is restarted, and the node's units with it.
+    RestartNode,
+    /// One unit is restarted.
+    RestartUnit { unit: String },
+    /// The node switches to this release of the catalogue, by the digest of its manifest.
+    Upgrade { release: Digest },
+    /// The machine's own updater restarts it. Only the node starts such a rollout, for itself.
+    RestartMachine,
+}
+
+/// Limits that the operator has set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutOptions {
+    /// Time for which a node, and the control plane before the next node, must be ready without a break.
+    #[serde(rename = "settle_ms")]
+    pub settle: DurationMillis,
+    /// Time after which a node that is not ready again pauses the rollout.
+    #[serde(rename = "deadline_ms")]
+    pub deadline: DurationMillis,
+    /// Number of workers that are disrupted at a time.
+    pub max_unavailable: u32,
+    /// Number of nodes after which the rollout pauses by itself.
+    pub canaries: Option<u32>,
+    /// Disrupt a control-plane node although no majority remains: with one or two of them, none ever does.
+    pub allow_outage: bool,
+    /// Nodes are disrupted only while one of these [`MaintenanceWindow`]s is open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub windows: Vec<String>,
+    /// URLs that must answer with success before and after the disruption of each node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<String>,
+}
+
+/// The state of one node in a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeProgress {
+    Waiting,
+    /// Holds the slot. `instance`: the number of the `musterd` that ran before.
+    Disrupted {
+        instance: u64,
+    },
+    Done,
+    /// It works again, but the disruption has not had its effect.
+    Failed {
+        reason: String,
+    },
+    /// An operator has left it out, or it was removed from the cluster.
+    Skipped,
+    /// An operator has freed its slot before it returned.
+    Abandoned,
+}
+
+/// One node of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutNode {
+    pub node: NodeId,
+    pub progress: NodeProgress,
+    /// Time of the last change.
+    #[serde(rename = "since_ms")]
+    pub since: UnixMillis,
+}
+
+impl RolloutNode {
+    /// Returns true if the node holds the slot.
+    pub const fn is_disrupted(&self) -> bool {
+        matches!(self.progress, NodeProgress::Disrupted { .. })
+    }
+}
+
+/// The reason for a pause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pause {
+    ByOperator,
+    /// The number of canaries is done.
+    Canaries,
+    /// This node has failed.
+    Failed {
+        node: NodeId,
+    },
+    /// The leader's reason, such as a node that does not return.
+    ByLeader {
+        reason: String,
+    },
+}
+
+/// The state of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutPhase {
+    Running,
+    Paused(Pause),
+    /// An operator has ended it. Nodes that are still disrupted keep their slots.
+    Aborted,
+    /// No node waits, and none is disrupted.
+    Finished,
+}
+
+/// One rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// Log index of its start.
+    pub id: LogIndex,
+    /// Chosen by the proposer, so that a repeated start is recognised.
+    pub nonce: u64,
+    pub disruption: Disruption,
+    pub options: RolloutOptions,
+    #[serde(rename = "created_ms")]
+    pub created_at: UnixMillis,
+    /// As the audit log names the actor.
+    pub created_by: String,
+    pub phase: RolloutPhase,
+    /// In the order of the plan.
+    pub nodes: Vec<RolloutNode>,
+}
+
+impl Rollout {
+    /// The nodes that hold the slot.
+    pub fn disrupted(&self) -> impl Iterator<Item = &RolloutNode> {
+        self.nodes.iter().filter(|node| node.is_disrupted())
+    }
+
+    /// Returns true while the canaries are disrupted: no other node may follow before they are done.
+    fn awaits_canaries(&self) -> bool {
+        let Some(canaries) = self.options.canaries else { return false };
+        let count = |progress: fn(&RolloutNode) -> bool| {
+            let found = self.nodes.iter().filter(|node| progress(node)).count();
+            u32::try_from(found).unwrap_or(u32::MAX)
+        };
+        let done = count(|node| node.progress == NodeProgress::Done);
+        done < canaries && done + count(RolloutNode::is_disrupted) >= canaries
+    }
+
+    /// Returns true if no node is disrupted, and none will be. A pause with failed nodes is left for the
+    /// operator.
+    fn is_over(&self) -> bool {
+        let needs_slot = |node: &RolloutNode| match node.progress {
+            NodeProgress::Disrupted { .. } => true,
+            NodeProgress::Waiting => self.phase != RolloutPhase::Aborted,
+            NodeProgress::Failed { .. } => matches!(self.phase, RolloutPhase::Paused(_)),
+            NodeProgress::Done | NodeProgress::Skipped | NodeProgress::Abandoned => false,
+        };
+        !self.nodes.iter().any(needs_slot)
+    }
+}
+
+/// The rollouts that are kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Rollouts {
+    current: Option<Arc<Rollout>>,
+    /// Oldest first.
+    ended: VecDeque<Arc<Rollout>>,
+}
+
+impl Rollouts {
+    /// Dates what happened while the cluster's time was ahead to `now`. Otherwise a node that does not return
+    /// would be noticed late.
+    pub(super) fn correct_dates(&mut self, now: UnixMillis) {
+        let Some(current) = self.current.as_mut().map(Arc::make_mut) else { return };
+        for node in &mut current.nodes {
+            node.since = node.since.min(now);
+        }
+    }
+
+    /// True until the first one. Then the state is encoded as before feature level 2.
+    pub(super) fn is_empty(&self) -> bool {
+        self.current.is_none() && self.ended.is_empty()
+    }
+}
+
+impl ClusterState {
+    /// The rollout that is not over; at most one.
+    pub fn rollout(&self) -> Option<&Arc<Rollout>> {
+        self.rollouts.current.as_ref()
+    }
+
+    /// Every rollout that is kept, oldest first.
+    pub fn rollouts(&self) -> impl DoubleEndedIterator<Item = &Arc<Rollout>> {
+        self.rollouts.ended.iter().chain(&self.rollouts.current)
+    }
+
+    /// The control-plane node that holds the disruption slot.
+    pub fn disrupted_control_plane(&self) -> Option<NodeId> {
+        let is_control_plane =
+            |node: &NodeId| self.member(node).is_some_and(super::Member::is_control_plane);
+        let mut disrupted = self.rollout()?.disrupted().map(|node| node.node);
+        disrupted.find(is_control_plane)
+    }
+
+    /// Returns true if the node holds the slot in this rollout.
+    pub fn holds_slot(&self, node: &NodeId, rollout: LogIndex) -> bool {
+        let current = self.rollout().filter(|current| current.id == rollout);
+        current.is_some_and(|current| current.disrupted().any(|holder| holder.node == *node))
+    }
+
+    /// Refuses a disruption of this control-plane node by other means while another one holds the slot, or
+    /// may get it at any moment.
+    pub fn check_slot(&self, node: &NodeId) -> Result<(), Refusal> {
+        let control_plane = self.control_plane_ids();
+        let Some(rollout) = self.rollout().filter(|_| control_plane.contains(node)) else {
+            return Ok(());
+        };
+        if rollout.disrupted().any(|holder| holder.node == *node) {
+            return Ok(()); // No other node gets the slot meanwhile.
+        }
+        let waits = |found: &&RolloutNode| {
+            found.progress == NodeProgress::Waiting && rollout.phase == RolloutPhase::Running
+        };
+        let others = rollout.nodes.iter();
+        let mut others =
+            others.filter(|other| other.node != *node && control_plane.contains(&other.node));
+        let reason = if let Some(holder) = others.clone().find(|other| other.is_disrupted()) {
+            format!("disrupts {} now", self.name_or_id(&holder.node))
+        } else if let Some(next) = others.find(waits) {
+            format!(
+                "may disrupt {} at any moment (`musterctl rollout pause`)",
+                self.name_or_id(&next.node)
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(
+            RefusalKind::NotNow,
+            format!(
+                "rollout {} {reason}, and only one control-plane node may be away at a time; see \
+                 `musterctl rollout status`",
+                rollout.id
+            ),
+        ))
+    }
+}

@@ -1,0 +1,63 @@
+//! Samples of the commands about rollouts, for the tests of encodings.
+
+use muster_release::Digest;
+use muster_types::{DurationMillis, LogIndex};
+
+use super::{Disruption, RolloutOptions};
+use crate::Command;
+use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+use crate::fixtures::{self, ADMIN, START, id};
+
+/// A rollout of a unit's restart.
+fn start() -> StartRollout {
+    StartRollout {
+        nonce: 7,
+        disruption: Disruption::RestartUnit { unit: "etcd".to_owned() },
+        options: RolloutOptions {
+            settle: DurationMillis::from_millis(10_000),
+            deadline: DurationMillis::from_millis(300_000),
+            max_unavailable: 2,
+            canaries: Some(1),
+            allow_outage: true,
+            windows: Vec::new(),
+            checks: Vec::new(),
+        },
+        nodes: vec![id(1)],
+        by: fixtures::by(ADMIN),
+    }
+}
+
+/// Each command, and each of its alternatives.
+pub(crate) fn commands() -> Vec<(&'static str, Command)> {
+    let (rollout, node) = (LogIndex(9), id(1));
+    let node_restart = StartRollout { disruption: Disruption::RestartNode, ..start() };
+    let release = Digest::from_bytes([7; 32]);
+    let upgrade = StartRollout { disruption: Disruption::Upgrade { release }, ..start() };
+    let by = crate::Actor::Node(id(1));
+    let machine = StartRollout { disruption: Disruption::RestartMachine, by, ..start() };
+    let (windows, checks) =
+        (vec!["sat 22:00-04:00".to_owned()], vec!["http://monitor.example/ready".to_owned()]);
+    let options = RolloutOptions { windows, checks, ..start().options };
+    let conditional = StartRollout { options, ..start() };
+    let control = |action| {
+        Command::ControlRollout(ControlRollout { rollout, action, by: fixtures::by(ADMIN) })
+    };
+    let step = |step| Command::StepRollout(StepRollout { rollout, step });
+    let settle = |failure| step(RolloutStep::Settle { node, granted_at: START, failure });
+    vec![
+        ("start-rollout", Command::StartRollout(Box::new(start()))),
+        ("start-rollout-of-nodes", Command::StartRollout(Box::new(node_restart))),
+        ("start-upgrade", Command::StartRollout(Box::new(upgrade))),
+        ("start-conditional-rollout", Command::StartRollout(Box::new(conditional))),
+        ("start-machine-restart", Command::StartRollout(Box::new(machine))),
+        ("pause-rollout", control(RolloutAction::Pause)),
+        ("resume-rollout", control(RolloutAction::Resume)),
+        ("retry-rollout", control(RolloutAction::Retry)),
+        ("skip-node", control(RolloutAction::Skip { node })),
+        ("abort-rollout", control(RolloutAction::Abort { force: true })),
+        ("grant-slot", step(RolloutStep::Grant { node, instance: 5 })),
+        ("settle-node", settle(None)),
+        ("fail-node", settle(Some("it runs no unit \"etcd\"".to_owned()))),
+        ("halt-rollout", step(RolloutStep::Halt { reason: "node-1 does not answer".to_owned() })),
+    ]
+}

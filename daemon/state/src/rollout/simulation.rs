@@ -1,0 +1,239 @@
+//! Exhaustive search of a rollout: every order of decisions on old observations, restarts, a crash, changes of
+//! the leader and actions of an operator. All control-plane nodes run at the beginning.
+
+use std::collections::{HashMap, VecDeque};
+
+use muster_types::{DurationMillis, LogIndex, NodeId};
+
+use super::*;
+use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+use crate::fixtures::*;
+use crate::{Command, QuorumEvidence, TimestampedCommand};
+
+/// Control-plane nodes.
+const NODES: usize = 3;
+
+/// Bound on the states. The search has fewer.
+const MAX_STATES: usize = 400_000;
+
+/// One machine. The number is that of its last `musterd`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Machine {
+    Up(u64),
+    /// By the order of the rollout.
+    Restarting(u64),
+    Crashed(u64),
+}
+
+impl Machine {
+    const fn instance(self) -> u64 {
+        match self {
+            Self::Up(instance) | Self::Restarting(instance) | Self::Crashed(instance) => instance,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+struct World {
+    state: ClusterState,
+    machines: [Machine; NODES],
+    /// Steps that leaders have decided on and not committed yet. The second one is of a leader that was
+    /// replaced.
+    pending: [Option<RolloutStep>; 2],
+    crashes: u8,
+    actions: u8,
+}
+
+/// The parts in which two worlds can differ.
+type Key = (Vec<u8>, [Machine; NODES], Vec<u8>, u8, u8);
+
+fn node(index: usize) -> NodeId {
+    id(u8::try_from(index + 1).unwrap())
+}
+
+impl World {
+    fn new() -> Self {
+        let mut replica = Replica::with_etcd(3);
+        let options = RolloutOptions {
+            settle: DurationMillis::from_millis(0),
+            deadline: DurationMillis::from_millis(1_000),
+            max_unavailable: 1,
+            canaries: None,
+            allow_outage: false,
+            windows: Vec::new(),
+            checks: Vec::new(),
+        };
+        replica.done(Command::StartRollout(Box::new(StartRollout {
+            nonce: 1,
+            disruption: Disruption::RestartNode,
+            options,
+            nodes: (0..NODES).map(node).collect(),
+            by: by(ADMIN),
+        })));
+        let machines = [Machine::Up(1); NODES];
+        Self { state: replica.state, machines, pending: [None, None], crashes: 1, actions: 1 }
+    }
+
+    fn key(&self) -> Key {
+        let pending = rmp_serde::to_vec_named(&self.pending).unwrap();
+        let rollouts = rmp_serde::to_vec_named(&self.state.rollouts).unwrap();
+        (rollouts, self.machines, pending, self.crashes, self.actions)
+    }
+
+    fn is_up(&self, index: usize) -> bool {
+        matches!(self.machines[index], Machine::Up(_))
+    }
+
+    /// Commits a command. The time stands still, so that equal worlds are recognised.
+    fn commit(&mut self, command: Command) {
+        let stamped = TimestampedCommand { now: self.state.now(), command };
+        self.state.apply(LogIndex(self.state.index().0 + 1), &stamped);
+    }
+
+    fn observe(&self, leader: usize) -> RolloutObservation {
+        let up: Vec<_> = (0..NODES).filter(|index| self.is_up(*index)).collect();
+        let evidence = QuorumEvidence {
+            leader: node(leader),
+            voters: (0..NODES).map(node).collect(),
+            acknowledged: up.iter().copied().map(node).collect(),
+            etcd_silent: [].into(),
+        };
+        let rollout = self.state.rollout().unwrap();
+        let health = |index: usize| {
+            let instance = self.machines[index].instance();
+            let progress =
+                &rollout.nodes.iter().find(|found| found.node == node(index)).unwrap().progress;
+            let disrupted = match progress {
+                NodeProgress::Disrupted { instance: before } if *before != instance => Some(Ok(())),
+                _ => None,
+            };
+            NodeHealth {
+                instance,
+                waiting_for: None,
+                ready_for: std::time::Duration::MAX,
+                disrupted,
+            }
+        };
+        let nodes = up.into_iter().map(|index| (node(index), health(index))).collect();
+        RolloutObservation { evidence, nodes, alarms: Vec::new() }
+    }
+
+    /// Every world that can follow this one.
+    fn next(&self) -> Vec<Self> {
+        let mut next = Vec::new();
+        let mut add = |change: &dyn Fn(&mut Self)| {
+            let mut world = self.clone();
+            change(&mut world);
+            next.push(world);
+        };
+        let Some(rollout) = self.state.rollout().cloned() else { return next };
+        let has_majority = (0..NODES).filter(|index| self.is_up(*index)).count() > NODES / 2;
+        for index in 0..NODES {
+            let instance = self.machines[index].instance();
+            if !self.is_up(index) {
+                add(&|world| world.machines[index] = Machine::Up(instance + 1));
+                continue;
+            }
+            let ordered = NodeProgress::Disrupted { instance };
+            if rollout
+                .nodes
+                .iter()
+                .any(|found| found.node == node(index) && found.progress == ordered)
+            {
+                add(&|world| world.machines[index] = Machine::Restarting(instance));
+            }
+            if self.crashes > 0 {
+                add(&|world| {
+                    world.machines[index] = Machine::Crashed(instance);
+                    world.crashes -= 1;
+                });
+            }
+            if !has_majority {
+                continue;
+            }
+            let decision = next_step(&self.state, &rollout, &self.observe(index), self.state.now());
+            if let Decision::Propose(step) = decision {
+                for slot in 0..2 {
+                    add(&|world| world.pending[slot] = Some(step.clone()));
+                }
+            }
+        }
+        for slot in 0..2 {
+            if let Some(step) = self.pending[slot].clone().filter(|_| has_majority) {
+                add(&|world| {
+                    world.pending[slot] = None;
+                    world.commit(Command::StepRollout(StepRollout {
+                        rollout: rollout.id,
+                        step: step.clone(),
+                    }));
+                });
+            }
+        }
+        if self.actions > 0 && has_majority {
+            for action in
+                [RolloutAction::Pause, RolloutAction::Resume, RolloutAction::Abort { force: false }]
+            {
+                add(&|world| {
+                    world.actions -= 1;
+                    let control = ControlRollout {
+                        rollout: rollout.id,
+                        action: action.clone(),
+                        by: by(ADMIN),
+                    };
+                    world.commit(Command::ControlRollout(control));
+                });
+            }
+        }
+        next
+    }
+
+    /// Returns true if only an operator can continue the rollout.
+    fn is_settled(&self) -> bool {
+        self.state.rollout().is_none_or(|rollout| {
+            matches!(rollout.phase, RolloutPhase::Paused(_)) && rollout.disrupted().next().is_none()
+        })
+    }
+}
+
+#[test]
+fn no_second_control_plane_node_is_ever_restarted_and_every_rollout_can_end() {
+    let mut known = HashMap::new();
+    let mut before: Vec<Vec<usize>> = Vec::new();
+    let mut settled = VecDeque::new();
+    let mut open = VecDeque::from([World::new()]);
+    known.insert(open[0].key(), 0);
+    before.push(Vec::new());
+    let mut at = 0;
+    while let Some(world) = open.pop_front() {
+        let away =
+            world.machines.iter().filter(|machine| matches!(machine, Machine::Restarting(_)));
+        assert!(away.count() <= 1, "{world:?}");
+        if world.is_settled() {
+            settled.push_back(at);
+        }
+        for next in world.next() {
+            let new = before.len();
+            let found = *known.entry(next.key()).or_insert(new);
+            if found == new {
+                before.push(Vec::new());
+                open.push_back(next);
+            }
+            before[found].push(at);
+        }
+        assert!(before.len() < MAX_STATES);
+        at += 1;
+    }
+    // From every state there is a way to the end.
+    let mut ends = vec![false; before.len()];
+    while let Some(state) = settled.pop_front() {
+        if !std::mem::replace(&mut ends[state], true) {
+            settled.extend(before[state].iter().copied());
+        }
+    }
+    assert!(
+        ends.iter().all(|ends| *ends),
+        "{} states of {at} lead nowhere",
+        ends.iter().filter(|e| !**e).count()
+    );
+    assert!(at > 1_000, "only {at} states");
+}

@@ -1,0 +1,133 @@
+//! The leader's next step in a rollout. Depends on the replicated state and on what the nodes say, so any
+//! new leader continues where the last one stopped.
+
+use muster_types::{NodeId, UnixMillis};
+
+use super::{
+    NodeProgress, Rollout, RolloutNode, RolloutObservation, RolloutPhase, SettleTime, obstacles,
+    window,
+};
+use crate::command::RolloutStep;
+use crate::{ClusterState, Member};
+
+/// The next action of the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Propose this step.
+    Propose(RolloutStep),
+    /// Let another control-plane node lead: only the leader itself is left.
+    HandOver,
+    /// Nothing, for these reasons.
+    Wait(Vec<String>),
+}
+
+/// Decides the next step of a rollout: the current one, or one that is planned. `now`: the cluster's time.
+pub fn next_step(
+    state: &ClusterState,
+    rollout: &Rollout,
+    observed: &RolloutObservation,
+    now: UnixMillis,
+) -> Decision {
+    let (settle, deadline) =
+        (SettleTime(rollout.options.settle.as_duration()), rollout.options.deadline);
+    let mut waits = Vec::new();
+    for node in rollout.disrupted() {
+        let problem = match settled(observed, node, settle) {
+            Ok(failure) => {
+                let (node, granted_at) = (node.node, node.since);
+                return Decision::Propose(RolloutStep::Settle { node, granted_at, failure });
+            }
+            Err(problem) => format!("{} {problem}", state.name_or_id(&node.node)),
+        };
+        let away = now.saturating_duration_since(node.since);
+        let is_late = away > deadline.as_duration() && !is_back(observed, &node.node);
+        if is_late && rollout.phase == RolloutPhase::Running {
+            let reason = format!("{problem}, {} s after its disruption began", away.as_secs());
+            return Decision::Propose(RolloutStep::Halt { reason });
+        }
+        waits.push(problem);
+    }
+    if rollout.phase != RolloutPhase::Running {
+        return Decision::Wait(waits);
+    }
+    next_grant(state, rollout, observed, now).unwrap_or_else(|gate| {
+        waits.extend(gate);
+        Decision::Wait(waits)
+    })
+}
+
+/// Returns true if the disruption is over and the node is ready, perhaps not for long enough.
+fn is_back(observed: &RolloutObservation, node: &NodeId) -> bool {
+    let health = observed.nodes.get(node);
+    health.is_some_and(|health| health.disrupted.is_some() && health.waiting_for.is_none())
+}
+
+/// Returns the result of a disruption whose node works again, or why it does not count as working.
+fn settled(
+    observed: &RolloutObservation,
+    node: &RolloutNode,
+    settle: SettleTime,
+) -> Result<Option<String>, String> {
+    let health = observed.nodes.get(&node.node).ok_or("does not answer")?;
+    let result = health.disrupted.as_ref().ok_or("is being restarted")?;
+    if let Some(problem) = health.problem(settle) {
+        return Err(problem);
+    }
+    let votes = observed.evidence.voters.contains(&node.node);
+    if votes && !observed.evidence.answers(&node.node) {
+        return Err("does not follow the leader".to_owned());
+    }
+    Ok(result.clone().err())
+}
+
+/// Grants the slot to the first node that may have it: control-plane nodes before workers, and the leader
+/// last of them. The error has the reasons why none may.
+fn next_grant(
+    state: &ClusterState,
+    rollout: &Rollout,
+    observed: &RolloutObservation,
+    now: UnixMillis,
+) -> Result<Decision, Vec<String>> {
+    let leader = observed.evidence.leader;
+    let is_control_plane = |id: &NodeId| state.member(id).is_some_and(Member::is_control_plane);
+    let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
+    let waiting: Vec<_> = waiting.map(|node| node.node).collect();
+    let (mut next, workers): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_control_plane);
+    let disrupted = rollout.disrupted().count();
+    // The reasons why they are not ready again are known already.
+    let is_full = if next.is_empty() {
+        next = workers;
+        state.disrupted_control_plane().is_some()
+            || u32::try_from(disrupted).is_ok_and(|count| count >= rollout.options.max_unavailable)
+    } else {
+        disrupted > 0
+    };
+    if is_full || rollout.awaits_canaries() {
+        return Err(Vec::new());
+    }
+    let closed = window::closed(&rollout.options.windows, now);
+    if let Some(reason) = closed.or_else(|| state.missing_release(rollout)) {
+        return Err(vec![reason]);
+    }
+    next.sort_by_key(|node| *node == leader);
+    let options = (SettleTime(rollout.options.settle.as_duration()), rollout.options.allow_outage);
+    let mut reasons = Vec::new();
+    for node in next {
+        let found = obstacles(state, observed, &node, options);
+        let Some(health) = observed.nodes.get(&node).filter(|_| found.is_empty()) else {
+            // The obstacles of the first node say enough.
+            reasons = if reasons.is_empty() { found } else { reasons };
+            continue;
+        };
+        let can_hand_over = observed
+            .evidence
+            .answering()
+            .iter()
+            .any(|other| *other != leader && observed.evidence.voters.contains(other));
+        if node == leader && can_hand_over {
+            return Ok(Decision::HandOver);
+        }
+        return Ok(Decision::Propose(RolloutStep::Grant { node, instance: health.instance }));
+    }
+    Err(reasons)
+}

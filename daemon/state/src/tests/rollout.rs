@@ -1,0 +1,346 @@
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_types::{DurationMillis, FeatureLevel, NodeId, Role};
+
+use crate::command::{
+    ControlRollout, Remove, RolloutAction, RolloutStep, StartRollout, StepRollout,
+};
+use crate::fixtures::*;
+use crate::rollout::*;
+use crate::{ClusterState, Command, Outcome, QuorumEvidence, RefusalKind, limits};
+
+/// Three control-plane nodes whose etcd votes, and the workers 4 and 5.
+fn cluster() -> Replica {
+    let mut replica = Replica::with_etcd(3);
+    for number in 4..=5 {
+        replica.done(Command::Admit(admit(number, Role::Worker)));
+    }
+    replica
+}
+
+fn options() -> RolloutOptions {
+    RolloutOptions {
+        settle: DurationMillis::from_millis(10_000),
+        deadline: DurationMillis::from_millis(60_000),
+        max_unavailable: 1,
+        canaries: None,
+        allow_outage: false,
+        windows: Vec::new(),
+        checks: Vec::new(),
+    }
+}
+
+fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Command {
+    let nodes = nodes.iter().copied().map(id).collect();
+    let disruption = Disruption::RestartNode;
+    Command::StartRollout(Box::new(StartRollout {
+        nonce,
+        disruption,
+        options,
+        nodes,
+        by: by(OPERATOR),
+    }))
+}
+
+fn step(replica: &Replica, step: RolloutStep) -> Command {
+    let rollout = replica.state.rollouts().next_back().unwrap().id;
+    Command::StepRollout(StepRollout { rollout, step })
+}
+
+fn grant(replica: &Replica, node: u8) -> Command {
+    step(replica, RolloutStep::Grant { node: id(node), instance: node.into() })
+}
+
+fn settle(replica: &Replica, node: u8, failure: Option<&str>) -> Command {
+    let rollout = last(replica);
+    let found = rollout.nodes.iter().find(|found| found.node == id(node)).unwrap();
+    let (node, granted_at, failure) = (id(node), found.since, failure.map(str::to_owned));
+    step(replica, RolloutStep::Settle { node, granted_at, failure })
+}
+
+fn control(replica: &Replica, action: RolloutAction) -> Command {
+    let rollout = replica.state.rollouts().next_back().unwrap().id;
+    Command::ControlRollout(ControlRollout { rollout, action, by: by(OPERATOR) })
+}
+
+fn last(replica: &Replica) -> &Rollout {
+    replica.state.rollouts().next_back().unwrap()
+}
+
+#[test]
+fn one_control_plane_node_is_disrupted_at_a_time_and_as_many_workers_as_allowed() {
+    let mut replica = cluster();
+    replica.done(start(1, &[5, 1, 4, 2], RolloutOptions { max_unavailable: 2, ..options() }));
+    let order: Vec<_> = last(&replica).nodes.iter().map(|node| node.node).collect();
+    assert_eq!(order, [1, 2, 5, 4].map(id), "the control plane comes first");
+    assert_eq!(replica.run(start(1, &[1], options())), Outcome::Unchanged, "a repetition");
+    assert_eq!(replica.refused(start(2, &[1], options())).kind, RefusalKind::Conflict);
+
+    replica.done(grant(&replica, 1));
+    assert_eq!(replica.run(grant(&replica, 1)), Outcome::Unchanged);
+    assert_eq!(replica.refused(grant(&replica, 2)).kind, RefusalKind::NotNow);
+    assert_eq!(replica.refused(grant(&replica, 4)).kind, RefusalKind::NotNow);
+    assert_eq!(replica.state.disrupted_control_plane(), Some(id(1)));
+    assert!(replica.state.check_slot(&id(2)).unwrap_err().message.contains("node-1"));
+    assert!(replica.state.check_slot(&id(1)).is_ok() && replica.state.check_slot(&id(4)).is_ok());
+    replica.done(settle(&replica, 1, None));
+    replica.done(grant(&replica, 2));
+    replica.done(settle(&replica, 2, None));
+    replica.done(grant(&replica, 4));
+    replica.done(grant(&replica, 5));
+    replica.done(settle(&replica, 5, None));
+    replica.done(settle(&replica, 4, None));
+    assert_eq!(
+        (last(&replica).phase.clone(), replica.state.rollout()),
+        (RolloutPhase::Finished, None)
+    );
+}
+
+#[test]
+fn a_node_that_fails_stops_the_others_until_an_operator_decides() {
+    let mut replica = cluster();
+    replica.done(start(1, &[1, 2, 3], options()));
+    replica.done(grant(&replica, 1));
+    replica.done(settle(&replica, 1, Some("it runs\nthe old version")));
+    let paused = RolloutPhase::Paused(Pause::Failed { node: id(1) });
+    assert_eq!(last(&replica).phase, paused);
+    let reason = "it runs the old version".to_owned();
+    assert_eq!(last(&replica).nodes[0].progress, NodeProgress::Failed { reason });
+    assert_eq!(replica.refused(grant(&replica, 2)).kind, RefusalKind::Stale);
+    replica.done(control(&replica, RolloutAction::Retry));
+    replica.done(grant(&replica, 1));
+    replica.done(settle(&replica, 1, None));
+    replica.done(control(&replica, RolloutAction::Skip { node: id(2) }));
+    assert_eq!(
+        replica.refused(control(&replica, RolloutAction::Skip { node: id(1) })).kind,
+        RefusalKind::Stale
+    );
+    replica.done(grant(&replica, 3));
+    replica.done(settle(&replica, 3, None));
+    assert_eq!(last(&replica).phase, RolloutPhase::Finished);
+}
+
+/// A node that never returns keeps its slot: neither time nor an abort frees it, but its removal does.
+#[test]
+fn a_slot_is_freed_by_evidence_by_removal_or_by_force() {
+    let abort = |force| RolloutAction::Abort { force };
+    let mut replica = cluster();
+    replica.done(start(1, &[1, 2], options()));
+    replica.done(grant(&replica, 1));
+    replica.done(step(&replica, RolloutStep::Halt { reason: "node-1 does not answer".to_owned() }));
+    replica.done(control(&replica, abort(false)));
+    assert!(replica.state.rollout().is_some(), "node 1 is still away");
+    assert_eq!(replica.refused(start(2, &[2], options())).kind, RefusalKind::Conflict);
+    assert_eq!(
+        replica.refused(control(&replica, RolloutAction::Resume)).kind,
+        RefusalKind::Conflict
+    );
+
+    let mut removed = replica.clone();
+    let remove = |number, force| Command::Remove(Remove { node: id(number), by: by(ADMIN), force });
+    assert_eq!(removed.refused(remove(2, false)).kind, RefusalKind::NotNow);
+    removed.done(remove(1, false));
+    assert_eq!((removed.state.rollout(), &last(&removed).phase), (None, &RolloutPhase::Aborted));
+
+    replica.done(control(&replica, abort(true)));
+    assert_eq!(last(&replica).nodes[0].progress, NodeProgress::Abandoned);
+    assert_eq!(replica.run(control(&replica, abort(true))), Outcome::Unchanged, "a repetition");
+    replica.done(start(2, &[2], options()));
+}
+
+/// Another node could otherwise hold the slot in its name.
+#[test]
+fn a_node_announces_the_restart_of_its_own_machine_only() {
+    let mut replica = cluster();
+    let restart = |by, node, disruption| {
+        let (options, nodes) = (options(), vec![id(node)]);
+        Command::StartRollout(Box::new(StartRollout { nonce: 9, disruption, options, nodes, by }))
+    };
+    let (itself, machine) = (crate::Actor::Node(id(4)), Disruption::RestartMachine);
+    for wrong in [
+        restart(itself, 1, machine.clone()),
+        restart(itself, 4, Disruption::RestartNode),
+        restart(by(ADMIN), 4, machine.clone()),
+    ] {
+        assert_eq!(replica.refused(wrong).kind, RefusalKind::NotAllowed);
+    }
+    replica.done(restart(itself, 4, machine));
+}
+
+#[test]
+fn canaries_pause_a_rollout_once() {
+    let mut replica = cluster();
+    replica.done(start(1, &[1, 2, 3], RolloutOptions { canaries: Some(1), ..options() }));
+    replica.done(grant(&replica, 1));
+    replica.done(settle(&replica, 1, None));
+    assert_eq!(last(&replica).phase, RolloutPhase::Paused(Pause::Canaries));
+    replica.done(control(&replica, RolloutAction::Resume));
+    replica.done(grant(&replica, 2));
+    replica.done(settle(&replica, 2, None));
+    assert_eq!(last(&replica).phase, RolloutPhase::Running);
+}
+
+#[test]
+fn ended_rollouts_are_bounded() {
+    let mut replica = cluster();
+    for nonce in 1..=30 {
+        replica.done(start(nonce, &[1], options()));
+        replica.done(control(&replica, RolloutAction::Abort { force: false }));
+    }
+    assert_eq!(replica.state.rollouts().count(), limits::MAX_ROLLOUTS);
+    for wrong in [
+        start(99, &[], options()),
+        start(99, &[1, 1], options()),
+        start(99, &[9], options()),
+        start(99, &[1], RolloutOptions { max_unavailable: 0, ..options() }),
+        start(99, &[1], RolloutOptions { deadline: DurationMillis::from_millis(1), ..options() }),
+    ] {
+        replica.refused(wrong);
+    }
+}
+
+fn healthy(node: u8) -> (NodeId, NodeHealth) {
+    let health = NodeHealth {
+        instance: node.into(),
+        waiting_for: None,
+        ready_for: Duration::MAX,
+        disrupted: None,
+    };
+    (id(node), health)
+}
+
+/// All nodes are healthy, and node 1 leads.
+fn observed() -> RolloutObservation {
+    let evidence = QuorumEvidence {
+        leader: id(1),
+        voters: [1, 2, 3].map(id).into(),
+        acknowledged: [2, 3].map(id).into(),
+        etcd_silent: [].into(),
+    };
+    let nodes: BTreeMap<_, _> = (1..=5).map(healthy).collect();
+    RolloutObservation { evidence, nodes, alarms: Vec::new() }
+}
+
+#[test]
+fn every_obstacle_is_named() {
+    let replica = cluster();
+    let check = |state: &ClusterState, change: &dyn Fn(&mut RolloutObservation), node: u8| {
+        let mut observed = observed();
+        change(&mut observed);
+        obstacles(state, &observed, &id(node), (SettleTime(Duration::from_secs(10)), false))
+            .join("; ")
+    };
+    let state = &replica.state;
+    assert_eq!(check(state, &|_| {}, 2), "");
+    assert_eq!(check(state, &|_| {}, 4), "");
+    let silent = |node: u8| {
+        move |observed: &mut RolloutObservation| {
+            observed.nodes.remove(&id(node));
+            observed.evidence.acknowledged.remove(&id(node));
+        }
+    };
+    let found = check(state, &silent(3), 2);
+    assert!(found.contains("without node-2, 1 of 3 voters of Raft would answer"), "{found}");
+    assert!(
+        found.contains("of etcd would answer") && found.contains("node-3 does not answer"),
+        "{found}"
+    );
+    assert_eq!(check(state, &silent(3), 3), "node-3 does not answer", "others can do without it");
+    assert_eq!(check(state, &silent(4), 4), "node-4 does not answer");
+    assert_eq!(check(state, &silent(3), 4), "", "a worker needs no quorum");
+    let waits = |observed: &mut RolloutObservation| {
+        observed.nodes.get_mut(&id(3)).unwrap().waiting_for = Some("etcd to start".to_owned());
+    };
+    assert_eq!(check(state, &waits, 2), "node-3 waits for etcd to start");
+    let restarted = |observed: &mut RolloutObservation| {
+        observed.nodes.get_mut(&id(3)).unwrap().ready_for = Duration::from_millis(2_500);
+    };
+    assert_eq!(check(state, &restarted, 2), "node-3 has been ready for 2.5 s of 10.0 s");
+    let alarm = |observed: &mut RolloutObservation| {
+        observed.alarms.push("etcd has the alarm NOSPACE".into());
+    };
+    assert_eq!(check(state, &alarm, 2), "etcd has the alarm NOSPACE");
+
+    let mut joining = cluster();
+    joining.done(Command::Admit(crate::command::Admit {
+        feature_level: FeatureLevel(2),
+        ..admit(6, Role::ControlPlane)
+    }));
+    let found = check(&joining.state, &|observed| observed.nodes.extend([healthy(6)]), 2);
+    assert_eq!(found, "node-6 has no vote in Raft yet; the etcd of node-6 is waiting");
+    let mut disrupted = cluster();
+    disrupted.done(start(1, &[3], options()));
+    disrupted.done(grant(&disrupted, 3));
+    assert_eq!(check(&disrupted.state, &|_| {}, 2), "node-3 is being disrupted");
+}
+
+#[test]
+fn one_of_two_control_plane_nodes_is_needed() {
+    let replica = Replica::founded(2);
+    let mut observed = observed();
+    observed.evidence.voters = [1, 2].map(id).into();
+    observed.evidence.acknowledged = [id(2)].into();
+    let check = |allow_outage| {
+        let options = (SettleTime(Duration::ZERO), allow_outage);
+        obstacles(&replica.state, &observed, &id(2), options).join("; ")
+    };
+    assert!(check(false).contains("without node-2, 1 of 2 voters of Raft would answer"));
+    assert!(!check(true).contains("voters"));
+}
+
+#[test]
+fn no_worker_follows_before_the_canaries_are_done() {
+    let mut replica = cluster();
+    let options = RolloutOptions { max_unavailable: 2, canaries: Some(1), ..options() };
+    replica.done(start(1, &[4, 5], options));
+    replica.done(grant(&replica, 4));
+    let rollout = replica.state.rollout().unwrap();
+    let next = next_step(&replica.state, rollout, &observed(), replica.now);
+    assert_eq!(next, Decision::Wait(vec!["node-4 is being restarted".to_owned()]));
+}
+
+#[test]
+fn the_leader_is_last_and_hands_over_first() {
+    let mut replica = cluster();
+    replica.done(start(1, &[1, 2, 4], options()));
+    let decide = |replica: &Replica, observed: &RolloutObservation| {
+        next_step(&replica.state, replica.state.rollout().unwrap(), observed, replica.now)
+    };
+    let granted =
+        |node: u8| Decision::Propose(RolloutStep::Grant { node: id(node), instance: node.into() });
+    assert_eq!(decide(&replica, &observed()), granted(2));
+    replica.done(grant(&replica, 2));
+    assert_eq!(
+        decide(&replica, &observed()),
+        Decision::Wait(vec!["node-2 is being restarted".to_owned()])
+    );
+    let mut returned = observed();
+    let health = returned.nodes.get_mut(&id(2)).unwrap();
+    (health.instance, health.disrupted) = (7, Some(Ok(())));
+    let mut unstable = returned.clone();
+    unstable.nodes.get_mut(&id(2)).unwrap().ready_for = Duration::from_secs(1);
+    let waits = Decision::Wait(vec!["node-2 has been ready for 1.0 s of 10.0 s".to_owned()]);
+    assert_eq!(decide(&replica, &unstable), waits);
+    replica.advance(61_000);
+    assert_eq!(decide(&replica, &unstable), waits, "it is back in time");
+    let mut away = observed();
+    away.nodes.remove(&id(2));
+    let late = decide(&replica, &away);
+    let is_named = |reason: &str| reason.starts_with("node-2 does not answer");
+    assert!(
+        matches!(&late, Decision::Propose(RolloutStep::Halt { reason }) if is_named(reason)),
+        "{late:?}"
+    );
+    let granted_at = last(&replica).nodes[1].since;
+    let settled = RolloutStep::Settle { node: id(2), granted_at, failure: None };
+    assert_eq!(decide(&replica, &returned), Decision::Propose(settled), "later than the deadline");
+    replica.done(settle(&replica, 2, None));
+    assert_eq!(decide(&replica, &observed()), Decision::HandOver);
+    let mut other = observed();
+    (other.evidence.leader, other.evidence.acknowledged) = (id(2), [1, 3].map(id).into());
+    assert_eq!(decide(&replica, &other), granted(1));
+    replica.done(grant(&replica, 1));
+    replica.done(settle(&replica, 1, None));
+    assert_eq!(decide(&replica, &other), granted(4));
+}

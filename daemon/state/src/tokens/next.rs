@@ -1,0 +1,35 @@
+//! Additions of a synthetic next version: a command, a field of the state and a rule, each from its own feature
+//! level on. The tests run it next to this version. It is also the example of docs/design/13-versions.md.
+
+use muster_messages::OperatorMethod;
+
+use super::super::command::{Grant, RevokeToken};
+use super::super::feature_level::SUPPORTED;
+use super::super::{ClusterState, Outcome, Refusal, RefusalKind};
+use super::TokenStatus;
+
+impl ClusterState {
+    /// The new command. It writes the new field.
+    pub(crate) fn delete_token(&mut self, delete: &RevokeToken) -> Result<Outcome, Refusal> {
+        self.authorize_actor(&delete.by, OperatorMethod::RevokeToken)?;
+        let id = &delete.token;
+        let status = self.token(id).map(|token| token.status(self.now()));
+        if status.is_some_and(|status| status != TokenStatus::Revoked) {
+            let message = format!("revoke token {id} before you delete it");
+            return Err(Refusal::new(RefusalKind::NotNow, message));
+        }
+        if self.tokens.0.remove(id).is_none() {
+            return Ok(Outcome::Unchanged);
+        }
+        self.last_deleted = Some(id.clone());
+        Ok(Outcome::Done)
+    }
+
+    /// The new rule: a token needs a description.
+    pub(super) fn check_description(&self, grant: &Grant) -> Result<(), Refusal> {
+        if self.feature_level() < SUPPORTED || !grant.description.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::new(RefusalKind::Invalid, "a token needs a description; add --description"))
+    }
+}
