@@ -89,7 +89,7 @@ where
 {
     let directory = engine::directory::open(dir, identity, engine)?;
     let snapshots = Arc::new(SnapshotStore::open(dir.join("snapshots"))?);
-    let log = LogStore::open(directory, snapshots.durable_index())?;
+    let log = LogStore::open(directory, snapshots.durable_index(), S::command_feature_level)?;
     let machine = StateMachine::open(snapshots, log.purged_index(), log.flushed())?;
     let state = machine.subscribe();
     Ok(RaftStorage { log, machine, state })

@@ -18,6 +18,8 @@ use super::codec;
 use super::durable_index::DurableWatch;
 use super::error::{StoreError, to_any_error};
 use super::snapshot::{self, SnapshotBody, SnapshotStore};
+use muster_state::feature_level::SUPPORTED;
+use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
 /// Replicated state. Equal commands in equal order result in equal states.
@@ -32,6 +34,16 @@ pub trait ReplicatedState:
 
     /// Outcome of an entry without a command.
     fn empty_outcome() -> Self::Outcome;
+
+    /// The feature level that a reader needs for this state.
+    fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel::FIRST
+    }
+
+    /// The feature level that a reader needs for this command.
+    fn command_feature_level(_: &Self::Command) -> FeatureLevel {
+        FeatureLevel::FIRST
+    }
 }
 
 /// State machine of one node.
@@ -78,7 +90,7 @@ where
         if let Some(read) = machine.snapshots.newest(floor)? {
             let corrupt = |why| machine.snapshots.corrupt(why);
             let meta: Meta<C> = codec::unpack(&read.header).map_err(corrupt)?;
-            let state = codec::unpack(&read.body).map_err(corrupt)?;
+            let state = codec::unpack(&read.body.state).map_err(corrupt)?;
             machine.replace(meta, state);
         }
         Ok(machine)
@@ -129,10 +141,16 @@ where
             self.flushed.wait_for(last.log_id.index).await.map_err(error)?;
         }
         let mut outcomes = Vec::with_capacity(entries.len());
+        let mut unsupported = None;
         let Self { applied, membership, .. } = self;
         self.state.send_modify(|state| {
             let state = Arc::make_mut(state);
             for entry in entries {
+                // Another version computes another state from here on, and a snapshot would keep ours.
+                if state.feature_level() > SUPPORTED {
+                    unsupported = Some(entry.log_id);
+                    break;
+                }
                 outcomes.push(match &entry.payload {
                     EntryPayload::Blank => S::empty_outcome(),
                     EntryPayload::Normal(command) => state.apply(entry.log_id.index, command),
@@ -145,7 +163,13 @@ where
                 *applied = Some(entry.log_id);
             }
         });
-        Ok(outcomes)
+        match unsupported {
+            None => Ok(outcomes),
+            Some(at) => {
+                let why = StoreError::Stopped("log entries need a newer version".to_owned());
+                Err(StorageIOError::apply(at, to_any_error(&why)).into())
+            }
+        }
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, S> {
@@ -160,7 +184,7 @@ where
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<SnapshotBody>, StorageError<C::NodeId>> {
-        Ok(Box::default())
+        Ok(Box::new(SnapshotBody { feature_level: FeatureLevel::FIRST, state: Bytes::new() }))
     }
 
     async fn install_snapshot(
@@ -173,12 +197,12 @@ where
             self.snapshots.fail(&e);
             StorageIOError::write_snapshot(Some(meta.signature()), to_any_error(&e))
         };
-        let state = codec::unpack(&snapshot.0)
+        let state = codec::unpack(&snapshot.state)
             .map_err(|why| {
                 StoreError::Stopped(format!("the leader's snapshot is unreadable: {why}"))
             })
             .map_err(error)?;
-        save(&self.snapshots, meta, snapshot.0).await.map_err(error)?;
+        save(&self.snapshots, meta, *snapshot).await.map_err(error)?;
         self.replace(meta.clone(), state);
         Ok(())
     }
@@ -200,7 +224,7 @@ where
             Err(other) => return Err(error(other).into()),
         };
         let meta = codec::unpack(&read.header).map_err(|why| error(self.snapshots.corrupt(why)))?;
-        Ok(Some(Snapshot { meta, snapshot: Box::new(SnapshotBody(read.body)) }))
+        Ok(Some(Snapshot { meta, snapshot: Box::new(read.body) }))
     }
 }
 
@@ -215,25 +239,26 @@ where
             StorageIOError::write_snapshot(None, to_any_error(&e))
         };
         let state = Arc::clone(&self.state);
-        let body = blocking(move || codec::pack(&*state).map_err(StoreError::Stopped))
-            .await
-            .map(Bytes::from)
-            .map_err(error)?;
+        let packed = move || {
+            let bytes = codec::pack(&*state).map_err(StoreError::Stopped)?;
+            Ok(SnapshotBody { feature_level: state.feature_level(), state: bytes.into() })
+        };
+        let body = blocking(packed).await.map_err(error)?;
         let index = self.applied.as_ref().map_or(0, |id| id.index);
         let meta = SnapshotMeta {
             last_log_id: self.applied.clone(),
             last_membership: self.membership.clone(),
-            snapshot_id: snapshot::snapshot_id(index, &body),
+            snapshot_id: snapshot::snapshot_id(index, &body.state),
         };
         save(&self.snapshots, &meta, body.clone()).await.map_err(error)?;
-        Ok(Snapshot { meta, snapshot: Box::new(SnapshotBody(body)) })
+        Ok(Snapshot { meta, snapshot: Box::new(body) })
     }
 }
 
 async fn save<N: openraft::NodeId, M: openraft::Node>(
     snapshots: &Arc<SnapshotStore>,
     meta: &SnapshotMeta<N, M>,
-    body: Bytes,
+    body: SnapshotBody,
 ) -> Result<(), StoreError> {
     let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
     let header = codec::pack(meta).map_err(StoreError::Stopped)?;

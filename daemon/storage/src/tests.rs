@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use muster_types::{ClusterId, NodeId};
+use muster_state::feature_level::SUPPORTED;
+use muster_types::{ClusterId, FeatureLevel, NodeId};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{
@@ -45,6 +46,12 @@ impl ReplicatedState for Listed {
 
     fn empty_outcome() -> Option<u64> {
         None
+    }
+
+    /// The command "raise" raises the level above the one that this version supports.
+    fn feature_level(&self) -> FeatureLevel {
+        let is_raised = self.0.iter().any(|(_, command)| command == "raise");
+        FeatureLevel(SUPPORTED.0 + u8::from(is_raised))
     }
 }
 
@@ -298,7 +305,7 @@ async fn a_snapshot_that_rots_while_the_node_runs_is_made_anew_from_memory() {
     for _ in 0..2 {
         let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(snapshot.meta.last_log_id, Some(entry(9, "").log_id));
-        let Listed(commands) = codec::unpack(&snapshot.snapshot.0).unwrap();
+        let Listed(commands) = codec::unpack(&snapshot.snapshot.state).unwrap();
         assert_eq!(commands.len(), 10);
     }
     drop((log, machine));
@@ -390,7 +397,8 @@ async fn a_log_is_purged_only_when_the_snapshot_that_covers_it_is_on_disk() {
 async fn a_snapshot_that_cannot_be_installed_leaves_the_log_and_stops_raft() {
     let dir = tempfile::tempdir().unwrap();
     let (RaftStorage { mut log, mut machine, .. }, meta, _) = lagging(&dir).await;
-    let nonsense = Box::new(SnapshotBody(vec![0xc1].into()));
+    let nonsense =
+        Box::new(SnapshotBody { feature_level: FeatureLevel::FIRST, state: vec![0xc1].into() });
     let (purged, installed) =
         tokio::join!(log.purge(entry(9, "").log_id), machine.install_snapshot(&meta, nonsense));
     assert!(installed.is_err());
@@ -399,6 +407,20 @@ async fn a_snapshot_that_cannot_be_installed_leaves_the_log_and_stops_raft() {
     drop((log, machine));
     let log = open_in(&dir).unwrap().log;
     assert_eq!(log.purged_index(), None);
+}
+
+/// Rules may differ from there on. The newer version applies the rest of the log.
+#[tokio::test]
+async fn nothing_is_applied_after_a_raise_to_an_unsupported_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let RaftStorage { machine, state, .. } = open_in(&dir).unwrap();
+    let mut machine = machine.without_log();
+    machine.apply([entry(0, "a"), entry(1, "raise")]).await.unwrap();
+    for _ in 0..2 {
+        machine.apply([entry(2, "b")]).await.unwrap_err();
+    }
+    assert_eq!(state.borrow().0, [(0, "a".to_owned()), (1, "raise".to_owned())]);
+    assert_eq!(machine.applied_state().await.unwrap().0, Some(entry(1, "").log_id));
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -1,6 +1,6 @@
 //! The types that openraft is used with, and the replicated state as the state machine.
 
-use muster_types::{LogIndex, NodeId};
+use muster_types::{FeatureLevel, LogIndex, NodeId};
 
 use crate::machine::ReplicatedState;
 use crate::snapshot::SnapshotBody;
@@ -27,5 +27,13 @@ impl ReplicatedState for ClusterState {
 
     fn empty_outcome() -> Outcome {
         Outcome::Unchanged
+    }
+
+    fn feature_level(&self) -> FeatureLevel {
+        Self::feature_level(self)
+    }
+
+    fn command_feature_level(command: &TimestampedCommand) -> FeatureLevel {
+        command.command.feature_level()
     }
 }

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use muster_state::feature_level::SUPPORTED;
+use muster_types::FeatureLevel;
 use muster_types::format::NewerFormat;
-use openraft::{Entry, RaftTypeConfig};
+use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::codec::{DecodeError, pack, unpack};
 use crate::engine::{Change, KeyValue, MAX_VALUE, Table};
@@ -15,18 +17,18 @@ pub const MAX_ENTRY: usize = 1 << 20;
 /// Largest part. The envelope's checksum and the part header also count towards [`MAX_VALUE`].
 const MAX_PART: usize = MAX_VALUE - 8;
 
-/// Format of the records that this build writes, and the newest it reads. An entry that an older
-/// version cannot apply has a higher one.
-const FORMAT: u8 = 1;
-
 /// An entry as records, and its encoded length in bytes.
 pub(super) struct EncodedEntry {
     pub(super) changes: Vec<Change>,
     pub(super) len: usize,
 }
 
-/// Encodes `entry` as records. Key: index and part number. Value: format, number of parts, bytes.
-pub(super) fn encode<C>(entry: &Entry<C>) -> Result<EncodedEntry, String>
+/// Encodes `entry` as records. Key: index and part number. Value: format, number of parts, bytes. The
+/// format is the feature level that a reader needs; `level_of` returns it for a command.
+pub(super) fn encode<C>(
+    entry: &Entry<C>,
+    level_of: fn(&C::D) -> FeatureLevel,
+) -> Result<EncodedEntry, String>
 where
     C: RaftTypeConfig,
 {
@@ -40,10 +42,14 @@ where
     }
     let parts = bytes.len().div_ceil(MAX_PART);
     let count = u16::try_from(parts).expect("MAX_ENTRY has fewer parts").to_be_bytes();
+    let FeatureLevel(format) = match &entry.payload {
+        EntryPayload::Normal(command) => level_of(command),
+        EntryPayload::Blank | EntryPayload::Membership(_) => FeatureLevel::FIRST,
+    };
     let changes = bytes.chunks(MAX_PART).zip(0u16..).map(|(part, number)| Change::Put {
         table: Table::Log,
         key: key(entry.log_id.index, number),
-        value: [&[FORMAT], &count[..], part].concat(),
+        value: [&[format], &count[..], part].concat(),
     });
     Ok(EncodedEntry { changes: changes.collect(), len: bytes.len() })
 }
@@ -104,11 +110,11 @@ fn parse_key(key: &[u8]) -> Result<(u64, u16), String> {
 
 fn parse_part(index: u64, value: &[u8]) -> Result<(u16, &[u8]), DecodeError> {
     match value {
-        [FORMAT, high, low, part @ ..] if (*high, *low) != (0, 0) => {
-            Ok((u16::from_be_bytes([*high, *low]), part))
-        }
-        [format, ..] if let Err(newer) = NewerFormat::check(*format, FORMAT) => {
+        [format, ..] if let Err(newer) = NewerFormat::check(*format, SUPPORTED.0) => {
             Err(DecodeError::Newer { what: format!("log entry {index}"), newer })
+        }
+        [1..=u8::MAX, high, low, part @ ..] if (*high, *low) != (0, 0) => {
+            Ok((u16::from_be_bytes([*high, *low]), part))
         }
         _ => Err(format!("log entry {index} has an invalid header").into()),
     }

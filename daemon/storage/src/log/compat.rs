@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use muster_compat::{check, with_new_fields_msgpack};
+use muster_state::feature_level::SUPPORTED;
 use muster_state::{Command, TimestampedCommand};
 use muster_types::format::NewerFormat;
-use muster_types::{NodeId, UnixMillis};
+use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, Vote};
 
 use super::codec::{decode, encode};
@@ -41,9 +42,13 @@ fn entries() -> Vec<(&'static str, Entry)> {
     ]
 }
 
+fn level_of(stamped: &TimestampedCommand) -> FeatureLevel {
+    stamped.command.feature_level()
+}
+
 /// The one record of a short entry.
 fn record(entry: &Entry) -> KeyValue {
-    match encode(entry).unwrap().changes.as_slice() {
+    match encode(entry, level_of).unwrap().changes.as_slice() {
         [Change::Put { key, value, .. }] => (key.clone(), value.clone()),
         _ => panic!("{entry} has more than one record"),
     }
@@ -71,9 +76,10 @@ fn entries_are_read_as_they_were_written() {
 fn an_entry_of_a_newer_format_is_not_damage() {
     let (_, entry) = &entries()[1];
     let (key, mut value) = record(entry);
-    value[0] = 2;
+    value[0] = SUPPORTED.0 + 1;
     let error = decode::<TypeConfig>(&[(key, value)]).unwrap_err();
-    let newer = NewerFormat { found: 2, supported: 1 };
+    let supported = u32::from(SUPPORTED);
+    let newer = NewerFormat { found: supported + 1, supported };
     assert_eq!(error, DecodeError::Newer { what: "log entry 1".to_owned(), newer });
 }
 

@@ -2,7 +2,7 @@
 
 use muster_fuzz::{Verdict, refused, target};
 use muster_state::{Actor, Command, TimestampedCommand, command::RevokeToken};
-use muster_types::{NodeId, UnixMillis};
+use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::{Entry, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 
 use super::codec;
@@ -71,7 +71,8 @@ fn records(entries: &[Entry<TypeConfig>]) -> Vec<KeyValue> {
         Change::Put { key, value, .. } => (key, value),
         Change::Delete { .. } => panic!("an entry is only put"),
     };
-    let encode = |entry| codec::encode(entry).expect("it is short").changes;
+    let encode =
+        |entry| codec::encode(entry, |_| FeatureLevel::FIRST).expect("it is short").changes;
     entries.iter().flat_map(encode).map(put).collect()
 }
 

@@ -22,6 +22,7 @@ use crate::durable_index::DurableWatch;
 use crate::engine::directory::StoreDirectory;
 use crate::engine::{Change, DiskStall, Table, Writer};
 use crate::error::{StoreError, to_any_error};
+use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
 const VOTE: &[u8] = b"vote";
@@ -36,6 +37,8 @@ pub struct LogStore<C: RaftTypeConfig> {
     snapshots: DurableWatch,
     /// This node's id, if it may be [ahead](Self::ahead_as).
     ahead: Option<C::NodeId>,
+    /// Returns the feature level that a reader of a command needs.
+    level_of: fn(&C::D) -> FeatureLevel,
 }
 
 impl<C> LogStore<C>
@@ -47,6 +50,7 @@ where
     pub(crate) fn open(
         directory: StoreDirectory,
         snapshots: DurableWatch,
+        level_of: fn(&C::D) -> FeatureLevel,
     ) -> Result<Self, StoreError> {
         let writer = Writer::open(directory)?;
         let purged: Option<LogId<C::NodeId>> = read(&writer, PURGED)?;
@@ -74,7 +78,7 @@ where
         let log =
             Arc::new(SharedLog::new(InMemoryLog { purged, last, first, removals: 0, recent }));
         let reader = LogReader { inner: Arc::new(LogInner { writer, log }) };
-        Ok(Self { reader, snapshots, ahead: None })
+        Ok(Self { reader, snapshots, ahead: None, level_of })
     }
 
     /// Lets node `me` be ahead of its disk while it leads: its own appends are acknowledged to
@@ -158,7 +162,7 @@ where
         let mut changes = Vec::new();
         let mut lengths = Vec::new();
         for entry in &entries {
-            let encoded = codec::encode(entry)?;
+            let encoded = codec::encode(entry, self.level_of)?;
             changes.extend(encoded.changes);
             lengths.push(encoded.len);
         }

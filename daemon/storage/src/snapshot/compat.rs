@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use muster_compat::{check, with_new_fields_msgpack};
 use muster_state::ClusterState;
-use muster_types::NodeId;
+use muster_state::feature_level::SUPPORTED;
 use muster_types::format::NewerFormat;
+use muster_types::{FeatureLevel, NodeId};
 use openraft::{CommittedLeaderId, EmptyNode, LogId, Membership, SnapshotMeta, StoredMembership};
 use ring::digest::{SHA256, digest};
 
@@ -18,6 +19,7 @@ use crate::codec::{pack, unpack};
 use crate::durable_index::DurableWatch;
 use crate::error::StoreError;
 use crate::machine::StateMachine;
+use crate::snapshot::SnapshotBody;
 use crate::types::TypeConfig;
 
 type Meta = SnapshotMeta<NodeId, EmptyNode>;
@@ -35,8 +37,9 @@ fn meta() -> Meta {
     }
 }
 
-fn body() -> Vec<u8> {
-    pack(&ClusterState::default()).unwrap()
+fn body() -> SnapshotBody {
+    let state = pack(&ClusterState::default()).unwrap().into();
+    SnapshotBody { feature_level: FeatureLevel::FIRST, state }
 }
 
 fn path(directory: &Path) -> PathBuf {
@@ -66,10 +69,20 @@ fn a_snapshot_is_read_as_it_was_written() {
 fn a_snapshot_may_gain_fields() {
     let directory = tempfile::tempdir().unwrap();
     let path = path(directory.path());
-    let maps =
-        ["nodes", "operators", "members", "removed", "tokens", "founders", "leftover_members"];
+    let maps = [
+        "nodes",
+        "operators",
+        "members",
+        "removed",
+        "tokens",
+        "founders",
+        "leftover_members",
+        "reported",
+        "diverged",
+    ];
     let header = with_new_fields_msgpack(&pack(&meta()).unwrap(), &maps);
-    let body = with_new_fields_msgpack(&body(), &maps);
+    let mut body = body();
+    body.state = with_new_fields_msgpack(&body.state, &maps).into();
     file::write(&path, &header, &body).unwrap();
     let machine = open(directory.path()).unwrap();
     assert_eq!(*machine.subscribe().borrow().as_ref(), ClusterState::default());
@@ -79,7 +92,7 @@ fn a_snapshot_may_gain_fields() {
 fn make_newer(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     bytes.truncate(bytes.len() - CHECKSUM);
-    bytes[7] = 2;
+    bytes[7] = SUPPORTED.0 + 1;
     let sum = digest(&SHA256, &bytes);
     bytes.extend_from_slice(sum.as_ref());
     fs::write(path, bytes).unwrap();
@@ -87,7 +100,8 @@ fn make_newer(path: &Path) {
 
 fn assert_newer(directory: &Path) {
     let error = open(directory).unwrap_err();
-    let newer = NewerFormat { found: 2, supported: 1 };
+    let supported = u32::from(SUPPORTED);
+    let newer = NewerFormat { found: supported + 1, supported };
     assert!(matches!(&error, StoreError::Newer { newer: found, .. } if *found == newer), "{error}");
     assert!(!error.to_string().contains("re-initialised"), "{error}");
 }

@@ -1,5 +1,6 @@
 //! Format of a snapshot file: magic, format number, lengths, header, body, and a SHA-256 checksum of
-//! all. Every format has the checksum at its end.
+//! all. The format number is the feature level of the state in it. Every format has the checksum at its
+//! end.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -7,6 +8,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use muster_files::PRIVATE_MODE;
+use muster_state::feature_level::SUPPORTED;
+use muster_types::FeatureLevel;
 use muster_types::format::NewerFormat;
 use ring::digest::{SHA256, digest};
 
@@ -19,27 +22,32 @@ pub const MAX_SNAPSHOT: usize = 256 << 20;
 const MAX_HEADER: usize = 1 << 20;
 
 const MAGIC: &[u8; 7] = b"MSTRSNP";
-/// Format of the snapshots that this build writes, and the newest it reads.
-const FORMAT: u8 = 1;
 const FIXED_LENGTH: usize = MAGIC.len() + 1 + 4 + 8;
 const CHECKSUM_LENGTH: usize = 32;
-/// Snapshot data: the state machine as MessagePack, as openraft passes it to the network.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SnapshotBody(pub Bytes);
+
+/// Snapshot data, as openraft passes it to the network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotBody {
+    /// Feature level of the state.
+    pub feature_level: FeatureLevel,
+    /// The state as MessagePack.
+    pub state: Bytes,
+}
 
 /// Contents of a snapshot file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotFile {
     pub(crate) header: Bytes,
-    pub(crate) body: Bytes,
+    pub(crate) body: SnapshotBody,
 }
 
 /// Writes the file durably.
-pub(super) fn write(path: &Path, header: &[u8], body: &[u8]) -> Result<(), StoreError> {
+pub(super) fn write(path: &Path, header: &[u8], body: &SnapshotBody) -> Result<(), StoreError> {
+    let SnapshotBody { feature_level: FeatureLevel(format), state: body } = body;
     let header_len = u32::try_from(header.len()).expect("a membership is not 4 GiB");
     let body_len = u64::try_from(body.len()).expect("usize fits u64");
     let mut fixed = MAGIC.to_vec();
-    fixed.push(FORMAT);
+    fixed.push(*format);
     fixed.extend_from_slice(&header_len.to_be_bytes());
     fixed.extend_from_slice(&body_len.to_be_bytes());
     let sum = checksum(&[&fixed, header, body]);
@@ -64,7 +72,8 @@ pub(super) fn read(path: &Path) -> Result<SnapshotFile, StoreError> {
         return Err(corrupt("checksum mismatch"));
     }
     // After the checksum: a damaged number is not a newer version.
-    if let Err(newer) = NewerFormat::check(content[MAGIC.len()], FORMAT) {
+    let format = content[MAGIC.len()];
+    if let Err(newer) = NewerFormat::check(format, SUPPORTED.0) {
         let what = "the snapshot".to_owned();
         return Err(StoreError::Newer { path: path.to_owned(), what, newer });
     }
@@ -75,8 +84,8 @@ pub(super) fn read(path: &Path) -> Result<SnapshotFile, StoreError> {
         return Err(corrupt("inconsistent lengths"));
     }
     let header = bytes.slice(FIXED_LENGTH..FIXED_LENGTH + header_len);
-    let body = bytes.slice(FIXED_LENGTH + header_len..FIXED_LENGTH + variable);
-    Ok(SnapshotFile { header, body })
+    let state = bytes.slice(FIXED_LENGTH + header_len..FIXED_LENGTH + variable);
+    Ok(SnapshotFile { header, body: SnapshotBody { feature_level: FeatureLevel(format), state } })
 }
 
 fn checksum(parts: &[&[u8]]) -> Vec<u8> {

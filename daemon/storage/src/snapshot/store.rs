@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::watch;
 
-use super::file::{self, SnapshotFile};
+use super::file::{self, SnapshotBody, SnapshotFile};
 use crate::durable_index::{DurableIndex, DurableWatch};
 use crate::error::{StoreError, io_error};
 
@@ -47,7 +47,12 @@ impl SnapshotStore {
     }
 
     /// Writes the snapshot that covers everything up to `index`, then removes all but the last two.
-    pub(crate) fn save(&self, index: u64, header: &[u8], body: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn save(
+        &self,
+        index: u64,
+        header: &[u8],
+        body: &SnapshotBody,
+    ) -> Result<(), StoreError> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let number = self.files()?.iter().map(|file| file.number + 1).max().unwrap_or(0);
         let path = self.dir.join(format!("{index:016x}-{number:016x}.snap"));
