@@ -2,18 +2,32 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
+use muster_state::feature_level::SUPPORTED;
 use muster_types::NodeName;
+
+use crate::operator_reset::Reset;
+
+/// Returns the text of `--version`. `musterctl release build` reads it.
+fn long_version() -> &'static str {
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| format!("{}\nfeature level {SUPPORTED}", muster_types::VERSION));
+    &TEXT
+}
 
 /// One node of a Muster cluster. All nodes use the same configuration file.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "musterd", version = muster_types::VERSION)]
+#[command(name = "musterd", version = muster_types::VERSION, long_version = long_version())]
 pub struct Args {
+    #[command(subcommand)]
+    pub command: Option<MusterdCommand>,
     /// The configuration file, the same on every node
     #[arg(
         long,
+        global = true,
         value_name = "FILE",
         value_parser = absolute_path(),
         default_value = "/etc/muster/node.yaml"
@@ -21,7 +35,7 @@ pub struct Args {
     pub config: PathBuf,
     /// Directory for this node's identity, Raft log and etcd data [default: machine.stateDir of the
     /// configuration, else /var/lib/muster]
-    #[arg(long, value_name = "DIR", value_parser = absolute_path())]
+    #[arg(long, global = true, value_name = "DIR", value_parser = absolute_path())]
     pub state_dir: Option<PathBuf>,
     /// This node's name [default: the host name up to its first dot]
     #[arg(long, value_name = "NAME")]
@@ -39,6 +53,19 @@ pub struct Args {
     /// Format of log lines
     #[arg(long, value_enum, default_value = "text")]
     pub log_format: LogFormat,
+}
+
+/// Commands for the console of a machine. Without one, `musterd` runs the node.
+#[derive(Debug, Clone, Subcommand)]
+pub enum MusterdCommand {
+    /// Repair the access of operators
+    #[command(subcommand)]
+    Operator(OperatorCommand),
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum OperatorCommand {
+    Reset(Reset),
 }
 
 /// Format of log lines.

@@ -1,22 +1,34 @@
 //! Tests that each bound has one answer: what the config allows, the birth, the replicated state and
 //! the certificates accept, and one more is refused by each.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::SystemTime;
 
 use muster_config::Document;
 use muster_formation::birth::{Certificate, Draft, Founder, Proposal};
-use muster_messages::hello::{BirthCertificate, Proposal as WireProposal, Signature};
+use muster_gossip::{Liveness, LivenessState, NodeMeta};
+use muster_messages::hello::{
+    Admitted, BirthCertificate, Credentials, Peer, Proposal as WireProposal, Signature,
+};
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::identity::Identity;
 use muster_pki::leaf::{self, KeyPair, Profile};
 use muster_state::fixtures::{self, Replica};
-use muster_state::{Command, Outcome, command};
-use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS, MAX_OPERATORS};
-use muster_types::{ClusterId, OperatorRole};
+use muster_state::limits::MAX_MEMBERS;
+use muster_state::view::{self, LiveStatus};
+use muster_state::{ClusterState, Command, Operator, Outcome, command};
+use muster_types::limits::{
+    MAX_ADDRESSES, MAX_FOUNDERS, MAX_GOSSIP_ADDRESSES, MAX_MESSAGE, MAX_NAME, MAX_OPERATORS,
+    MAX_VERSION, MAX_VIEW,
+};
+use muster_types::{ClusterId, OperatorRole, Role};
 use prost::Message as _;
+
+use crate::controllers::directory::with_gossip_addresses;
+use crate::convert;
+use crate::membership::Membership;
 
 /// Checks a config with so many founders, operators and addresses of a node.
 fn config(founders: usize, operators: usize, addresses: usize) -> Result<(), String> {
@@ -109,10 +121,9 @@ fn an_operator_too_many_is_refused_everywhere() {
     let refused = config(3, MAX_OPERATORS + 1, 1).unwrap_err();
     assert!(refused.contains("cluster.operators"), "{refused}");
     let operators = |count: usize| {
-        let operator = |n: usize| command::Operator {
-            public_key: fixtures::key(u8::try_from(n).unwrap()),
-            name: format!("op-{n}"),
-            role: OperatorRole::Admin,
+        let operator = |n: usize| {
+            let key = fixtures::operator_key(u8::try_from(n).unwrap());
+            Operator::of_founding(key, format!("op-{n}"), OperatorRole::Admin)
         };
         founding(|found| found.operators = (0..count).map(operator).collect(), 3)
     };
@@ -143,4 +154,67 @@ fn an_address_too_many_is_refused_everywhere() {
         leaf::issue(&authority, &profile, &KeyPair::generate().public(), now).is_ok()
     };
     assert!(leaf(MAX_ADDRESSES) && !leaf(MAX_ADDRESSES + 1));
+}
+
+/// An address with one of the longest texts.
+fn long_address(number: usize) -> SocketAddr {
+    let last = u16::MAX - u16::try_from(number).unwrap();
+    let ip = Ipv6Addr::new(0xfe80, 0xffff, 0xffff, 0xffff, 0xffff, 0xffff, 0xffff, last);
+    SocketAddrV6::new(ip, 50_000, 0, u32::MAX).into()
+}
+
+/// A cluster with one worker that has the longest name and the most addresses.
+fn largest_worker() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    replica.done(Command::Admit(command::Admit {
+        name: "w".repeat(MAX_NAME).parse().unwrap(),
+        addresses: (0..MAX_ADDRESSES).map(long_address).collect(),
+        version: "1".repeat(MAX_VERSION),
+        ..fixtures::admit(4, Role::Worker)
+    }));
+    replica.state
+}
+
+/// The bug: with many addresses for each member, about 4,600 made a membership file that its own node
+/// refused to read, and a view that no worker accepted.
+#[test]
+fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file() {
+    let state = largest_worker();
+    let mut view = view::cluster_view(&state);
+    let worker = view.members.iter().find(|peer| peer.name.len() == MAX_NAME).unwrap().clone();
+    let numbered = |number: usize| {
+        let mut public_key = vec![0; 32];
+        public_key[..8].copy_from_slice(&number.to_be_bytes());
+        Peer { public_key, ..worker.clone() }
+    };
+    view.members = (0..MAX_MEMBERS).map(numbered).collect();
+    assert!(view.encoded_len() <= MAX_VIEW, "{}", view.encoded_len());
+    let mut listed = view::members(&state, &LiveStatus::default());
+    let worker = listed.members.iter().find(|member| member.name.len() == MAX_NAME).unwrap();
+    listed.members = vec![worker.clone(); MAX_MEMBERS];
+    assert!(listed.encoded_len() <= MAX_MESSAGE, "{}", listed.encoded_len());
+
+    let addresses = (0..MAX_GOSSIP_ADDRESSES).map(|n| long_address(100 + n)).collect();
+    let seen = Liveness {
+        state: LivenessState::Alive,
+        last_heard: None,
+        generation: 1,
+        meta: Some(NodeMeta { addresses, ..NodeMeta::default() }),
+    };
+    let known = convert::directory(&view.members);
+    let seen: BTreeMap<_, _> = known.keys().map(|id| (*id, seen.clone())).collect();
+    let credentials = Credentials {
+        certificate_chain: vec![vec![0; 2048]; 2],
+        machine_authorities: vec![vec![0; 2048]; 2],
+    };
+    let admitted =
+        Admitted { cluster_id: vec![9; 32], credentials: Some(credentials), ..Admitted::default() };
+    let mut membership = Membership::from_admission(&admitted, Role::Worker).unwrap();
+    membership.set_peers(&with_gossip_addresses(known, &seen));
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("membership.json");
+    membership.save(&path).unwrap();
+    let read = Membership::load(&path).unwrap().unwrap();
+    assert_eq!(read.directory().len(), MAX_MEMBERS);
+    assert!(read == membership);
 }

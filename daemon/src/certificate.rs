@@ -1,10 +1,11 @@
-//! Node certificates: their content, and issuing them from the cluster's machine authority. Does not
-//! decide when one is due.
+//! Certificates of the machine authority: of a node, and of the operator API. Their content, and issuing
+//! them. Does not decide when one is due.
 
 use std::net::IpAddr;
 use std::time::SystemTime;
 
 use muster_pki::leaf::{self, Profile, SubjectKey};
+use muster_pki::tls::ServerCertificate;
 use muster_types::limits::MAX_ADDRESSES;
 use tracing::warn;
 
@@ -38,6 +39,18 @@ pub fn issue(state: &ClusterState, member: &Member, now: SystemTime) -> Option<N
         }),
         Err(error) => {
             warn!(%error, node = %member.name, "cannot issue a node certificate");
+            None
+        }
+    }
+}
+
+/// Issues the certificate with which this process serves operators. `None` before the authorities are
+/// installed.
+pub fn issue_for_operators(state: &ClusterState, now: SystemTime) -> Option<ServerCertificate> {
+    match ServerCertificate::issue(&state.authorities()?.machine, now) {
+        Ok(issued) => Some(issued),
+        Err(error) => {
+            warn!(%error, "cannot issue the certificate of the operator API");
             None
         }
     }

@@ -3,37 +3,44 @@
 //! Starts the tasks that run as long as the process: endpoint, hello service, candidates,
 //! formation. [`crate::member`] starts a member's other tasks once this node belongs to a cluster.
 
-use std::collections::BTreeSet;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_formation::FormationError;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_init::facts;
+use muster_init::logs::Log;
 use muster_services::node::node_server::NodeServer;
 use muster_sources::{self, Sources, mdns};
 use muster_transport::endpoint::{Bind, Endpoint, service};
-use muster_transport::hello;
-use muster_types::wire::MAX_MESSAGE;
-use tokio::sync::mpsc;
+use muster_transport::hello::{self, HelloHandler};
+use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::api::hello::{HelloService, audit, rejection_queue};
+use crate::api::hello::{HelloService, JoinLimiter, audit, rejection_queue};
+use crate::api::instances::Instances;
 use crate::api::node::NodeService;
+use crate::api::node_calls::NodeCalls;
 use crate::api::node_status::NodeStatusProvider;
+use crate::clock;
+use crate::disruptions::Disruptions;
 use crate::fatal::Fatal;
 use crate::member::MemberRuntime;
+use crate::own_addresses::AddressWatcher;
 use crate::ports::{self, OperatorPort};
 use crate::prepare::Prepared;
+use crate::releases::Releases;
 use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
 use crate::tasks::Tasks;
-use crate::trust_store;
+use crate::trust_store::{self, TrustStore};
 
-/// Time limit for the tasks to stop.
+/// Time limit for the tasks to stop, and then for the endpoint. `TimeoutStopSec` of
+/// `deploy/musterd.service` is longer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A composed node. It starts when [`Node::run`] is polled.
@@ -46,15 +53,27 @@ pub struct Node {
     stop_endpoint: CancellationToken,
     /// Fatal errors that stop the node.
     fatal: mpsc::Receiver<Fatal>,
+    /// True once a rollout restarts the node.
+    restart: watch::Receiver<bool>,
     /// Keeps the state directory locked until all tasks of this node have ended.
     _lock: Arc<StateDir>,
 }
 
+/// The reason for an orderly stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// By a signal.
+    Requested,
+    /// `musterd` is to start again.
+    Restart,
+}
+
 impl Node {
-    /// Runs until `signal`, a fatal error or an unexpected task exit. Then stops cleanly.
-    pub async fn run(mut self, signal: impl Future<Output = ()>) -> Result<(), Fatal> {
+    /// Runs until `signal`, an order to restart, a fatal error or an unexpected task exit. Then stops cleanly.
+    pub async fn run(mut self, signal: impl Future<Output = ()>) -> Result<Stop, Fatal> {
         let outcome = tokio::select! {
-            () = signal => Ok(()),
+            () = signal => Ok(Stop::Requested),
+            Ok(_) = self.restart.wait_for(|ordered| *ordered) => Ok(Stop::Restart),
             Some(fatal) = self.fatal.recv() => Err(fatal),
             Some(ended) = self.tasks.next_exit() => Err(unexpected_exit(ended)),
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
@@ -77,9 +96,8 @@ fn unexpected_exit((name, panicked): (&'static str, bool)) -> Fatal {
 }
 
 /// Composes the node. Waits while its UDP port is busy. Sends nothing before [`Node::run`].
-pub async fn compose(prepared: Prepared) -> Result<Node, Fatal> {
-    let stop = CancellationToken::new();
-    let mut tasks = Tasks::default();
+pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
+    let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
     let (fatal_sender, fatal) = mpsc::channel(4);
     let Prepared { config, identity, state, addresses, membership, .. } = &prepared;
     info!(name = %config.name, id = %identity.node_id(), role = %config.role, "starting");
@@ -96,9 +114,9 @@ pub async fn compose(prepared: Prepared) -> Result<Node, Fatal> {
     let (mut endpoint_tasks, stop_endpoint) = (Tasks::default(), CancellationToken::new());
     // Open sessions need the trust store until the endpoint closes.
     endpoint_tasks.spawn("trust-store", trust_task.run(stop_endpoint.clone()));
-    let status = publish_addresses(&mut tasks, &prepared, &stop);
+    let status = status(&prepared);
     let operator_port = OperatorPort::open(addresses.bind, status.clone()).await?;
-    let sources = sources(&mut tasks, &prepared, &status, &stop);
+    let sources = sources(&mut tasks, &prepared, &status, &trust_store, &stop);
 
     let formation = match membership {
         // A founder's record shows the birth; formation still answers late birth messages.
@@ -111,24 +129,28 @@ pub async fn compose(prepared: Prepared) -> Result<Node, Fatal> {
     };
     let (rejections, rejection_receiver) = rejection_queue();
     tasks.spawn("audit", audit(rejection_receiver, status.reader(), stop.clone()));
-    let node_status = Arc::new(NodeStatusProvider {
+    let node_status = NodeStatusProvider {
         name: config.name.clone(),
         role: config.role,
         status: status.reader(),
         trust: trust_store.trust(),
-    });
-    let hello_handler = HelloService {
-        node_status: Arc::clone(&node_status),
+        endpoint: endpoint.clone(),
+        instances: Instances::default(),
+    };
+    let (node_calls, restart) = node_calls(node_status, log, state.path());
+    let hello_handler = Arc::new(HelloService {
+        node_status: Arc::clone(&node_calls.status),
+        status: status.clone(),
         token: prepared.token.token.clone(),
         formation: formation.clone(),
         trust: trust_store.trust(),
         birth_fields: prepared.birth_fields(),
         rejections: rejections.clone(),
-    };
-    let hello_service = hello::Server::new(Arc::new(hello_handler)).service();
-    let node_service = NodeServer::new(NodeService::new(Arc::clone(&node_status)))
-        .max_decoding_message_size(MAX_MESSAGE)
-        .max_encoding_message_size(MAX_MESSAGE);
+        joins: JoinLimiter::default(),
+    });
+    let hello_service =
+        hello::Server::new(Arc::clone(&hello_handler) as Arc<dyn HelloHandler>).service();
+    let node_service = node_server(&node_calls);
     let quic = quic.with_rejections(rejections);
     endpoint_tasks
         .spawn("endpoint", quic.run(hello_service, service(node_service), stop_endpoint.clone()));
@@ -142,45 +164,46 @@ pub async fn compose(prepared: Prepared) -> Result<Node, Fatal> {
         sources,
         formation,
         status,
-        node_status,
+        node_calls,
+        hello: hello_handler,
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
-    Ok(Node { tasks, stop, endpoint_tasks, stop_endpoint, fatal, _lock: lock })
+    Ok(Node { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, _lock: lock })
 }
 
-/// Creates the status of this node, and follows the addresses at which other nodes reach it.
-fn publish_addresses(
-    tasks: &mut Tasks,
-    prepared: &Prepared,
-    stop: &CancellationToken,
-) -> StatusWriter {
-    let addresses = prepared.addresses.clone();
-    let filter = addresses.clone();
-    let (mut found, follow) = facts::watch(move |address| filter.includes(address), stop.clone());
-    let first = addresses.reachable(&found.borrow_and_update(), None);
+/// Creates the calls about this node, and the order to restart `musterd`.
+fn node_calls(
+    status: NodeStatusProvider,
+    log: Log,
+    state_dir: &Path,
+) -> (Arc<NodeCalls>, watch::Receiver<bool>) {
+    let releases = Releases::new(state_dir);
+    let (disruptions, restart) = Disruptions::new(state_dir, releases.clone());
+    (Arc::new(NodeCalls::new(status, log, disruptions, releases)), restart)
+}
+
+fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {
+    NodeServer::new(NodeService::new(Arc::clone(node_calls)))
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_VIEW)
+}
+
+/// Creates the status of this node, with its addresses.
+fn status(prepared: &Prepared) -> StatusWriter {
     let cluster = prepared.membership.as_ref().map(|membership| membership.cluster_id);
-    let status = StatusWriter::new(cluster, first);
-    let (writer, own, stop) = (status.clone(), status.reader().addresses(), stop.clone());
-    tasks.spawn("addresses", async move {
-        let map = async {
-            while found.changed().await.is_ok() {
-                let before = own.borrow().first().map(SocketAddr::ip);
-                writer.set_addresses(addresses.reachable(&found.borrow_and_update(), before));
-            }
-        };
-        tokio::join!(follow, stop.run_until_cancelled(map));
-    });
+    let status = StatusWriter::new(cluster, Vec::new());
+    status.set_addresses(&prepared.addresses.first);
     status
 }
 
-/// Starts the discovery sources.
+/// Starts the discovery sources. They and this node's own addresses follow each other.
 fn sources(
     tasks: &mut Tasks,
     prepared: &Prepared,
     status: &StatusWriter,
+    trust_store: &TrustStore,
     stop: &CancellationToken,
 ) -> Sources {
-    let mut own = status.reader().addresses();
     let Prepared { config, identity, state, addresses, token, .. } = prepared;
     let discovery = &config.discovery;
     // mDNS on a loopback address would reach only other programs on this machine.
@@ -189,12 +212,13 @@ fn sources(
         mdns::Settings {
             me: identity.node_id(),
             token_id: token.id.to_string(),
-            address_filter: Arc::new(move |ip| !ip.is_loopback() && addresses.includes(ip)),
+            main_address: Some(addresses.first.local),
+            interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
         }
     });
     let settings = muster_sources::Settings {
         port: config.network.port,
-        own: own.borrow().iter().copied().collect(),
+        own: addresses.first.announced.iter().copied().collect(),
         static_peers: discovery.static_peers.clone(),
         servers: discovery.dns.as_ref().map(|dns| dns.servers.clone()).unwrap_or_default(),
         domain: discovery.dns.as_ref().map(|dns| dns.domain.clone()),
@@ -203,15 +227,14 @@ fn sources(
     };
     let (sources, sources_task) = Sources::new(settings, stop.clone());
     tasks.spawn("sources", sources_task.run());
-    let (follow, stop) = (sources.clone(), stop.clone());
-    tasks.spawn("own-addresses", async move {
-        while let Some(Ok(())) = stop.run_until_cancelled(own.changed()).await {
-            follow.set_own_addresses(
-                own.borrow_and_update().iter().copied().collect::<BTreeSet<_>>(),
-            );
-        }
-        stop.cancelled().await;
-    });
+    let watcher = AddressWatcher {
+        addresses: addresses.clone(),
+        hints: sources.hints(),
+        trust: trust_store.trust(),
+        sources: sources.clone(),
+        status: status.clone(),
+    };
+    tasks.spawn("addresses", watcher.run(stop.clone()));
     sources
 }
 
@@ -237,12 +260,19 @@ fn formation(
         expect: usize::from(config.cluster.expect),
         founders: config.cluster.founders.clone(),
         birth_fields: prepared.birth_fields(),
+        feature_level: muster_state::feature_level::SUPPORTED,
+        wall_clock: clock::now_millis,
         hook,
     };
     let store = prepared.promises.store.clone();
     let network =
         muster_formation::QuicNetwork::new(endpoint.clone(), prepared.token.token.clone());
-    muster_formation::prepare(settings, store, network, sources.hints())
+    let discovery = muster_formation::Discovery {
+        hints: sources.hints(),
+        searches: sources.searches(),
+        answered: sources.answered(),
+    };
+    muster_formation::prepare(settings, store, network, discovery)
         .map_err(|error| Fatal::start("read this node's promises", error))
 }
 
@@ -253,7 +283,26 @@ async fn run_formation(
     stop: CancellationToken,
 ) {
     if let Err(error) = task.run(stop.clone()).await {
-        fatal_sender.send(Fatal::Store(muster_types::error::chain(&error))).await.ok();
+        let why = muster_types::error::chain(&error);
+        let fatal = match error {
+            FormationError::Store(_) => Fatal::Store(why),
+            FormationError::Outdated(_) => Fatal::Machine(why),
+        };
+        fatal_sender.send(fatal).await.ok();
     }
     stop.cancelled().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// systemd killed nodes that were stopping in an orderly way.
+    #[test]
+    fn systemd_waits_longer_than_an_orderly_stop_takes() {
+        let unit = include_str!("../../deploy/musterd.service");
+        let seconds = unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec="));
+        let timeout = Duration::from_secs(seconds.unwrap().parse().unwrap());
+        assert!(timeout > 2 * SHUTDOWN_TIMEOUT + Duration::from_secs(10), "{timeout:?}");
+    }
 }

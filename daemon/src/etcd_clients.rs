@@ -10,7 +10,7 @@ use muster_init::units::etcd::client::{
 };
 use muster_init::units::etcd::{Authorities, Credential};
 use muster_pki::authority::MAX_COMMON_NAME;
-use muster_pki::leaf::{self, KeyPair, Profile};
+use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
 use muster_types::{ETCD_CLIENT_PORT, NodeId};
 use ring::digest;
 
@@ -54,7 +54,7 @@ pub enum EtcdClientError {
 #[derive(Debug)]
 pub struct EtcdClients {
     key: KeyPair,
-    tls: Option<(Tls, SystemTime)>,
+    tls: Option<(Tls, Leaf)>,
     client: Option<(Vec<SocketAddr>, EtcdClient)>,
 }
 
@@ -95,9 +95,10 @@ impl EtcdClients {
         Ok(MemberClient::new(address, &self.tls(state, now)?, Deadlines::default()))
     }
 
-    fn tls(&mut self, state: &ClusterState, now: SystemTime) -> Result<Tls, EtcdClientError> {
-        if let Some((tls, renew_at)) = &self.tls
-            && now < *renew_at
+    /// Returns the TLS configuration of this node's own calls.
+    pub fn tls(&mut self, state: &ClusterState, now: SystemTime) -> Result<Tls, EtcdClientError> {
+        if let Some((tls, leaf)) = &self.tls
+            && !leaf.is_due(now)
         {
             return Ok(tls.clone());
         }
@@ -107,9 +108,8 @@ impl EtcdClients {
         let leaf = leaf::issue(authority, &profile, &self.key.public(), now)?;
         let trusted = Authorities::new(vec![authority.certificate().clone()])
             .expect("the list has one certificate");
-        let renew_at = leaf.renew_at();
-        let tls = Tls::new(&trusted, &Credential::new(leaf.chain, self.key.to_pkcs8()))?;
-        self.tls = Some((tls.clone(), renew_at));
+        let tls = Tls::new(&trusted, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
+        self.tls = Some((tls.clone(), leaf));
         self.client = None;
         Ok(tls)
     }

@@ -1,7 +1,9 @@
 //! Fatal errors of `musterd`, and the exit code of each (listed in docs/guide/cli.md).
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::io::{self, ErrorKind};
+use std::iter;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use muster_config::ConfigError;
@@ -13,15 +15,21 @@ use muster_types::error::chain;
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     #[error("cannot read the configuration {}", path.display())]
-    ReadConfig { path: PathBuf, source: std::io::Error },
+    ReadConfig { path: PathBuf, source: io::Error },
     #[error("invalid configuration {}; nothing was changed", path.display())]
     Config { path: PathBuf, source: ConfigError },
     #[error("{0}")]
     Machine(String),
     #[error("state directory {}: {problem}", path.display())]
     StateDir { path: PathBuf, problem: String },
+    /// Like `StateDir`, for a fault of the disk: it is full, read-only or not mounted.
+    #[error("state directory {}: {problem}", path.display())]
+    StateDisk { path: PathBuf, problem: String },
+    /// Something that this machine may get later.
+    #[error("{0}")]
+    Missing(String),
     #[error("cannot start the runtime")]
-    Runtime(#[source] std::io::Error),
+    Runtime(#[source] io::Error),
     #[error("cannot {what}")]
     Start { what: &'static str, source: Box<dyn Error + Send + Sync> },
     #[error("Raft store failed; this node has stopped serving: {0}")]
@@ -38,14 +46,25 @@ impl Fatal {
         Self::Start { what, source: Box::new(source) }
     }
 
-    /// Returns true if the configuration or the machine must be fixed first, so that a restart
-    /// cannot help.
-    pub const fn is_config_error(&self) -> bool {
+    /// Reports `problem` with the state directory, which `cause` has caused.
+    pub fn state(path: &Path, problem: String, cause: &(dyn Error + 'static)) -> Self {
+        let path = path.to_owned();
+        if may_pass(cause) {
+            Self::StateDisk { path, problem }
+        } else {
+            Self::StateDir { path, problem }
+        }
+    }
+
+    /// Returns true if the cause is the configuration or the machine, not `musterd`.
+    pub const fn is_for_operator(&self) -> bool {
         match self {
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
-            | Self::StateDir { .. } => true,
+            | Self::StateDir { .. }
+            | Self::StateDisk { .. }
+            | Self::Missing(_) => true,
             Self::Runtime(_)
             | Self::Start { .. }
             | Self::Store(_)
@@ -64,17 +83,71 @@ impl Fatal {
         }
     }
 
-    /// Exit code as in sysexits.h. 78 (`EX_CONFIG`): configuration or machine must be fixed first.
-    /// 74 (`EX_IOERR`): store failed. 70 (`EX_SOFTWARE`): task exited. 71 (`EX_OSERR`): other.
+    /// Exit code as in sysexits.h. 78 (`EX_CONFIG`): configuration or machine must be fixed first, a
+    /// restart cannot help. 75 (`EX_TEMPFAIL`): a later start may succeed. 74 (`EX_IOERR`): store
+    /// failed. 70 (`EX_SOFTWARE`): task exited. 71 (`EX_OSERR`): other.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::Store(_) => 74,
             Self::TaskExited(_) | Self::TaskPanicked(_) => 70,
             Self::Runtime(_) | Self::Start { .. } => 71,
+            Self::StateDisk { .. } | Self::Missing(_) => 75,
+            Self::ReadConfig { source, .. } if may_pass(source) => 75,
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
             | Self::StateDir { .. } => 78,
         })
+    }
+}
+
+/// Returns true if a file operation failed for a reason that may pass: the disk is full, read-only,
+/// not mounted or does not answer. Not if the file itself is wrong.
+fn may_pass(error: &(dyn Error + 'static)) -> bool {
+    let io_error = iter::successors(Some(error), |&error| error.source())
+        .find_map(|error| error.downcast_ref::<io::Error>());
+    io_error.is_some_and(|error| match error.kind() {
+        ErrorKind::PermissionDenied
+        | ErrorKind::AlreadyExists
+        | ErrorKind::NotADirectory
+        | ErrorKind::IsADirectory
+        | ErrorKind::InvalidInput
+        | ErrorKind::InvalidData
+        | ErrorKind::InvalidFilename
+        | ErrorKind::UnexpectedEof
+        | ErrorKind::Unsupported
+        // Text of this program.
+        | ErrorKind::Other => false,
+        _ => true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    /// systemd starts a node again after every code but 78. A node whose configuration was on a disk
+    /// that was mounted late stayed off.
+    #[test]
+    fn only_what_cannot_pass_ends_with_code_78() {
+        let code = |errno: Errno| {
+            let (path, source) = (PathBuf::from("/x"), io::Error::from(errno));
+            let state = Fatal::state(&path, "problem".to_owned(), &source);
+            let config = Fatal::ReadConfig { path, source };
+            let codes = [state, config].map(|fatal| format!("{:?}", fatal.exit_code()));
+            assert_eq!(codes[0], codes[1], "{errno}");
+            codes[0].clone()
+        };
+        let (later, never) = (ExitCode::from(75), ExitCode::from(78));
+        for errno in
+            [Errno::NOENT, Errno::IO, Errno::NOSPC, Errno::ROFS, Errno::STALE, Errno::MFILE]
+        {
+            assert_eq!(code(errno), format!("{later:?}"), "{errno}");
+        }
+        for errno in [Errno::ACCESS, Errno::NOTDIR, Errno::ISDIR, Errno::NOTSUP] {
+            assert_eq!(code(errno), format!("{never:?}"), "{errno}");
+        }
     }
 }

@@ -6,15 +6,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use musterd::args::{Args, LogFormat};
-use musterd::compose;
+use musterd::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
+use musterd::compose::{self, Stop};
 use musterd::core_dump;
 use musterd::fatal::Fatal;
+use musterd::log_output::LogOutput;
+use musterd::open_files;
+use musterd::operator_reset::{self, Reset};
 use musterd::prepare::{self, NotReady};
-use musterd::stderr::Stderr;
+use musterd::restart::Program;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -24,39 +28,87 @@ const WRITER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 fn main() -> ExitCode {
     // Files of this process and its children are for this user only.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    let stderr = match Stderr::start() {
-        Ok(stderr) => stderr,
+    let outputs = match LogOutput::stderr() {
+        Ok(stderr) => Outputs { stderr, kept: LogOutput::default() },
         // Without a thread there is no node, and nothing that could report it.
         Err(error) => return Fatal::Runtime(error).exit_code(),
     };
-    let exit_code = run(&stderr);
-    stderr.flush();
-    exit_code
+    let program = Program::current();
+    let exit = run(&outputs);
+    outputs.stderr.flush();
+    outputs.kept.flush();
+    match exit {
+        Exit::Code(exit_code) => exit_code,
+        Exit::Restart => {
+            program.and_then(|program| program.restart()).unwrap_or_else(|error| {
+                outputs.stderr.print(&format!("musterd: cannot start again: {error}"));
+                outputs.stderr.flush();
+                // The service manager starts it.
+                Fatal::Missing(String::new()).exit_code()
+            })
+        }
+    }
 }
 
-fn run(stderr: &Stderr) -> ExitCode {
+/// The end of this process.
+enum Exit {
+    Code(ExitCode),
+    /// `musterd` starts again.
+    Restart,
+}
+
+/// Outputs of the log.
+struct Outputs {
+    stderr: LogOutput,
+    /// The log in the state directory, for `musterctl logs musterd`.
+    kept: LogOutput,
+}
+
+fn run(outputs: &Outputs) -> Exit {
     let args = match Args::try_parse() {
         Ok(args) => args,
-        Err(error) => return report_usage(&error, stderr),
+        Err(error) => return Exit::Code(report_usage(&error, &outputs.stderr)),
     };
     let format = args.log_format;
-    log_to(stderr, format);
+    log_to(outputs, format);
     log_panics();
+    if let Err(error) = open_files::raise_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
     if let Err(error) = core_dump::disable() {
         // Not fatal: a node without this protection is better than no node.
         tracing::warn!(%error, "cannot disable core dumps; a crash may write keys to disk");
     }
-    match start(&args) {
-        Ok(()) => ExitCode::SUCCESS,
+    if let Some(MusterdCommand::Operator(OperatorCommand::Reset(reset))) = &args.command {
+        return Exit::Code(reset_operators(reset, &args, outputs));
+    }
+    match start(&args, &outputs.kept) {
+        Ok(Stop::Requested) => Exit::Code(ExitCode::SUCCESS),
+        Ok(Stop::Restart) => Exit::Restart,
         Err(fatal) => {
-            report(&fatal, format, stderr);
+            report(&fatal, format, outputs);
+            Exit::Code(fatal.exit_code())
+        }
+    }
+}
+
+/// Runs `operator reset`, which starts no node.
+fn reset_operators(reset: &Reset, args: &Args, outputs: &Outputs) -> ExitCode {
+    let state_dir = prepare::state_dir(args);
+    match state_dir.and_then(|state_dir| operator_reset::run(reset, &state_dir)) {
+        Ok(message) => {
+            outputs.stderr.print(&format!("musterd: {message}"));
+            ExitCode::SUCCESS
+        }
+        Err(fatal) => {
+            report(&fatal, args.log_format, outputs);
             fatal.exit_code()
         }
     }
 }
 
 /// Prints a wrong command line on standard error, help and version on standard output.
-fn report_usage(error: &clap::Error, stderr: &Stderr) -> ExitCode {
+fn report_usage(error: &clap::Error, stderr: &LogOutput) -> ExitCode {
     if error.use_stderr() {
         stderr.print(error.render().to_string().trim_end());
     } else {
@@ -67,9 +119,11 @@ fn report_usage(error: &clap::Error, stderr: &Stderr) -> ExitCode {
 }
 
 /// Prints a configuration or machine error for the operator; logs any other error.
-fn report(fatal: &Fatal, format: LogFormat, stderr: &Stderr) {
-    if fatal.is_config_error() && format == LogFormat::Text {
-        stderr.print(&format!("musterd: {}", fatal.operator_message()));
+fn report(fatal: &Fatal, format: LogFormat, outputs: &Outputs) {
+    if fatal.is_for_operator() && format == LogFormat::Text {
+        let line = format!("musterd: {}", fatal.operator_message());
+        outputs.stderr.print(&line);
+        outputs.kept.print(&line);
     } else {
         tracing::error!(error = muster_types::error::chain(fatal), "musterd exits");
     }
@@ -93,12 +147,14 @@ fn log_panics() {
     }));
 }
 
-fn start(args: &Args) -> Result<(), Fatal> {
+fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
     let checked = prepare::check(args.clone());
     if args.check {
-        checked.map_err(NotReady::into_fatal)?.log_warnings();
+        let checked = checked.map_err(NotReady::into_fatal)?;
+        checked.log_warnings();
+        checked.check_kubernetes()?;
         tracing::info!("configuration and machine checks passed");
-        return Ok(());
+        return Ok(Stop::Requested);
     }
     // Without a runtime: a refused start opens nothing.
     if let Err(NotReady::Fatal(fatal)) = checked {
@@ -122,10 +178,11 @@ fn start(args: &Args) -> Result<(), Fatal> {
         tokio::pin!(stopped);
         let node = tokio::select! {
             biased;
-            () = &mut stopped => return Ok(()),
+            () = &mut stopped => return Ok(Stop::Requested),
             composed = async {
                 let prepared = prepare::wait(args, checked).await?.open()?;
-                compose::compose(prepared).await
+                let log = prepared.state.keep_log(kept);
+                compose::compose(prepared, log).await
             } => composed?,
         };
         node.run(stopped).await
@@ -135,10 +192,11 @@ fn start(args: &Args) -> Result<(), Fatal> {
     result
 }
 
-fn log_to(stderr: &Stderr, format: LogFormat) {
+fn log_to(outputs: &Outputs, format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MUSTER_LOG")
         .unwrap_or_else(|_| "info,openraft=off,quinn=warn,mdns_sd=error,foca=error".into());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr.clone());
+    let writer = outputs.stderr.clone().and(outputs.kept.clone());
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     // It would report its own errors with `eprintln!`.
     let log = log.log_internal_errors(false);
     match format {

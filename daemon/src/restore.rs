@@ -153,7 +153,9 @@ fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, Fatal> {
             ))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(problem(format!("cannot read {}: {error}", marker.display()))),
+        Err(error) => {
+            Err(Fatal::state(dir, format!("cannot read {}: {error}", marker.display()), &error))
+        }
     }
 }
 

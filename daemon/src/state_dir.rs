@@ -1,18 +1,31 @@
 //! The directory of a node's persistent state. Owns its layout, permissions, format version and
-//! lock. Rejects an unknown layout before it changes anything.
+//! lock. Rejects an unknown layout, and a cluster's feature level that this build does not support,
+//! before it changes anything.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use muster_boot::state_format::{self, FEATURE_LEVEL};
+use muster_init::logs::{Log, LogConfig};
+use muster_state::feature_level::{SUPPORTED, too_old};
+use muster_types::error::chain;
 use muster_types::format::NewerFormat;
+use muster_types::{FeatureLevel, VERSION};
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use tracing::warn;
 
 use crate::fatal::Fatal;
+use crate::log_output::LogOutput;
 
 /// Format version that this build reads and writes. A directory with a higher one is rejected.
 const FORMAT: u32 = 1;
+
+/// Beginning of the line of `format` that names a version which supports the cluster's feature level. Like
+/// the line with the level, it is absent at the first level.
+const SUPPORTED_BY: &str = "musterd ";
 
 /// Name of the file that a running `musterd` holds locked.
 const LOCK: &str = "lock";
@@ -32,14 +45,15 @@ impl StateDir {
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), Fatal> {
         let problem = |problem: String| Fatal::StateDir { path: path.to_owned(), problem };
+        let failed = |what: &str, error: io::Error| failed(path, what, &error);
         let meta = match fs::symlink_metadata(path) {
             Ok(meta) => meta,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(problem(format!("cannot inspect it: {error}"))),
+            Err(error) => return Err(failed("cannot inspect it", error)),
         };
         // A link to a directory, such as one on another disk, is followed.
         let meta = if meta.is_symlink() { fs::metadata(path) } else { Ok(meta) };
-        let meta = meta.map_err(|error| problem(format!("cannot follow the link: {error}")))?;
+        let meta = meta.map_err(|error| failed("cannot follow the link", error))?;
         if !meta.is_dir() {
             return Err(problem("it is not a directory; give another with --state-dir".into()));
         }
@@ -59,14 +73,9 @@ impl StateDir {
             )));
         }
         match fs::read_to_string(path.join("format")) {
-            // A later version may add lines.
-            Ok(text) => match text.lines().next().unwrap_or_default().trim().parse::<u32>() {
-                Ok(found) => NewerFormat::check(found, FORMAT)
-                    .map_err(|newer| problem(format!("it was {newer}"))),
-                Err(_) => Err(problem("its file `format` does not begin with a number".into())),
-            },
+            Ok(text) => check_format(&text).map_err(problem),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let mut entries = fs::read_dir(path).map_err(|e| problem(e.to_string()))?;
+                let mut entries = fs::read_dir(path).map_err(|e| failed("cannot list it", e))?;
                 let foreign = |entry: &fs::DirEntry| {
                     !LEFT_BY_INTERRUPTED_START.iter().any(|name| entry.file_name() == *name)
                 };
@@ -79,7 +88,7 @@ impl StateDir {
                     None => Ok(()),
                 }
             }
-            Err(error) => Err(problem(format!("cannot read its file `format`: {error}"))),
+            Err(error) => Err(failed("cannot read its file `format`", error)),
         }
     }
 
@@ -87,21 +96,19 @@ impl StateDir {
     pub fn check_not_in_use(path: &Path) -> Result<(), Fatal> {
         // No lock file: no musterd runs. `open` reports other problems of the file.
         let Ok(lock) = File::open(path.join(LOCK)) else { return Ok(()) };
-        flock(&lock, FlockOperation::NonBlockingLockShared).map_err(|_| in_use(path))
+        flock(&lock, FlockOperation::NonBlockingLockShared).map_err(|error| not_locked(path, error))
     }
 
     /// Creates the directory if it does not exist, and locks it.
     pub fn open(path: &Path) -> Result<Self, Fatal> {
         Self::check(path)?;
-        let problem = |what: &str, error: io::Error| Fatal::StateDir {
-            path: path.to_owned(),
-            problem: format!("{what}: {error}"),
-        };
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(path)
-            .map_err(|e| problem("cannot create it", e))?;
+            .map_err(|e| failed(path, "cannot create it", &e))?;
+        // Another user may have created it meanwhile.
+        Self::check(path)?;
         sync_with_ancestors(path)?;
         let lock = OpenOptions::new()
             .create(true)
@@ -109,8 +116,9 @@ impl StateDir {
             .write(true)
             .mode(0o600)
             .open(path.join(LOCK))
-            .map_err(|e| problem("cannot open its lock file", e))?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| in_use(path))?;
+            .map_err(|e| failed(path, "cannot open its lock file", &e))?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|error| not_locked(path, error))?;
         let dir = Self { path: path.to_owned(), _lock: lock };
         if !path.join("format").exists() {
             let text = format!("{FORMAT}\n");
@@ -119,12 +127,25 @@ impl StateDir {
                 text.as_bytes(),
                 muster_files::PRIVATE_MODE,
             )
-            .map_err(|e| Fatal::StateDir {
-                path: path.to_owned(),
-                problem: muster_types::error::chain(&e),
-            })?;
+            .map_err(|e| Fatal::state(path, chain(&e), &e))?;
         }
         Ok(dir)
+    }
+
+    /// Records the cluster's feature level, and a version that supports it, for older versions that
+    /// are started on this directory.
+    pub fn record_feature_level(
+        &self,
+        level: FeatureLevel,
+        version: Option<&str>,
+    ) -> Result<(), muster_files::WriteError> {
+        let path = self.path.join("format");
+        let version = version.map(|version| format!("{SUPPORTED_BY}{version}\n"));
+        let text = format!("{FORMAT}\n{FEATURE_LEVEL}{level}\n{}", version.unwrap_or_default());
+        if fs::read_to_string(&path).is_ok_and(|known| known == text) {
+            return Ok(());
+        }
+        muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
     }
 
     /// Path of the node's Ed25519 key (PKCS #8).
@@ -135,6 +156,11 @@ impl StateDir {
     /// Same path, for a directory that is not open.
     pub fn identity_in(path: &Path) -> PathBuf {
         path.join("identity.key")
+    }
+
+    /// Path of the images and logs of Kubernetes, in a state directory.
+    pub fn kubernetes_in(path: &Path) -> PathBuf {
+        path.join("kubernetes")
     }
 
     /// Path of the directory. The birth record lies directly in it.
@@ -162,6 +188,20 @@ impl StateDir {
         self.path.join("peers.json")
     }
 
+    /// Keeps the log of `musterd` in this directory from now on, and returns it. A failure is no reason
+    /// not to start.
+    pub fn keep_log(&self, output: &LogOutput) -> Log {
+        let directory = self.path.join("log");
+        let log = Log::new(LogConfig::new(directory.join("musterd.log")));
+        let created = muster_files::create_private_directory(&directory);
+        if let Err(error) = created {
+            warn!(error = chain(&error), "cannot create the directory of musterd's log");
+        } else if let Err(error) = output.start_log(&log) {
+            warn!(%error, "cannot keep musterd's log");
+        }
+        log
+    }
+
     /// Directory of Raft's log and snapshots.
     pub fn raft(&self) -> PathBuf {
         self.path.join("raft")
@@ -178,7 +218,29 @@ impl StateDir {
     }
 }
 
-fn in_use(path: &Path) -> Fatal {
+/// Checks the contents of `format`. Returns the problem. Lines that this version does not know are
+/// ignored.
+fn check_format(text: &str) -> Result<(), String> {
+    let Ok(found) = text.lines().next().unwrap_or_default().trim().parse::<u32>() else {
+        return Err("its file `format` does not begin with a number".to_owned());
+    };
+    NewerFormat::check(found, FORMAT).map_err(|newer| format!("it was {newer}"))?;
+    let level = state_format::feature_level(text);
+    if level <= SUPPORTED {
+        return Ok(());
+    }
+    let version = text.lines().find_map(|line| line.strip_prefix(SUPPORTED_BY));
+    Err(too_old(level, SUPPORTED, VERSION, version) + "; nothing was changed")
+}
+
+fn failed(path: &Path, what: &str, error: &io::Error) -> Fatal {
+    Fatal::state(path, format!("{what}: {error}"), error)
+}
+
+fn not_locked(path: &Path, error: Errno) -> Fatal {
+    if error != Errno::WOULDBLOCK {
+        return failed(path, "cannot lock it", &error.into());
+    }
     Fatal::StateDir {
         path: path.to_owned(),
         problem: "another musterd is using it; stop that one or give another with --state-dir"
@@ -189,16 +251,12 @@ fn in_use(path: &Path) -> Fatal {
 /// Syncs the directory and its ancestors, even if an earlier start created them. That start may
 /// have been killed before it synced, and this one acts on the directory's contents.
 fn sync_with_ancestors(path: &Path) -> Result<(), Fatal> {
-    let not_synced = |error| Fatal::StateDir {
-        path: path.to_owned(),
-        problem: muster_types::error::chain(&error),
-    };
-    muster_files::sync_directory(path).map_err(not_synced)?;
+    muster_files::sync_directory(path).map_err(|e| Fatal::state(path, chain(&e), &e))?;
     for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
         if let Err(error) = muster_files::sync_directory(around) {
             // An ancestor of another owner cannot be synced; it existed before this node.
             tracing::debug!(
-                error = muster_types::error::chain(&error),
+                error = chain(&error),
                 "cannot sync an ancestor of the state directory"
             );
         }
@@ -249,14 +307,28 @@ mod tests {
         assert!(refused.contains("cannot follow the link"), "{refused}");
     }
 
-    /// A later version may write more lines.
     #[test]
-    fn only_the_first_line_of_the_format_counts() {
+    fn unknown_lines_of_the_format_are_ignored() {
         let (_root, path) = fresh();
         drop(StateDir::open(&path).unwrap());
-        assert_eq!(fs::read_to_string(path.join("format")).unwrap(), "1\n");
         fs::write(path.join("format"), "1\nlevel 7\n").unwrap();
         StateDir::open(&path).unwrap();
+    }
+
+    /// An older version opened its store and then reported a log that it could not read.
+    #[test]
+    fn the_state_of_a_newer_cluster_is_refused_with_the_version_to_start() {
+        let (_root, path) = fresh();
+        let open = StateDir::open(&path).unwrap();
+        open.record_feature_level(SUPPORTED, Some("0.1.0")).unwrap();
+        StateDir::check(&path).unwrap();
+        let newer = FeatureLevel(SUPPORTED.0 + 1);
+        open.record_feature_level(newer, Some("0.2.0")).unwrap();
+        let refused = StateDir::check(&path).unwrap_err();
+        let words = refused.to_string();
+        assert!(words.contains(&format!("uses feature level {newer}")), "{words}");
+        assert!(words.contains("install musterd 0.2.0; nothing was changed"), "{words}");
+        assert!(matches!(refused, Fatal::StateDir { .. }), "exit code 78");
     }
 
     #[test]

@@ -1,10 +1,9 @@
-//! The accept loop of a TCP port, with limits on concurrent connections. Does not read a byte.
+//! The accept loop of a TCP port. Does not read a byte.
 
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use muster_transport::limits::{ConcurrencyLimiter, Source};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -14,11 +13,10 @@ use tracing::debug;
 /// Delay before the next accept if the machine is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Accepts connections until `stop`, and serves each with the future of `serve`. A connection counts
-/// against the limits until that future has ended. One over the limits is closed at once.
+/// Accepts connections until `stop`, and serves each with the future of `serve`, which limits their
+/// number.
 pub(super) async fn accept<F>(
     listener: TcpListener,
-    limiter: ConcurrencyLimiter<Source>,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
     stop: CancellationToken,
 ) where
@@ -45,13 +43,6 @@ pub(super) async fn accept<F>(
                 continue;
             }
         };
-        let Some(permit) = limiter.try_acquire(Source::from(remote)) else {
-            continue; // dropping the stream closes it
-        };
-        let serving = serve(stream, remote);
-        served.spawn(async move {
-            serving.await;
-            drop(permit);
-        });
+        served.spawn(serve(stream, remote));
     }
 }

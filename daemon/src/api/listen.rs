@@ -1,5 +1,6 @@
 //! The TCP port of a control-plane node: mutual TLS, then gRPC. A client must prove an operator's
-//! key during the handshake. Handshakes and connections are bounded in number and time.
+//! key during the handshake. Handshakes are bounded in number and time, connections in number: in
+//! total, per operator, and with a reserve for admins.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,13 +9,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use muster_pki::identity;
-use muster_transport::limits::ConcurrencyLimiter;
-use muster_types::PublicKey;
-use rustls::ServerConfig;
+use muster_pki::operator::operator_key_of;
+use muster_pki::tls::PeerError;
+use muster_state::OperatorOrigin;
+use muster_transport::limits::{ConcurrencyLimiter, Permit, Source};
+use muster_types::{OperatorKey, OperatorRole};
+use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -23,14 +26,21 @@ use tonic::transport::server::Connected;
 use tracing::debug;
 
 use super::accept::accept;
+use super::denials::Denials;
+use super::unproven::UnprovenConnections;
 
-/// Maximum number of operators' connections: some tens of people and their tools.
+/// Maximum number of operators' connections: some tens of people and their tools. Those that are not
+/// admins leave the rest to admins, who must be able to act against a stolen key.
 const MAX_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS_WITHOUT_ADMINS: usize = 192;
 
-/// Maximum number of concurrent handshakes, in total and per source. A client is unauthenticated
-/// until its handshake ends, and may be slow. It must not occupy a slot that an operator needs.
-const MAX_HANDSHAKES: usize = 128;
-const MAX_HANDSHAKES_PER_SOURCE: usize = 16;
+/// Maximum number of connections of one operator.
+const MAX_CONNECTIONS_PER_OPERATOR: usize = 64;
+
+/// Maximum number of concurrent handshakes, in total and per source. A worker that relays is one
+/// source.
+const MAX_HANDSHAKES: usize = 256;
+const MAX_HANDSHAKES_PER_SOURCE: usize = 128;
 
 /// Time limit for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,16 +50,55 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct OperatorStream {
     stream: TlsStream<TcpStream>,
     peer: OperatorPeer,
-    _slot: OwnedSemaphorePermit,
+    _slot: OperatorSlot,
+}
+
+/// Limits operators' connections.
+#[derive(Debug, Clone)]
+struct OperatorSlots {
+    by_key: ConcurrencyLimiter<OperatorKey>,
+    without_admins: ConcurrencyLimiter<()>,
+}
+
+/// Place of one operator's connection, released on drop.
+#[derive(Debug)]
+struct OperatorSlot {
+    _by_key: Permit<OperatorKey>,
+    _without_admins: Option<Permit<()>>,
+}
+
+impl OperatorSlots {
+    fn new() -> Self {
+        Self {
+            by_key: ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_OPERATOR),
+            without_admins: ConcurrencyLimiter::per_key(MAX_CONNECTIONS_WITHOUT_ADMINS),
+        }
+    }
+
+    fn try_acquire(&self, key: OperatorKey, role: OperatorRole) -> Option<OperatorSlot> {
+        let without_admins = match role {
+            OperatorRole::Admin => None,
+            _ => Some(self.without_admins.try_acquire(())?),
+        };
+        let by_key = self.by_key.try_acquire(key)?;
+        Some(OperatorSlot { _by_key: by_key, _without_admins: without_admins })
+    }
 }
 
 /// The operator at the other end. Stored in the extensions of every request.
 #[derive(Debug, Clone)]
 pub struct OperatorPeer {
     /// Key proven in the TLS handshake. Its role is looked up for every call.
-    pub key: PublicKey,
+    pub key: OperatorKey,
     /// Address of the client, or of the worker that relays it.
     pub remote: SocketAddr,
+}
+
+impl OperatorPeer {
+    /// The origin of its calls, for the audit log.
+    pub fn origin(&self) -> OperatorOrigin {
+        OperatorOrigin { key: self.key, address: self.remote.ip() }
+    }
 }
 
 impl Connected for OperatorStream {
@@ -60,36 +109,74 @@ impl Connected for OperatorStream {
     }
 }
 
+/// Admission of clients to the port.
+#[derive(Clone)]
+pub(super) struct Admission<F> {
+    pub(super) tls: Arc<ServerConfig>,
+    /// Returns the role of an operator's key.
+    pub(super) role_of: F,
+    pub(super) denials: Denials,
+}
+
 /// Accepts connections until `stop` and passes on those that completed their handshake.
-pub async fn listen(
+pub(super) async fn listen(
     listener: TcpListener,
-    tls: Arc<ServerConfig>,
+    admission: Admission<impl Fn(&OperatorKey) -> Option<OperatorRole> + Clone + Send + 'static>,
     ready: mpsc::Sender<io::Result<OperatorStream>>,
     stop: CancellationToken,
 ) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let limiter = ConcurrencyLimiter::new(MAX_HANDSHAKES, MAX_HANDSHAKES_PER_SOURCE);
+    let slots = OperatorSlots::new();
+    let handshakes = UnprovenConnections::new(MAX_HANDSHAKES, MAX_HANDSHAKES_PER_SOURCE);
     let serve = |stream, remote| {
-        let (config, ready, slots) = (Arc::clone(&tls), ready.clone(), Arc::clone(&slots));
+        let Admission { tls, role_of, denials } = admission.clone();
+        let (ready, slots) = (ready.clone(), slots.clone());
+        let unproven = handshakes.add(Source::from(remote));
         async move {
-            match timeout(HANDSHAKE_TIMEOUT, handshake(stream, remote, config, slots)).await {
-                Ok(Ok(stream)) => {
-                    ready.send(Ok(stream)).await.ok(); // the server has stopped
+            let handshake = timeout(HANDSHAKE_TIMEOUT, handshake(stream, tls));
+            let (stream, key) = tokio::select! {
+                biased;
+                () = unproven.replaced() => {
+                    return debug!(%remote, "operator handshake replaced by a newer one");
                 }
-                Ok(Err(error)) => debug!(%remote, %error, "operator handshake failed"),
-                Err(_) => debug!(%remote, "operator handshake timed out"),
-            }
+                done = handshake => match done {
+                    Ok(Ok(done)) => done,
+                    Ok(Err(error)) => {
+                        if let Some(key) = unknown_key(&error) {
+                            denials.report_stranger(key, remote);
+                        }
+                        return debug!(%remote, %error, "operator handshake failed");
+                    }
+                    Err(_) => return debug!(%remote, "operator handshake timed out"),
+                },
+            };
+            drop(unproven);
+            let Some(slot) = role_of(&key).and_then(|role| slots.try_acquire(key, role)) else {
+                return debug!(%remote, %key, "too many connections of operators");
+            };
+            let stream = OperatorStream { stream, peer: OperatorPeer { key, remote }, _slot: slot };
+            ready.send(Ok(stream)).await.ok(); // the server has stopped
         }
     };
-    accept(listener, limiter, serve, stop).await;
+    accept(listener, serve, stop).await;
+}
+
+/// Returns the key of a client that was rejected because its key is no operator's.
+fn unknown_key(error: &io::Error) -> Option<OperatorKey> {
+    match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
+            match other.0.downcast_ref()? {
+                PeerError::NotAnOperator { key } => Some(*key),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
 }
 
 async fn handshake(
     stream: TcpStream,
-    remote: SocketAddr,
     config: Arc<ServerConfig>,
-    slots: Arc<Semaphore>,
-) -> io::Result<OperatorStream> {
+) -> io::Result<(TlsStream<TcpStream>, OperatorKey)> {
     stream.set_nodelay(true)?;
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     let (_, session) = stream.get_ref();
@@ -97,9 +184,8 @@ async fn handshake(
         .peer_certificates()
         .and_then(<[_]>::first)
         .ok_or_else(|| io::Error::other("no client certificate"))?;
-    let key = identity::public_key_of(certificate).map_err(io::Error::other)?;
-    let slot = slots.try_acquire_owned().map_err(io::Error::other)?;
-    Ok(OperatorStream { stream, peer: OperatorPeer { key, remote }, _slot: slot })
+    let key = operator_key_of(certificate).map_err(io::Error::other)?;
+    Ok((stream, key))
 }
 
 impl AsyncRead for OperatorStream {
@@ -127,5 +213,29 @@ impl AsyncWrite for OperatorStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::PublicKey;
+
+    use super::*;
+
+    /// The bug: 256 idle connections of a stolen reader's key locked every operator out.
+    #[test]
+    fn no_key_takes_the_connections_of_others_and_admins_have_a_reserve() {
+        let slots = OperatorSlots::new();
+        let key = |number: u8| PublicKey::from_bytes([number; 32]).into();
+        let take = |number, role| -> Vec<_> {
+            (0..1000).map_while(|_| slots.try_acquire(key(number), role)).collect()
+        };
+        let stolen = take(1, OperatorRole::Reader);
+        assert_eq!(stolen.len(), MAX_CONNECTIONS_PER_OPERATOR);
+        let others: Vec<_> = (2..9).map(|number| take(number, OperatorRole::Backup)).collect();
+        assert_eq!(others.iter().map(Vec::len).sum::<usize>(), 128);
+        assert_eq!(take(9, OperatorRole::Admin).len(), 64);
+        drop(stolen);
+        assert_eq!(take(1, OperatorRole::Reader).len(), 64);
     }
 }

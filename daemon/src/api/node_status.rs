@@ -2,25 +2,27 @@
 //! control-plane node; greetings include what the node waits for. Owns no status: see
 //! [`crate::status`].
 
-use std::pin::Pin;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures::{Stream, stream};
 use muster_init::units::{UnitName, UnitPhase, UnitStatus};
 use muster_messages::operator as wire;
+use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect::describe;
 use muster_pki::leaf::Leaf;
+use muster_release::Digest;
 use muster_state::view::authority_kind;
-use muster_transport::endpoint::Trust;
-use muster_types::{NodeName, Role, UnixMillis, VERSION};
-use prost::Message;
+use muster_transport::endpoint::{Endpoint, Trust};
+use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis, VERSION};
 use tokio::sync::watch;
-use tonic::Status;
+use tokio::time::Instant;
 
+use super::instances::Instances;
+use super::port_probes::PortProber;
 use crate::clock;
 use crate::status::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
-use crate::status::{NodeStatus, StatusReader, UnitLeaf};
+use crate::status::{ConfigStatus, Meeting, NodeStatus, ReleaseStatus, StatusReader, UnitLeaf};
 
 /// Provides this node's status.
 #[derive(Debug)]
@@ -33,28 +35,34 @@ pub struct NodeStatusProvider {
     pub status: StatusReader,
     /// Current credentials and directory.
     pub trust: watch::Receiver<Arc<Trust>>,
+    /// QUIC endpoint, for probes of other nodes.
+    pub endpoint: Endpoint,
+    /// Instances of members that called this node.
+    pub instances: Instances,
 }
 
-/// Stream of encoded replies to one call.
-type ReplyStream = Pin<Box<dyn Stream<Item = Result<Vec<u8>, Status>> + Send>>;
-
 impl NodeStatusProvider {
-    /// Answers an operator's call about this node. The caller has checked the operator's role.
-    pub fn call(&self, method: &str, request: &[u8]) -> Result<ReplyStream, Status> {
-        match method {
-            "NodeStatus" => {
-                wire::NodeStatusRequest::decode(request)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
-                let reply = self.reply().encode_to_vec();
-                Ok(Box::pin(stream::iter([Ok(reply)])))
-            }
-            _ => Err(Status::unimplemented(format!("{method} is not a node-local call"))),
+    /// Returns the reply to `NodeStatus`. Probes the others' ports if the request asks for it.
+    pub async fn answer(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
+        let mut reply = self.reply();
+        if request.probe_ports {
+            reply.port_probes = self.port_prober().probe_all().await;
         }
+        reply
     }
 
     /// Returns the one thing that this node waits for; `None` if it is ready.
     pub fn waiting_for(&self) -> Option<String> {
         waiting_for(&self.readiness_inputs())
+    }
+
+    fn port_prober(&self) -> PortProber {
+        PortProber {
+            me: self.name.clone(),
+            endpoint: self.endpoint.clone(),
+            trust: Arc::clone(&self.trust.borrow()),
+            state: self.status.group().map(|group| group.state()),
+        }
     }
 
     fn readiness_inputs(&self) -> ReadinessInputs {
@@ -67,7 +75,17 @@ impl NodeStatusProvider {
     fn reply(&self) -> wire::NodeStatusReply {
         let inputs = self.readiness_inputs();
         let waiting_for = waiting_for(&inputs);
-        let units = inputs.node.units;
+        let now = Instant::now().into_std();
+        let other_clusters = inputs.node.other_clusters.recent(now);
+        let other_clusters = other_clusters.map(|(id, last)| other_cluster(id, last)).collect();
+        let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
+        let NodeStatus { units, operator_leaf, mut config, releases, kubernetes, .. } = inputs.node;
+        for unit in kubernetes.outdated {
+            config.problems.insert(
+                unit.to_string(),
+                format!("runs with earlier flags until `musterctl restart {unit}`"),
+            );
+        }
         wire::NodeStatusReply {
             name: self.name.to_string(),
             ready: waiting_for.is_none(),
@@ -77,21 +95,60 @@ impl NodeStatusProvider {
             units: units.iter().map(|(name, unit)| unit_message(*name, &unit.status)).collect(),
             clock_ms: clock::now_millis().as_millis(),
             clock_offset_ms: 0,
-            leaves: self.leaves(units.into_values().flat_map(|unit| unit.leaves)),
+            leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
+            other_clusters,
+            port_probes: Vec::new(),
+            copied_identities: copied,
+            config: Some(config_message(self.name.to_string(), config)),
+            releases: releases.into_iter().map(release_message).collect(),
         }
     }
 
-    fn leaves(&self, of_units: impl Iterator<Item = UnitLeaf>) -> Vec<wire::Leaf> {
+    fn leaves(
+        &self,
+        operator_api: Option<CertificateDer<'static>>,
+        of_units: impl Iterator<Item = UnitLeaf>,
+    ) -> Vec<wire::Leaf> {
         let credentials = self.trust.borrow().credentials.clone();
-        let node = credentials.iter().filter_map(|credentials| {
-            let certificate = credentials.chain().first()?.clone();
-            Some(UnitLeaf { name: "node", authority: AuthorityKind::Machine, certificate })
+        let node = credentials.and_then(|credentials| credentials.chain().first().cloned());
+        let own = [("node", node), ("operator-api", operator_api)].into_iter();
+        let own = own.filter_map(|(name, certificate)| {
+            Some(UnitLeaf { name, authority: AuthorityKind::Machine, certificate: certificate? })
         });
-        node.chain(of_units).filter_map(leaf_message).collect()
+        own.chain(of_units).filter_map(leaf_message).collect()
     }
 }
 
-fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
+fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedIdentity {
+    let addresses = machines.iter().map(ToString::to_string).collect();
+    wire::CopiedIdentity { node: node.to_vec(), addresses }
+}
+
+fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRelease {
+    let ReleaseStatus { held, problem, is_complete: _ } = status;
+    wire::NodeRelease { release: release.as_bytes().to_vec(), held, problem }
+}
+
+fn config_message(node: String, status: ConfigStatus) -> wire::NodeConfigStatus {
+    let problem = |(path, message)| wire::ConfigProblem { path, message };
+    let drift =
+        |(path, time): (_, UnixMillis)| wire::ConfigDrift { path, time_ms: time.as_millis() };
+    wire::NodeConfigStatus {
+        node,
+        version: status.version.0,
+        problems: status.problems.into_iter().map(problem).collect(),
+        drift: status.drift.into_iter().map(drift).collect(),
+        unreachable: String::new(),
+    }
+}
+
+fn other_cluster(cluster: &ClusterId, last: &Meeting) -> wire::OtherCluster {
+    let Meeting { node, address, .. } = last;
+    let (node, address) = (node.to_string(), address.to_string());
+    wire::OtherCluster { cluster_id: cluster.to_vec(), node, address }
+}
+
+pub(super) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
     let last_exit = status.last_exit.map(|exit| match &status.last_error {
         Some(words) => format!("{exit}: {words}"),
         None => exit.to_string(),
@@ -102,6 +159,7 @@ fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
         pid: status.pid.unwrap_or_default(),
         restarts: u32::try_from(status.restarts).unwrap_or(u32::MAX),
         last_exit: last_exit.unwrap_or_default(),
+        ..wire::Unit::default()
     }
 }
 
@@ -136,18 +194,29 @@ fn leaf_message(unit_leaf: UnitLeaf) -> Option<wire::Leaf> {
 
 #[cfg(test)]
 mod tests {
+    use muster_pki::identity::Identity;
+    use muster_transport::endpoint::Bind;
+
     use super::*;
     use crate::status::StatusWriter;
 
-    #[test]
-    fn a_registered_unit_is_listed_without_another_line() {
+    #[tokio::test]
+    async fn a_registered_unit_is_listed_without_another_line() {
         let status = StatusWriter::new(None, Vec::new());
         let (_sender, trust) = watch::channel(Arc::default());
+        let (endpoint, _task) = Endpoint::bind(Bind {
+            address: "127.0.0.1:0".parse().unwrap(),
+            identity: Arc::new(Identity::generate()),
+            trust: trust.clone(),
+        })
+        .unwrap();
         let provider = NodeStatusProvider {
             name: "worker-1".parse().unwrap(),
             role: Role::Worker,
             status: status.reader(),
             trust,
+            endpoint,
+            instances: Instances::default(),
         };
         assert_eq!(provider.reply().units, []);
         let _kubelet = status.register_unit(UnitName::new("kubelet"));

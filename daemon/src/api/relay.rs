@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_transport::endpoint::Trust;
-use muster_transport::limits::ConcurrencyLimiter;
+use muster_transport::limits::{ConcurrencyLimiter, Source};
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -16,12 +16,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::accept::accept;
+use super::unproven::UnprovenConnections;
 use crate::ports::OperatorPort;
 
-/// Maximum number of relayed connections, in total and per source: the relay authenticates no
-/// client.
-const MAX_CONNECTIONS: usize = 64;
-const MAX_CONNECTIONS_PER_SOURCE: usize = 16;
+/// Maximum number of new connections, in total and per source. The relay authenticates no client: the
+/// control-plane node does, and closes the connection of any other. Above the limit of one operator there,
+/// so that the relay ends no call of an operator with many.
+const MAX_UNPROVEN: usize = 256;
+const MAX_UNPROVEN_PER_SOURCE: usize = 128;
+
+/// Time after which a connection that is still open has been authenticated.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of older connections, in total and per source.
+const MAX_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS_PER_SOURCE: usize = 64;
 
 /// Time limit for one control-plane address to accept, before the next is tried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,22 +53,44 @@ pub async fn serve(
 }
 
 async fn relay(listener: TcpListener, trust: watch::Receiver<Arc<Trust>>, stop: CancellationToken) {
-    let limiter = ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE);
+    let unproven = UnprovenConnections::new(MAX_UNPROVEN, MAX_UNPROVEN_PER_SOURCE);
+    let proven = ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE);
     let serve = |operator, remote| {
-        let addresses = control_plane_addresses(&trust.borrow());
+        let source = Source::from(remote);
+        let (unproven, proven) = (unproven.add(source), proven.clone());
+        let addresses = control_plane_addresses(&trust.borrow(), remote);
         async move {
-            match timeout(MAX_CONNECTION_AGE, relay_one(operator, addresses)).await {
+            let mut relayed = Box::pin(relay_one(operator, addresses));
+            let ended = tokio::select! {
+                biased;
+                () = unproven.replaced() => {
+                    return debug!(%remote, "relayed connection replaced by a newer one");
+                }
+                ended = timeout(PROOF_TIMEOUT, &mut relayed) => ended,
+            };
+            drop(unproven);
+            let ended = match (ended, proven.try_acquire(source)) {
+                (Ok(ended), _) => Ok(ended),
+                (Err(_), Some(_permit)) => timeout(MAX_CONNECTION_AGE, relayed).await,
+                (Err(_), None) => return debug!(%remote, "too many relayed connections"),
+            };
+            match ended {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => debug!(%remote, %error, "relayed connection failed"),
                 Err(_) => debug!(%remote, "relayed connection timed out"),
             }
         }
     };
-    accept(listener, limiter, serve, stop).await;
+    accept(listener, serve, stop).await;
 }
 
-fn control_plane_addresses(trust: &Trust) -> Vec<SocketAddr> {
-    trust.control_plane().flat_map(|(_, peer)| peer.addresses.iter().copied()).collect()
+/// Returns the addresses to try. Each connection starts with another node.
+fn control_plane_addresses(trust: &Trust, client: SocketAddr) -> Vec<SocketAddr> {
+    let nodes = trust.control_plane().map(|(_, peer)| peer.addresses.as_slice());
+    let mut nodes: Vec<_> = nodes.collect();
+    let first = usize::from(client.port()) % nodes.len().max(1);
+    nodes.rotate_left(first);
+    nodes.concat()
 }
 
 async fn relay_one(mut operator: TcpStream, addresses: Vec<SocketAddr>) -> io::Result<()> {
@@ -140,7 +171,7 @@ mod tests {
         let mut tasks = JoinSet::new();
         let address = relay_to_a_closing_node(&mut tasks).await;
         let mut held = Vec::new();
-        for _ in 0..MAX_CONNECTIONS_PER_SOURCE {
+        for _ in 0..MAX_UNPROVEN_PER_SOURCE {
             let mut stream = TcpStream::connect(address).await.unwrap();
             let mut answer = [0; 2];
             stream.read_exact(&mut answer).await.unwrap();

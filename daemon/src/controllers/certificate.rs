@@ -1,26 +1,32 @@
-//! The node certificate on the control plane. The node holds the authority, so it issues its own
-//! certificate from its registry entry. It renews at half of the lifetime, and when the registry
-//! entry changes. Open sessions survive a renewal.
+//! The node certificate on the control plane, and that of the operator API. The node holds the authority,
+//! so it issues its own certificate from its registry entry. It renews both at half of the lifetime, and the
+//! node certificate when the registry entry changes. Open sessions survive a renewal.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_pki::CertificateDer;
 use muster_pki::leaf::{Leaf, Profile};
+use muster_pki::tls::ServerCertificate;
+use muster_state::ClusterState;
 use muster_types::PublicKey;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::certificate::{issue, profile};
+use crate::certificate::{issue, issue_for_operators, profile};
 use crate::clock;
 use crate::raft::Group;
+use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
 
-/// Interval of a check without events: certificates expire without one.
+/// Interval of a check without events. Certificates expire without one, and a clock that is set makes
+/// them due. A timerfd would report that at once (`TFD_TIMER_CANCEL_ON_SET`), but half a minute is soon
+/// enough for certificates that are valid for hours.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Returns true if a new certificate is due: there is none, half of its lifetime is over, or the
-/// profile has changed.
+/// Returns true if a new certificate is due: there is none, the present one is old or not
+/// valid yet, or the profile has changed.
 fn is_due(
     present: Option<&[CertificateDer<'static>]>,
     profile: &Profile,
@@ -29,33 +35,63 @@ fn is_due(
 ) -> bool {
     let Some(present) = present else { return true };
     issued_for != Some(profile)
-        || Leaf::from_chain(present.to_vec()).map_or(true, |leaf| leaf.renew_at() <= now)
+        || Leaf::from_chain(present.to_vec()).map_or(true, |leaf| leaf.is_due(now))
 }
 
-/// Runs until `stop`.
-pub async fn run(group: Group, me: PublicKey, trust_store: TrustStore, stop: CancellationToken) {
-    let mut states = group.watch_state();
-    let trust = trust_store.trust();
-    let mut issued_for = None;
-    loop {
-        let state = Arc::clone(&states.borrow_and_update());
-        let member = state.member(&group.me()).filter(|member| member.public_key == me);
-        if let Some(member) = member {
-            let profile = profile(member);
-            let present = trust.borrow().credentials.as_ref().map(|own| own.chain().to_vec());
-            if is_due(present.as_deref(), &profile, issued_for.as_ref(), clock::now())
-                && let Some(certificate) = issue(&state, member, clock::now())
-            {
-                info!("issued a new node certificate");
-                trust_store.set_certificate(certificate).await;
-                issued_for = Some(profile);
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub struct CertificateController {
+    pub group: Group,
+    /// This node's key.
+    pub me: PublicKey,
+    /// Handle to the trust store, for the node certificate.
+    pub trust_store: TrustStore,
+    /// The certificate that the operator API presents.
+    pub operator_api: watch::Sender<Option<ServerCertificate>>,
+    /// Shows that certificate to operators.
+    pub status: StatusWriter,
+}
+
+impl CertificateController {
+    /// Runs until `stop`.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut states = self.group.watch_state();
+        let mut issued_for = None;
+        loop {
+            let state = Arc::clone(&states.borrow_and_update());
+            self.renew_node(&state, &mut issued_for).await;
+            self.renew_operator_api(&state);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                changed = states.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(RESYNC_INTERVAL) => {}
             }
         }
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            changed = states.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RESYNC_INTERVAL) => {}
+    }
+
+    /// Renews the node certificate if one is due. `issued_for` is the profile of the last one.
+    async fn renew_node(&self, state: &ClusterState, issued_for: &mut Option<Profile>) {
+        let member = state.member(&self.group.me());
+        let Some(member) = member.filter(|member| member.public_key == self.me) else { return };
+        let profile = profile(member);
+        let credentials = self.trust_store.trust().borrow().credentials.clone();
+        let present = credentials.as_ref().map(|own| own.chain());
+        if is_due(present, &profile, issued_for.as_ref(), clock::now())
+            && let Some(certificate) = issue(state, member, clock::now())
+        {
+            info!("issued a new node certificate");
+            self.trust_store.set_certificate(certificate).await;
+            *issued_for = Some(profile);
+        }
+    }
+
+    fn renew_operator_api(&self, state: &ClusterState) {
+        let now = clock::now();
+        let is_due = self.operator_api.borrow().as_ref().is_none_or(|present| present.is_due(now));
+        if is_due && let Some(issued) = issue_for_operators(state, now) {
+            self.status.set_operator_leaf(issued.certificate().clone());
+            self.operator_api.send_replace(Some(issued));
         }
     }
 }

@@ -10,7 +10,7 @@ use muster_pki::CertificateDer;
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{Endpoint, Trust};
 use muster_types::NodeId;
-use muster_types::wire::MAX_MESSAGE;
+use muster_types::limits::MAX_VIEW;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -68,7 +68,7 @@ impl ClusterViewWatcher {
     /// Applies the views of one control-plane node until its stream ends.
     async fn watch(&self, peer: NodeId) -> Result<(), tonic::Status> {
         let mut client =
-            NodeClient::new(self.endpoint.channel(peer)).max_decoding_message_size(MAX_MESSAGE);
+            NodeClient::new(self.endpoint.channel(peer)).max_decoding_message_size(MAX_VIEW);
         let first = async {
             let mut views = client.watch(WatchRequest {}).await?.into_inner();
             let view = views.message().await?;

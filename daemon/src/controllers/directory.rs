@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use muster_gossip::{Liveness, LivenessState, LivenessView};
 use muster_transport::endpoint::{Directory, Peer};
-use muster_types::NodeId;
+use muster_types::limits::MAX_ADDRESSES;
+use muster_types::{NodeId, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -27,7 +28,7 @@ pub fn registry(state: &ClusterState) -> Directory {
     state.members().map(|member| (member.id, peer(member))).collect()
 }
 
-/// Adds the addresses from gossip before those of the registry.
+/// Adds the addresses from gossip before those of the registry, up to [`MAX_ADDRESSES`].
 pub fn with_gossip_addresses(
     mut registry: Directory,
     seen: &BTreeMap<NodeId, Liveness>,
@@ -38,6 +39,18 @@ pub fn with_gossip_addresses(
         let remembered = std::mem::take(&mut peer.addresses);
         peer.addresses.clone_from(&meta.addresses);
         peer.addresses.extend(remembered.into_iter().filter(|a| !meta.addresses.contains(a)));
+        peer.addresses.truncate(MAX_ADDRESSES);
+    }
+    registry
+}
+
+/// Adds the control-plane members of `known` that this node's state does not have yet. The control plane
+/// may have been replaced while this node was off, and only the new members can send it their state.
+fn with_newcomers(mut registry: Directory, state: &ClusterState, known: &Directory) -> Directory {
+    for (id, peer) in known {
+        if peer.role == Role::ControlPlane && !state.is_removed(id) {
+            registry.entry(*id).or_insert_with(|| peer.clone());
+        }
     }
     registry
 }
@@ -56,7 +69,13 @@ pub async fn run(
         let again = Instant::now() + throttle::delay(state.members().len());
         // Until the founding is committed, the directory comes from the birth certificate.
         if state.birth().is_some() {
-            trust_store.set_directory(with_gossip_addresses(registry(&state), &seen)).await;
+            let mut directory = with_gossip_addresses(registry(&state), &seen);
+            let is_behind = group.leader().is_none_or(|leader| state.member(&leader).is_none());
+            if is_behind {
+                let known = Arc::clone(&trust_store.trust().borrow());
+                directory = with_newcomers(directory, &state, &known.directory);
+            }
+            trust_store.set_directory(directory).await;
         }
         tokio::select! {
             biased;
@@ -81,7 +100,7 @@ pub async fn run(
 #[cfg(test)]
 mod tests {
     use muster_gossip::NodeMeta;
-    use muster_types::{PublicKey, Role};
+    use muster_types::PublicKey;
 
     use super::*;
 

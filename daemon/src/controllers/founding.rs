@@ -2,21 +2,21 @@
 //! authorities that it generates. `apply` treats both as compare-and-set, so a second attempt
 //! changes nothing.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use muster_config::Config;
 use muster_formation::birth;
 use muster_messages::hello::BirthCertificate;
 use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_pki::token::Token;
-use muster_types::ClusterId;
+use muster_types::{ClusterId, UnixMillis};
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::clock;
 use crate::raft::Group;
-use muster_state::command::{FoundCluster, Founder, InstallAuthorities, Operator};
+use muster_state::Operator;
+use muster_state::command::{FoundCluster, Founder, InstallAuthorities};
 use muster_state::{Authorities, ClusterState, Command};
 
 /// Interval of a check without events.
@@ -40,10 +40,9 @@ impl Founding {
             name: founder.name.clone(),
             addresses: founder.addresses.clone(),
         });
-        let operators = config.cluster.operators.iter().map(|operator| Operator {
-            public_key: operator.key,
-            name: operator.name.clone(),
-            role: operator.role,
+        let operators = config.cluster.operators.iter();
+        let operators = operators.map(|operator| {
+            Operator::of_founding(operator.key, operator.name.clone(), operator.role)
         });
         let found = FoundCluster {
             cluster_id: certificate.cluster_id(),
@@ -62,19 +61,24 @@ impl Founding {
         if state.birth().is_none() {
             return Some(Command::FoundCluster(Box::new(self.found.clone())));
         }
-        state.authorities().is_none().then(|| self.authorities(group))
+        state.authorities().is_none().then(|| self.authorities(state.now(), group))
     }
 
-    fn authorities(&self, group: &Group) -> Command {
+    /// `now` is the time that the founders have agreed on, not this node's clock: the authorities last
+    /// for ten years.
+    fn authorities(&self, now: UnixMillis, group: &Group) -> Command {
         let FoundCluster { cluster_name, cluster_id, .. } = &self.found;
-        let authorities = generate_authorities(cluster_name, cluster_id);
+        let authorities = generate_authorities(cluster_name, cluster_id, now.into());
         Command::InstallAuthorities(Box::new(InstallAuthorities { authorities, by: group.me() }))
     }
 }
 
 /// Generates the authorities of a new cluster, with new keys.
-pub fn generate_authorities(cluster_name: &str, cluster_id: &ClusterId) -> Authorities {
-    let now = clock::now();
+pub fn generate_authorities(
+    cluster_name: &str,
+    cluster_id: &ClusterId,
+    now: SystemTime,
+) -> Authorities {
     let create = |kind| Authority::create(kind, cluster_name, cluster_id, now);
     Authorities {
         machine: create(AuthorityKind::Machine),

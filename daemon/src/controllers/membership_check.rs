@@ -1,7 +1,8 @@
 //! The membership check: asks control-plane members if this node is still a member. It also obtains
 //! a certificate if this node cannot issue its own. That is so on a worker, and on a founder that
 //! missed the installation of the authorities. It uses `muster-hello/1`, where the identity key is
-//! enough to authenticate. Only control-plane members that this node knows by key are trusted.
+//! enough to authenticate. It trusts the control-plane members that it knows by key, and those with a
+//! certificate of the machine authority: the control plane may have been replaced while it was off.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,16 +11,19 @@ use std::time::Duration;
 
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{RenewRequest, renew_reply};
+use muster_pki::CertificateDer;
+use muster_pki::identity::node_id;
 use muster_pki::leaf::Leaf;
-use muster_transport::endpoint::{Endpoint, Trust};
-use muster_types::{NodeId, Role};
+use muster_transport::endpoint::{Directory, Endpoint, Peer, Trust};
+use muster_types::limits::MAX_ADDRESSES;
+use muster_types::{NodeId, PublicKey, Role, UnixMillis};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
 use crate::clock;
-use crate::membership::Membership;
+use crate::membership::{Membership, NodeCertificate};
 use crate::raft::Group;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
@@ -32,6 +36,9 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause between two rounds of requests.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The same pause after a new certificate was due at once, because of a wrong clock.
+const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(30);
 
 /// Time limit for one peer's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,6 +65,8 @@ pub struct MembershipCheck {
 /// Result of asking the members.
 enum CheckOutcome {
     Confirmed(Box<Membership>),
+    /// A member that cannot decide now answers at an unknown address; this directory has it.
+    Moved(Directory),
     Removed,
     Unknown,
 }
@@ -67,10 +76,16 @@ impl MembershipCheck {
     pub async fn run(self, stop: CancellationToken) {
         let mut silent = Duration::ZERO;
         while stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
-            silent = if self.is_connected() { Duration::ZERO } else { silent + CHECK_INTERVAL };
+            silent = if self.is_connected() {
+                self.status.set_clock_problem(None);
+                Duration::ZERO
+            } else {
+                silent + CHECK_INTERVAL
+            };
             if silent < DISCONNECT_TIMEOUT && !self.needs_certificate() {
                 continue;
             }
+            let mut pause = RETRY_DELAY;
             match stop.run_until_cancelled(self.query_members()).await {
                 None => return,
                 Some(CheckOutcome::Removed) => {
@@ -81,15 +96,24 @@ impl MembershipCheck {
                 Some(CheckOutcome::Confirmed(membership)) => {
                     info!("a member confirmed this node and renewed its certificate");
                     if let Some(certificate) = membership.certificate() {
-                        self.trust_store.set_certificate(certificate).await;
+                        let problem = self.store_certificate(certificate).await;
+                        if let Some(problem) = &problem {
+                            warn!(waiting_for = problem, "a new certificate is due at once");
+                            pause = WRONG_CLOCK_DELAY;
+                        }
+                        self.status.set_clock_problem(problem);
                     }
                     if silent >= DISCONNECT_TIMEOUT {
                         self.trust_store.set_directory(membership.directory()).await;
                     }
                 }
+                Some(CheckOutcome::Moved(directory)) => {
+                    info!("a member answers at another address");
+                    self.trust_store.set_directory(directory).await;
+                }
                 Some(CheckOutcome::Unknown) => {}
             }
-            stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
+            stop.run_until_cancelled(sleep(pause)).await;
         }
     }
 
@@ -104,8 +128,8 @@ impl MembershipCheck {
         self.status.reader().group()
     }
 
-    /// Returns true if the certificate is missing or past half its lifetime, and this node cannot
-    /// issue one.
+    /// Returns true if the certificate is missing or must be replaced, and this node cannot issue
+    /// one.
     fn needs_certificate(&self) -> bool {
         let group = self.group();
         let state = group.as_ref().map(Group::state);
@@ -115,8 +139,20 @@ impl MembershipCheck {
         match &self.trust.borrow().credentials {
             None => self.role == Role::Worker || group.is_some(),
             Some(present) => Leaf::from_chain(present.chain().to_vec())
-                .map_or(true, |leaf| leaf.renew_at() <= clock::now()),
+                .map_or(true, |leaf| leaf.is_due(clock::now())),
         }
+    }
+
+    /// Stores a new certificate, unless this machine's clock makes it useless: the present one is as good
+    /// once the clock is right. Returns what is wrong with the clock if the new one is due already.
+    async fn store_certificate(&self, certificate: NodeCertificate) -> Option<String> {
+        let now = clock::now();
+        let leaf = Leaf::from_chain(certificate.chain.clone()).ok()?;
+        let is_first = self.trust.borrow().credentials.is_none();
+        if is_first || (leaf.not_before..leaf.not_after).contains(&now) {
+            self.trust_store.set_certificate(certificate).await;
+        }
+        leaf.is_due(now).then(|| clock_problem(now.into(), leaf.issued_at().into()))
     }
 
     async fn query_members(&self) -> CheckOutcome {
@@ -151,18 +187,26 @@ impl MembershipCheck {
             }
         };
         let peer = session.node_id();
-        let is_trusted = trust.control_plane().any(|(id, _)| *id == peer);
-        if peer == self.me || !is_trusted {
+        if peer == self.me {
             return None;
         }
-        let reply = session.client().renew(RenewRequest {}).await.ok()?.into_inner();
+        let reply = match session.client().renew(RenewRequest {}).await {
+            Ok(reply) => reply.into_inner(),
+            Err(status) => {
+                debug!(%address, %status, "a peer did not answer the membership check");
+                return None;
+            }
+        };
+        let is_known = trust.control_plane().any(|(id, _)| *id == peer);
+        if !is_known && !has_certificate(trust, &session.peer(), reply.certificate_chain) {
+            return None;
+        }
         match reply.outcome? {
             renew_reply::Outcome::Renewed(admitted) => {
                 let mut membership = Membership::from_admission(&admitted, self.role).ok()?;
-                let mut directory = membership.directory();
+                let mut directory = with_control_plane(&trust.directory, membership.directory());
                 if let Some(peer) = directory.get_mut(&peer) {
-                    peer.addresses.retain(|known| *known != address);
-                    peer.addresses.insert(0, address);
+                    prefer(peer, address);
                 }
                 membership.set_peers(&directory);
                 Some(CheckOutcome::Confirmed(Box::new(membership)))
@@ -170,7 +214,51 @@ impl MembershipCheck {
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
                 Some(CheckOutcome::Removed)
             }
-            renew_reply::Outcome::Refused(_) => None,
+            // After a move of all members none has a leader, so they must find each other by this.
+            renew_reply::Outcome::Refused(_) => {
+                let mut directory = trust.directory.clone();
+                let known = directory.get_mut(&peer)?;
+                let is_news = !known.addresses.contains(&address);
+                prefer(known, address);
+                is_news.then_some(CheckOutcome::Moved(directory))
+            }
         }
     }
+}
+
+/// Returns true if a peer that this node does not know is a control-plane node by its certificate.
+fn has_certificate(trust: &Trust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool {
+    let Some(own) = trust.credentials.as_ref().filter(|_| !chain.is_empty()) else { return false };
+    let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
+    match own.check_control_plane(&chain, peer, clock::now()) {
+        Ok(()) => true,
+        Err(error) => {
+            debug!(peer = %node_id(peer).short(), %error, "an unknown node answers as a member");
+            false
+        }
+    }
+}
+
+/// Replaces the control-plane members. The workers' entries stay until the next cluster view.
+fn with_control_plane(known: &Directory, control_plane: Directory) -> Directory {
+    let workers = known.iter().filter(|(_, peer)| peer.role == Role::Worker);
+    let workers = workers.map(|(id, peer)| (*id, peer.clone()));
+    workers.chain(control_plane).collect()
+}
+
+/// Describes a clock that differs by hours. Reads well after "waits for …".
+fn clock_problem(own: UnixMillis, of_member: UnixMillis) -> String {
+    let hours = (own.abs_diff(of_member).as_secs() + 1_800) / 3_600;
+    let side = if own < of_member { "behind" } else { "ahead of" };
+    format!(
+        "the right time: this machine's clock is {hours} h {side} that of a control-plane node; set it \
+         with `date` or NTP"
+    )
+}
+
+/// Makes an address the first one at which a peer is dialled.
+fn prefer(peer: &mut Peer, address: SocketAddr) {
+    peer.addresses.retain(|known| *known != address);
+    peer.addresses.insert(0, address);
+    peer.addresses.truncate(MAX_ADDRESSES);
 }

@@ -1,11 +1,10 @@
 //! This node's report to the group: addresses, version, etcd. Proposed only if it would change the
 //! state. A worker sends its report to a control-plane node, which decides that.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_messages::node::ReportRequest;
+use muster_messages::node::{ReportReply, ReportRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{Endpoint, Trust};
 use muster_types::{NodeId, VERSION};
@@ -15,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::raft::Group;
-use crate::status::StatusReader;
+use crate::status::{self, StatusReader};
 use muster_state::Command;
 use muster_state::command::Report;
+use muster_state::feature_level::SUPPORTED;
 
 /// Interval of a check without events, in case a report was lost.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,12 +30,17 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
     let (mut states, mut addresses) = (group.watch_state(), own.addresses());
     loop {
         let state = Arc::clone(&states.borrow_and_update());
+        let (etcd, releases) =
+            own.get_and_update(|node| (node.etcd_report.clone(), status::complete(&node.releases)));
         let report = Report {
             node: group.me(),
             addresses: addresses.borrow_and_update().clone(),
             version: VERSION.to_owned(),
+            feature_level: Some(SUPPORTED),
             config_version: state.config_version(),
-            etcd: own.get_and_update(|node| node.etcd_report.clone()),
+            etcd,
+            checkpoint: state.checkpoint(),
+            releases,
         };
         let is_member = state.member(&report.node).is_some();
         if is_member && !report.addresses.is_empty() && state.would_change(&report) {
@@ -58,46 +63,56 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
     }
 }
 
-/// Sends a worker's report to any control-plane node, after each change of address, until `stop`.
+/// Sends a worker's report to any control-plane node, after each change of its addresses or releases, until
+/// `stop`.
 pub async fn run_on_worker(
     endpoint: Endpoint,
     trust: watch::Receiver<Arc<Trust>>,
-    mut addresses: watch::Receiver<Vec<SocketAddr>>,
+    mut own: StatusReader,
     stop: CancellationToken,
 ) {
+    let mut addresses = own.addresses();
     let mut last_sent = None;
     loop {
-        let now = addresses.borrow_and_update().clone();
-        if !now.is_empty() && last_sent.as_ref() != Some(&now) {
+        let releases = own.get_and_update(|node| status::complete(&node.releases));
+        let now = (addresses.borrow_and_update().clone(), releases);
+        if !now.0.is_empty() && last_sent.as_ref() != Some(&now) {
             let request = ReportRequest {
-                addresses: now.iter().map(ToString::to_string).collect(),
+                addresses: now.0.iter().map(ToString::to_string).collect(),
                 version: VERSION.to_owned(),
-                etcd: Vec::new(),
+                releases: now.1.iter().map(|release| release.as_bytes().to_vec()).collect(),
+                ..ReportRequest::default()
             };
             let peers = trust.borrow().control_plane().map(|(id, _)| *id).collect();
             match stop.run_until_cancelled(send_report(&endpoint, peers, request)).await {
                 None => return,
-                Some(true) => last_sent = Some(now),
-                Some(false) => {}
+                Some(Some(_)) => last_sent = Some(now),
+                Some(None) => {}
             }
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             changed = addresses.changed() => if changed.is_err() { return },
+            Ok(()) = own.changed() => {}
             () = tokio::time::sleep(RESYNC_INTERVAL) => {}
         }
     }
 }
 
-async fn send_report(endpoint: &Endpoint, peers: Vec<NodeId>, request: ReportRequest) -> bool {
+/// Sends a report to the first of these nodes that accepts it. Returns `None` if none does.
+pub(super) async fn send_report(
+    endpoint: &Endpoint,
+    peers: Vec<NodeId>,
+    request: ReportRequest,
+) -> Option<ReportReply> {
     for peer in peers {
         let mut client = NodeClient::new(endpoint.channel(peer));
         match timeout(REPORT_TIMEOUT, client.report(request.clone())).await {
-            Ok(Ok(_)) => return true,
+            Ok(Ok(reply)) => return Some(reply.into_inner()),
             Ok(Err(status)) => debug!(peer = %peer.short(), %status, "report rejected"),
             Err(_) => debug!(peer = %peer.short(), "report timed out"),
         }
     }
-    false
+    None
 }

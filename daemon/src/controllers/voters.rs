@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use muster_types::NodeId;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::raft::Group;
 use crate::raft::voters::next_change;
-use muster_state::ClusterState;
+use muster_state::{ClusterState, QuorumEvidence};
 
 /// Interval at which the leader checks the membership.
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
@@ -21,26 +20,22 @@ const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for one change, after which it is evaluated again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until `stop`. Promotes only learners for which `is_alive` is true: a learner that died just
-/// after it caught up would count towards the quorum.
-pub async fn run(
-    group: Group,
-    is_alive: impl Fn(&NodeId) -> bool + Send + 'static,
-    stop: CancellationToken,
-) {
-    let next = |state: &ClusterState| {
-        let mut have = group.raft_membership();
-        have.caught_up.retain(&is_alive);
-        state.birth().and_then(|_| next_change(&state.control_plane_ids(), &have))
+/// Runs until `stop`.
+pub async fn run(group: Group, stop: CancellationToken) {
+    let next = |state: &ClusterState, evidence: &QuorumEvidence| {
+        let have = group.raft_membership();
+        state.birth().and_then(|_| next_change(&state.control_plane_ids(), &have, evidence))
     };
     let pause = || sleep(if group.is_leader() { LEADER_INTERVAL } else { FOLLOWER_INTERVAL });
     while stop.run_until_cancelled(pause()).await.is_some() {
-        if !group.is_leader() || next(&group.state()).is_none() {
+        if !group.is_leader() || next(&group.state(), &group.recent_evidence()).is_none() {
             continue;
         }
-        // Decides again, with the membership lock held and an up-to-date state.
+        // Decides again, with the membership lock held, an up-to-date state and new evidence.
         let Ok((membership_lock, state)) = group.lock_membership().await else { continue };
-        let Some(change) = next(&state) else { continue };
+        let is_enough = |evidence: &_| next(&state, evidence).is_some();
+        let Ok(evidence) = group.collect_evidence(is_enough).await else { continue };
+        let Some(change) = next(&state, &evidence) else { continue };
         info!(?change, "changing Raft membership");
         match timeout(CHANGE_TIMEOUT, membership_lock.perform(change)).await {
             Ok(Ok(())) => {}

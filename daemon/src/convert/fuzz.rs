@@ -26,8 +26,10 @@ fn view() {
         members: vec![peer(1), peer(2)],
         machine_authorities: vec![vec![0x30, 0]],
         config_version: 1,
+        config_on_trial: false,
         removed: vec![vec![3; 32]],
         token_ids: vec!["abcdefghij".to_owned()],
+        releases: vec![vec![4; 32]],
     };
     target("view").seed(view.encode_to_vec()).memory(256 << 10, 128).run(|bytes| {
         let view = match ClusterView::decode(bytes) {

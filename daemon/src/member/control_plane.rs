@@ -1,23 +1,37 @@
 //! Tasks of a control-plane member: Raft and its controllers, etcd, the operator API.
 
-use muster_gossip::{Gossip, LivenessState};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_gossip::Gossip;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, Binary, EtcdUnit, policy};
-use muster_types::NodeId;
-use tokio::sync::mpsc;
+use muster_pki::identity::Identity;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{JoinedAs, MemberRuntime, MemberTasks};
+use crate::api::node_calls::NodeCalls;
 use crate::api::operator::{self, OperatorContext};
-use crate::controllers::etcd::membership;
+use crate::controllers::certificate::CertificateController;
+use crate::controllers::config::{source, trial};
 use crate::controllers::etcd::unit::EtcdUnitController;
-use crate::controllers::{certificate, directory, founding, report, voters};
+use crate::controllers::etcd::{membership, peers};
+use crate::controllers::neighbours::Neighbours;
+use crate::controllers::{
+    audit_file, checkpoint, cluster_time, directory, feature_level, founding, report, rollout,
+    voters,
+};
 use crate::fatal::Fatal;
 use crate::membership::Membership;
+use crate::operator_reset;
 use crate::prepare::Prepared;
 use crate::raft::{self, Group, StartError};
 use crate::restore::Restore;
+use crate::rollout_observer::RolloutObserver;
+use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
+use muster_state::feature_level::SUPPORTED;
 use muster_storage::{OpenError, StoreError};
 use muster_types::error::chain;
 
@@ -30,7 +44,7 @@ impl MemberRuntime {
         membership: &Membership,
         gossip: &Gossip,
     ) -> Result<(), Fatal> {
-        let Prepared { identity, state, etcd: binary, restore_etcd, .. } = self.prepared;
+        let Prepared { identity, state, etcd: binary, restore_etcd, config, .. } = self.prepared;
         let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
         let (founding, founders) = match joined_as {
             JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
@@ -47,8 +61,11 @@ impl MemberRuntime {
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
         tasks.spawn("raft-watch", running.run(stop.clone()));
-        tasks.spawn("raft-store", watch_store(group.clone(), fatal_sender.clone(), stop.clone()));
+        tasks.spawn("raft-errors", watch_raft(group.clone(), fatal_sender.clone(), stop.clone()));
         self.status.set_group(Some(group.clone()));
+        compare_with_others(member_tasks, &group, &state);
+        follow_config(member_tasks, &group);
+        let MemberTasks { tasks, stop, .. } = member_tasks;
         if let Some(founding) = founding {
             let (group, stop) = (group.clone(), stop.clone());
             tasks.spawn("founding", async move {
@@ -56,37 +73,84 @@ impl MemberRuntime {
                 stop.cancelled().await;
             });
         }
-        let seen = gossip.liveness();
-        let is_alive = move |id: &NodeId| {
-            seen.borrow().get(id).is_some_and(|s| s.state == LivenessState::Alive)
+        tasks.spawn("voters", voters::run(group.clone(), stop.clone()));
+        tasks.spawn("cluster-time", cluster_time::run(group.clone(), stop.clone()));
+        let (operator_api, server_certificate) = watch::channel(None);
+        let certificates = CertificateController {
+            group: group.clone(),
+            me: identity.public_key(),
+            trust_store: self.trust_store.clone(),
+            operator_api,
+            status: self.status.clone(),
         };
-        tasks.spawn("voters", voters::run(group.clone(), is_alive, stop.clone()));
-        let key = identity.public_key();
-        tasks.spawn(
-            "certificate",
-            certificate::run(group.clone(), key, self.trust_store.clone(), stop.clone()),
-        );
-        tasks.spawn(
-            "directory",
-            directory::run(
-                group.clone(),
-                gossip.liveness(),
-                self.trust_store.clone(),
-                stop.clone(),
-            ),
-        );
+        tasks.spawn("certificate", certificates.run(stop.clone()));
+        let (liveness, trust_store) = (gossip.liveness(), self.trust_store.clone());
+        let run = directory::run(group.clone(), liveness, trust_store, stop.clone());
+        tasks.spawn("directory", run);
         let binary = binary.ok_or(Fatal::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
-        unit.start(member_tasks, &group, &self.status, gossip);
+        unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
+        let state_dir = state.path().to_owned();
+        let files = MachineFiles { state, identity, audit: config.audit.file };
+        files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
+        let neighbours = Neighbours {
+            endpoint: self.endpoint.clone(),
+            hello: self.hello,
+            hints: self.sources.hints(),
+            status: self.status.reader(),
+            group: group.clone(),
+        };
+        tasks.spawn("neighbours", neighbours.run(stop.clone()));
+        let observer = RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
+        tasks.spawn("rollout", rollout::run(group.clone(), observer, state_dir, stop.clone()));
         let context =
-            OperatorContext::new(group.clone(), self.endpoint, self.node_status, gossip.liveness());
-        let trust = self.trust_store.trust();
-        let serve = operator::serve(self.operator_port, group, trust, context, stop.clone());
+            OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
+        let port = self.operator_port;
+        let serve = operator::serve(port, group, server_certificate, context, stop.clone());
         tasks.spawn("operators", serve);
         Ok(())
+    }
+}
+
+/// Starts the tasks that read the configuration in the state, and end its trials.
+fn follow_config(member_tasks: &mut MemberTasks, group: &Group) {
+    let MemberTasks { tasks, stop, config, .. } = member_tasks;
+    tasks.spawn("config", source::run(group.clone(), config.clone(), stop.clone()));
+    tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
+}
+
+/// Starts the tasks that compare this node's version and its replicated state with the others'.
+fn compare_with_others(member_tasks: &mut MemberTasks, group: &Group, state: &Arc<StateDir>) {
+    let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+    let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
+    tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
+    tasks.spawn("checkpoints", checkpoint::propose(group.clone(), stop.clone()));
+    let fatal = fatal_sender.clone();
+    tasks.spawn("divergence", checkpoint::watch(group.clone(), fatal, stop.clone()));
+    tasks.spawn("agreement", checkpoint::log_agreement(group.clone(), stop.clone()));
+}
+
+/// Files by which the people at this machine and the node work together.
+struct MachineFiles {
+    state: Arc<StateDir>,
+    identity: Arc<Identity>,
+    /// The file of the audit log.
+    audit: Option<PathBuf>,
+}
+
+impl MachineFiles {
+    fn start(self, member_tasks: &mut MemberTasks, group: &Group, status: &StatusWriter) {
+        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let state_dir = self.state.path().to_owned();
+        let resets = operator_reset::answer(state_dir, self.identity, group.clone(), stop.clone());
+        tasks.spawn("operator-reset", resets);
+        if let Some(path) = self.audit {
+            let run = audit_file::run(path, group.clone(), status.clone(), stop.clone());
+            tasks.spawn("audit-file", run);
+        }
     }
 }
 
@@ -104,12 +168,21 @@ impl EtcdParts {
         member_tasks: &mut MemberTasks,
         group: &Group,
         status: &StatusWriter,
-        gossip: &Gossip,
-    ) {
+        node_calls: &NodeCalls,
+    ) -> Result<(), Fatal> {
         let Self { binary, etcd_dir, restore } = self;
-        let MemberTasks { tasks, stop, .. } = member_tasks;
-        let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy());
-        tasks.spawn("etcd", owner.run(stop.clone()));
+        let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
+        let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy())
+            .map_err(|error| Fatal::start("open a port for etcd's connections", error))?;
+        node_calls.add_log(etcd::NAME, handle.log());
+        let (run, last_handle) = (owner.run(stop_etcd.clone()), handle.clone());
+        tasks.spawn("etcd", async move {
+            // Without a handle it would stop with its controllers.
+            let _handle = last_handle;
+            Box::pin(run).await;
+        });
+        let follow = peers::run(group.clone(), handle.clone(), status.reader(), stop.clone());
+        tasks.spawn("etcd-peers", follow);
         let unit = EtcdUnitController {
             group: group.clone(),
             binary,
@@ -117,11 +190,13 @@ impl EtcdParts {
             handle,
             restore,
             unit: status.register_unit(etcd::NAME),
+            orders: node_calls.orders.watch(etcd::NAME),
             status: status.clone(),
         };
         tasks.spawn("etcd-unit", unit.run(stop.clone()));
-        let run = membership::run(group.clone(), gossip.liveness(), stop.clone());
+        let run = membership::run(group.clone(), stop.clone());
         tasks.spawn("etcd-membership", run);
+        Ok(())
     }
 }
 
@@ -140,18 +215,23 @@ pub(super) fn raft_start_error(error: &StartError) -> Fatal {
     }
 }
 
-/// Stops the node when Raft has failed: a node that cannot write must not serve.
-async fn watch_store(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: CancellationToken) {
+/// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
+/// other data than its leader, must not serve. If the cause is a feature level that this build does not
+/// support, the task `feature-level` does it.
+async fn watch_raft(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: CancellationToken) {
     let mut metrics = group.metrics();
-    let failed = metrics.wait_for(|metrics| metrics.running_state.is_err());
-    let why = match stop.run_until_cancelled(failed).await {
-        Some(Ok(metrics)) => metrics.running_state.as_ref().err().map(ToString::to_string),
-        Some(Err(_)) | None => None,
+    let fatal = tokio::select! {
+        biased;
+        () = stop.cancelled() => None,
+        why = group.wait_for_rollback() => Some(Fatal::Machine(why)),
+        failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
+            let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
+            why.map(|why| Fatal::Store(why.to_string()))
+        }
     };
-    if let Some(why) = why
-        && !stop.is_cancelled()
-    {
-        fatal_sender.send(Fatal::Store(why)).await.ok();
+    let is_supported = group.state().feature_level() <= SUPPORTED;
+    if let Some(fatal) = fatal.filter(|_| !stop.is_cancelled() && is_supported) {
+        fatal_sender.send(fatal).await.ok();
     }
     stop.cancelled().await;
 }

@@ -18,15 +18,23 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-use crate::api::node_status::NodeStatusProvider;
+use crate::api::hello::HelloService;
+use crate::api::node_calls::NodeCalls;
+use crate::controllers::config::settings::SettingsController;
+use crate::controllers::config::source::CurrentConfig;
 use crate::controllers::founding::Founding;
+use crate::controllers::instance;
+use crate::controllers::kubernetes::KubernetesController;
 use crate::controllers::membership_check::MembershipCheck;
+use crate::controllers::releases::ReleaseController;
 use crate::fatal::Fatal;
+use crate::fleet_lock::FleetLock;
 use crate::membership::Membership;
 use crate::ports::OperatorPort;
 use crate::prepare::Prepared;
 use crate::raft;
-use crate::status::{StatusReader, StatusWriter};
+use crate::state_dir::StateDir;
+use crate::status::{KubernetesPart, StatusReader, StatusWriter};
 use crate::tasks::Tasks;
 use crate::trust_store::TrustStore;
 
@@ -47,8 +55,10 @@ pub struct MemberRuntime {
     pub formation: Option<muster_formation::Formation>,
     /// Publishes the status of this node.
     pub status: StatusWriter,
-    /// Status provider of this node.
-    pub node_status: Arc<NodeStatusProvider>,
+    /// Answers operators' calls about this node.
+    pub node_calls: Arc<NodeCalls>,
+    /// The hello service.
+    pub hello: Arc<HelloService>,
 }
 
 /// Delay before the next accept if the machine is out of file descriptors.
@@ -187,16 +197,30 @@ impl MemberRuntime {
         self.trust_store.set_membership(membership.clone()).await;
         let mut trust = self.trust_store.trust();
         stop.run_until_cancelled(trust.wait_for(|trust| !trust.directory.is_empty())).await;
+        if self.prepared.config.kubernetes.is_some() {
+            self.status.set_kubernetes_waiting(KubernetesPart::Start, Some("Kubernetes to start"));
+        }
         self.status.set_member();
 
+        let stop_tasks = stop.child_token();
         let mut member_tasks = MemberTasks {
             tasks: Tasks::default(),
-            stop: stop.child_token(),
+            stop_etcd: stop_tasks.clone(),
+            stop: stop_tasks,
             fatal_sender: fatal_sender.clone(),
             status: self.status.reader(),
+            config: CurrentConfig::new(None),
         };
         let gossip = self.gossip(&mut member_tasks);
         self.watch_membership(&mut member_tasks);
+        let trust = self.trust_store.trust();
+        let me = (self.me(), self.node_calls.disruptions.instance);
+        let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
+        member_tasks.tasks.spawn("instance", shown);
+        self.configure_machine(&mut member_tasks);
+        self.keep_releases(&mut member_tasks);
+        self.answer_updater(&mut member_tasks);
+        self.run_kubernetes(&mut member_tasks);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
                 self.control_plane(&mut member_tasks, joined_as, &membership, &gossip).await
@@ -212,6 +236,64 @@ impl MemberRuntime {
         }
         member_tasks.run().await;
         stop.cancelled().await;
+    }
+
+    /// Starts the controller of this machine's settings.
+    fn configure_machine(&self, member_tasks: &mut MemberTasks) {
+        let controller = SettingsController {
+            name: self.prepared.config.name.clone(),
+            role: self.prepared.config.role,
+            state_dir: self.prepared.state.path().to_owned(),
+            current: member_tasks.config.subscribe(),
+            status: self.status.clone(),
+        };
+        member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
+    }
+
+    /// Starts the controller of the releases on this node's disk.
+    fn keep_releases(&self, member_tasks: &mut MemberTasks) {
+        let controller = ReleaseController {
+            me: self.me(),
+            endpoint: self.endpoint.clone(),
+            trust: self.trust_store.trust(),
+            releases: self.node_calls.releases.clone(),
+            config: member_tasks.config.subscribe(),
+            status: self.status.clone(),
+        };
+        member_tasks.tasks.spawn("releases", controller.run(member_tasks.stop.clone()));
+    }
+
+    /// Starts the server for the machine's updater, if the configuration has a port for it.
+    fn answer_updater(&self, member_tasks: &mut MemberTasks) {
+        let Some(port) = self.prepared.config.fleet_lock_port else { return };
+        let server = FleetLock {
+            me: self.me(),
+            endpoint: self.endpoint.clone(),
+            trust: self.trust_store.trust(),
+            status: self.status.reader(),
+            node_calls: Arc::clone(&self.node_calls),
+        };
+        member_tasks.tasks.spawn("fleet-lock", server.run(port, member_tasks.stop.clone()));
+    }
+
+    /// Starts Kubernetes, if the configuration has its programs.
+    fn run_kubernetes(&self, member_tasks: &mut MemberTasks) {
+        let Some(file) = self.prepared.config.kubernetes.clone() else { return };
+        let controller = KubernetesController {
+            me: self.me(),
+            file,
+            state_dir: StateDir::kubernetes_in(self.prepared.state.path()),
+            config: member_tasks.config.subscribe(),
+            node_calls: Arc::clone(&self.node_calls),
+            status: self.status.clone(),
+        };
+        member_tasks.stop_etcd = CancellationToken::new();
+        let (stop, stop_etcd) =
+            (member_tasks.stop.clone(), member_tasks.stop_etcd.clone().drop_guard());
+        member_tasks.tasks.spawn("kubernetes", async move {
+            controller.run(stop).await;
+            drop(stop_etcd);
+        });
     }
 
     /// Creates Raft's store before the membership is on disk, so a membership without a store means
@@ -261,9 +343,13 @@ impl MemberRuntime {
 struct MemberTasks {
     tasks: Tasks,
     stop: CancellationToken,
+    /// Follows `stop` once the API server, which needs etcd for its last requests, has ended.
+    stop_etcd: CancellationToken,
     /// Receives errors that stop the whole node.
     fatal_sender: mpsc::Sender<Fatal>,
     status: StatusReader,
+    /// The configuration in force, for this machine's settings.
+    config: CurrentConfig,
 }
 
 impl MemberTasks {

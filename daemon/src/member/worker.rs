@@ -5,15 +5,23 @@ use muster_gossip::Gossip;
 use super::{MemberRuntime, MemberTasks};
 use crate::api::relay;
 use crate::controllers::cluster_view::ClusterViewWatcher;
+use crate::controllers::config::source::WorkerSource;
 use crate::controllers::report;
 
 impl MemberRuntime {
     /// Starts a worker's tasks.
     pub(super) fn worker(self, member_tasks: &mut MemberTasks, gossip: &Gossip) {
-        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let MemberTasks { tasks, stop, config, .. } = member_tasks;
         let trust = self.trust_store.trust();
         let me = self.me();
-        let addresses = self.status.reader().addresses();
+        let own = self.status.reader();
+        let source = WorkerSource {
+            endpoint: self.endpoint.clone(),
+            trust: trust.clone(),
+            status: self.status.reader(),
+            current: config.clone(),
+        };
+        tasks.spawn("config", source.run(stop.clone()));
         let watcher = ClusterViewWatcher {
             me,
             endpoint: self.endpoint.clone(),
@@ -25,7 +33,7 @@ impl MemberRuntime {
         tasks.spawn("view", watcher.run(stop.clone()));
         tasks.spawn(
             "report",
-            report::run_on_worker(self.endpoint, trust.clone(), addresses, stop.clone()),
+            report::run_on_worker(self.endpoint, trust.clone(), own, stop.clone()),
         );
         tasks.spawn("relay", relay::serve(self.operator_port, trust, stop.clone()));
     }

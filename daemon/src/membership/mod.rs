@@ -26,8 +26,9 @@ use serde::{Deserialize, Serialize};
 use crate::convert;
 use crate::fatal::REINITIALISE;
 
-/// Maximum size of the file in bytes: 10,000 members and some certificates.
-const MAX_FILE: u64 = 8 << 20;
+/// Maximum size of the file in bytes: some certificates, and 10,000 members, each with the longest
+/// name and the most addresses.
+const MAX_FILE: u64 = 16 << 20;
 
 /// Format of the file that this build writes, and the newest it reads.
 const FORMAT: u32 = 1;

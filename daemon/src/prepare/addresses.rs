@@ -1,79 +1,234 @@
-//! The addresses of this node: which one to bind, and which ones other nodes may use. Does not watch
-//! for changes.
+//! The addresses of this node: which one to bind, and which ones other nodes use. Does not watch for
+//! changes: [`crate::own_addresses`] does.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use muster_config::{Config, Subnet};
-use muster_init::facts::{self, AddressScope, Interface};
+use muster_config::Config;
+use muster_init::facts::{self, AddressScope, InterfaceAddress, Routes};
+use muster_types::NodeId;
+use muster_types::Subnet;
+use muster_types::limits::MAX_ADDRESSES;
 
 use super::wait::NotReady;
 use crate::fatal::Fatal;
+use crate::membership::Membership;
+use crate::status::OwnAddresses;
 
-/// Address to bind, and the rule for the addresses at which other nodes reach this one.
+/// Maximum number of members' addresses whose routes are looked up at the start.
+const MAX_PEERS: usize = 64;
+
+/// Address to bind, and the rule for the addresses that other nodes use.
 #[derive(Debug, Clone)]
 pub struct Addresses {
     /// Address to bind, for UDP and TCP.
     pub bind: SocketAddr,
-    /// Configured addresses. Empty: use the machine's own addresses.
+    /// The addresses at the start.
+    pub first: OwnAddresses,
+    rule: Rule,
+}
+
+#[derive(Debug, Clone)]
+struct Rule {
+    /// `--address`, or `machine.network.addresses`. Empty: this node finds its address.
     configured: Vec<IpAddr>,
-    /// Subnets of the machine's addresses to use. Empty: all routable addresses.
+    /// Subnets of the machine's addresses to use. Empty: all.
     subnets: Vec<Subnet>,
+    port: u16,
+}
+
+impl Rule {
+    /// Returns this machine's address for other nodes: a configured one if the machine has it.
+    fn local(
+        &self,
+        found: &[InterfaceAddress],
+        kept: Option<IpAddr>,
+        routes: &Routes,
+    ) -> Option<IpAddr> {
+        let is_here = |ip: &&IpAddr| found.iter().any(|own| own.address == **ip);
+        if let Some(configured) = self.configured.iter().find(is_here) {
+            return Some(*configured);
+        }
+        let is_chosen = |own: &&InterfaceAddress| {
+            self.subnets.is_empty()
+                || self.subnets.iter().any(|subnet| subnet.contains(own.address))
+        };
+        let found: Vec<_> = found.iter().filter(is_chosen).cloned().collect();
+        let scope =
+            if self.subnets.is_empty() { AddressScope::Routable } else { AddressScope::Any };
+        facts::best_address(&found, kept, routes, scope)
+    }
+
+    /// Returns the addresses to announce. While this node looks for a cluster, it also announces the
+    /// `former` ones that it still has: other nodes may know only those.
+    fn announced(
+        &self,
+        local: IpAddr,
+        found: &[InterfaceAddress],
+        former: &[SocketAddr],
+    ) -> Vec<SocketAddr> {
+        if !self.configured.is_empty() {
+            return self.configured.iter().map(|ip| SocketAddr::new(*ip, self.port)).collect();
+        }
+        let is_here = |of: &&SocketAddr| found.iter().any(|own| own.address == of.ip());
+        let former = former.iter().filter(|of| of.ip() != local).filter(is_here).copied();
+        let first = SocketAddr::new(local, self.port);
+        std::iter::once(first).chain(former).take(MAX_ADDRESSES).collect()
+    }
 }
 
 impl Addresses {
-    /// Returns true if this address of the machine is to be used.
-    pub fn includes(&self, address: IpAddr) -> bool {
-        if !self.configured.is_empty() {
-            return self.configured.contains(&address);
+    /// Returns the addresses after a change of the machine's, or of the routes. `None` if they stay as
+    /// they are: `--address` is the only one, or the machine has none now.
+    pub fn after_change(
+        &self,
+        found: &[InterfaceAddress],
+        routes: &Routes,
+        before: &OwnAddresses,
+        is_member: bool,
+    ) -> Option<OwnAddresses> {
+        if !self.bind.ip().is_unspecified() {
+            return None;
         }
-        self.subnets.is_empty() || self.subnets.iter().any(|subnet| subnet.contains(address))
+        let is_ipv6 = self.bind.is_ipv6();
+        let found: Vec<_> =
+            found.iter().filter(|own| own.address.is_ipv6() == is_ipv6).cloned().collect();
+        let kept = Some(before.local).filter(|_| is_member);
+        let local = self.rule.local(&found, kept, routes)?;
+        let former = if is_member { &[] } else { before.announced.as_slice() };
+        let mut announced = self.rule.announced(local, &found, former);
+        announced.retain(|address| address.is_ipv6() == is_ipv6);
+        Some(OwnAddresses { local, announced })
     }
 
-    /// Returns the addresses at which other nodes reach this one, best first, given the machine's
-    /// addresses. `before` is the best address so far.
-    pub fn reachable(&self, found: &[Interface], before: Option<IpAddr>) -> Vec<SocketAddr> {
-        let addresses = if self.configured.is_empty() {
-            self.best(found, before).into_iter().collect()
-        } else {
-            self.configured.clone()
-        };
-        let same_family = |ip: &IpAddr| self.bind.is_ipv6() == ip.is_ipv6();
-        let port = self.bind.port();
-        addresses.into_iter().filter(same_family).map(|ip| SocketAddr::new(ip, port)).collect()
+    /// Returns this node's own addresses: all of the machine, or the one that is bound.
+    pub fn bound(&self, found: &[InterfaceAddress]) -> impl Iterator<Item = SocketAddr> {
+        let all = found.iter().map(|own| own.address).filter(|_| self.bind.ip().is_unspecified());
+        let bound = all.chain([self.bind.ip()].into_iter().filter(|ip| !ip.is_unspecified()));
+        bound.map(|ip| SocketAddr::new(ip, self.bind.port()))
     }
 
-    fn best(&self, found: &[Interface], before: Option<IpAddr>) -> Option<IpAddr> {
-        let reach =
-            if self.subnets.is_empty() { AddressScope::Routable } else { AddressScope::Local };
-        self.configured.first().copied().or_else(|| facts::best_address(found, before, reach))
+    /// Returns true if mDNS uses an interface for the sake of this address.
+    pub fn is_for_mdns(&self, interface: &str, address: IpAddr) -> bool {
+        let Rule { configured, subnets, .. } = &self.rule;
+        let is_chosen = |ip| subnets.iter().any(|subnet| subnet.contains(ip));
+        // A router translates configured addresses that this machine does not have.
+        let is_configured =
+            configured.contains(&address) || !configured.contains(&self.first.local);
+        !address.is_loopback()
+            && (configured.is_empty() || is_configured)
+            && (is_chosen(address)
+                || subnets.is_empty() && !facts::is_container_interface(interface))
     }
 }
 
-/// Chooses the addresses. `given` is the only one to use, if there is one.
-pub(super) fn choose(given: Option<IpAddr>, config: &Config) -> Result<Addresses, NotReady> {
-    let port = config.network.port;
-    let configured = match given {
-        Some(address) => vec![address],
-        None => config.network.addresses.clone(),
+/// Chooses the addresses. `given` is the only one to use, if there is one. A member keeps its own.
+pub(super) fn choose(
+    given: Option<IpAddr>,
+    config: &Config,
+    member: Option<(NodeId, &Membership)>,
+) -> Result<Addresses, NotReady> {
+    let network = &config.network;
+    let configured = given.map_or_else(|| network.addresses.clone(), |address| vec![address]);
+    let rule = Rule { configured, subnets: network.subnets.clone(), port: network.port };
+    let found =
+        facts::addresses().map_err(|error| Fatal::Machine(muster_types::error::chain(&error)))?;
+    let directory = member.map(|(me, membership)| (me, membership.directory()));
+    let own = directory.as_ref().and_then(|(me, directory)| directory.get(me));
+    let kept = own.and_then(|own| own.addresses.first()).map(SocketAddr::ip);
+    let members = directory.iter().flat_map(|(me, directory)| {
+        directory.iter().filter(move |(id, _)| *id != me).flat_map(|(_, peer)| &peer.addresses)
+    });
+    let configured_peers = config.discovery.static_peers.iter().filter_map(|peer| {
+        let ip = || peer.parse().ok().map(|ip| SocketAddr::new(ip, network.port));
+        peer.parse().ok().or_else(ip)
+    });
+    let peers = members.copied().take(MAX_PEERS).chain(configured_peers);
+    // Another machine may announce an address that this one has, too.
+    let peers = peers.filter(|peer| !found.iter().any(|own| own.address == peer.ip()));
+    let local = match given {
+        Some(address) => Some(address),
+        None => rule.local(&found, kept, &Routes::toward(peers)),
     };
-    let unspecified = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
-    let subnets = config.network.subnets.clone();
-    let mut addresses = Addresses { bind: unspecified, configured, subnets };
-    let found = facts::addresses(|address| addresses.includes(address))
-        .map_err(|error| Fatal::Machine(muster_types::error::chain(&error)))?;
-    let best = addresses.best(&found, None);
-    let best = best.ok_or_else(|| {
+    let local = local.ok_or_else(|| {
         NotReady::Awaited(
             "an address that other nodes can reach: this machine has only loopback and link-local \
-             ones, or none in machine.network.subnets; configure one, or give --address"
+             ones and those of containers, or none in machine.network.subnets; configure one, or \
+             give --address"
                 .to_owned(),
         )
     })?;
-    let bind = match (given, best) {
+    let bind = match (given, local) {
         (Some(address), _) => address,
         (None, IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         (None, IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    addresses.bind = SocketAddr::new(bind, port);
-    Ok(addresses)
+    let mut announced = rule.announced(local, &found, &[]);
+    announced.retain(|address| address.is_ipv6() == bind.is_ipv6());
+    let first = OwnAddresses { local, announced };
+    Ok(Addresses { bind: SocketAddr::new(bind, network.port), first, rule })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_init::facts::AddressKind;
+
+    use super::*;
+
+    fn machine(addresses: &[&str]) -> Vec<InterfaceAddress> {
+        let own = |address: &&str| InterfaceAddress {
+            interface: "eth0".to_owned(),
+            address: address.parse().unwrap(),
+            kind: AddressKind::Primary,
+        };
+        addresses.iter().map(own).collect()
+    }
+
+    fn addresses(configured: &[&str], found: &[InterfaceAddress]) -> Addresses {
+        let configured = configured.iter().map(|ip| ip.parse().unwrap()).collect();
+        let rule = Rule { configured, subnets: Vec::new(), port: 50_000 };
+        let local = rule.local(found, None, &Routes::default()).unwrap();
+        let announced = rule.announced(local, found, &[]);
+        Addresses {
+            bind: "0.0.0.0:50000".parse().unwrap(),
+            first: OwnAddresses { local, announced },
+            rule,
+        }
+    }
+
+    fn socket(address: &str) -> SocketAddr {
+        address.parse().unwrap()
+    }
+
+    /// Each restart moved a node to the lowest address: a bridge's or a floating one.
+    #[test]
+    fn a_member_keeps_its_address_and_a_candidate_announces_both() {
+        let addresses = addresses(&[], &machine(&["10.0.0.9"]));
+        let first = &addresses.first;
+        assert_eq!(first.announced, [socket("10.0.0.9:50000")]);
+        let more = machine(&["10.0.0.9", "10.0.0.5"]);
+        let after = |is_member| {
+            addresses.after_change(&more, &Routes::default(), first, is_member).unwrap()
+        };
+        assert_eq!(after(true), *first);
+        assert_eq!(after(false).announced, [socket("10.0.0.5:50000"), socket("10.0.0.9:50000")]);
+        let moved = machine(&["10.0.0.5"]);
+        let moved = addresses.after_change(&moved, &Routes::default(), first, true).unwrap();
+        assert_eq!(moved.announced, [socket("10.0.0.5:50000")]);
+        assert_eq!(addresses.after_change(&[], &Routes::default(), first, true), None);
+    }
+
+    /// A router translates the configured address. The start failed with "does another etcd run?".
+    #[test]
+    fn a_translated_address_is_announced_and_the_machines_own_is_bound() {
+        let found = machine(&["10.0.0.9"]);
+        let addresses = addresses(&["203.0.113.7"], &found);
+        let first = &addresses.first;
+        assert_eq!(first.local, "10.0.0.9".parse::<IpAddr>().unwrap());
+        assert_eq!(first.announced, [socket("203.0.113.7:50000")]);
+        assert!(addresses.is_for_mdns("eth0", first.local));
+        // The machine may get the address later.
+        let late = machine(&["10.0.0.9", "203.0.113.7"]);
+        let late = addresses.after_change(&late, &Routes::default(), first, true).unwrap();
+        assert_eq!(late.local, "203.0.113.7".parse::<IpAddr>().unwrap());
+    }
 }

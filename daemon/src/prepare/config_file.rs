@@ -3,12 +3,14 @@
 
 use std::fs;
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_config::{Config, ConfigError, Document, MAX_BYTES};
-use muster_pki::token::Token;
+use muster_pki::token::{Token, TokenError};
 use muster_types::NodeName;
 use ring::digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -67,7 +69,7 @@ impl ConfigFile {
             .and_then(|document| Ok((document.effective(name)?, document.role_origin(name))));
         let problems = match strict {
             Ok((config, role_origin)) => {
-                let token = config.token.expose().parse().map_err(|error| {
+                let token = parse_token(config.token.expose()).map_err(|error| {
                     // The document was checked with the same parser.
                     Fatal::Machine(format!("machine.token: {error}"))
                 })?;
@@ -104,15 +106,25 @@ impl ConfigFile {
 
     fn strict(&self) -> Result<Document, ConfigError> {
         Document::parse(&self.text, &|token| {
-            token.parse::<Token>().map(drop).map_err(|error| error.to_string())
+            parse_token(token).map(drop).map_err(|error| error.to_string())
         })
     }
+}
+
+/// Parses a token. A YAML block ends with a line end, and a copied text may have one too.
+fn parse_token(text: &str) -> Result<Token, TokenError> {
+    text.trim().parse()
 }
 
 /// Returns the text of the configuration file.
 fn read(path: &Path) -> Result<String, Fatal> {
     let read = |source| Fatal::ReadConfig { path: path.to_owned(), source };
-    let meta = fs::metadata(path).map_err(read)?;
+    // Opening a FIFO without a writer would block.
+    let mut options = fs::OpenOptions::new();
+    let nonblocking = i32::try_from(rustix::fs::OFlags::NONBLOCK.bits()).unwrap_or_default();
+    let file = options.read(true).custom_flags(nonblocking).open(path).map_err(read)?;
+    // Of the open file: another one may take its path meanwhile.
+    let meta = file.metadata().map_err(read)?;
     if meta.is_dir() {
         return Err(read(io::Error::other("it is a directory; give the file with --config")));
     }
@@ -124,12 +136,17 @@ fn read(path: &Path) -> Result<String, Fatal> {
             path.display()
         )));
     }
+    let me = rustix::process::geteuid().as_raw();
+    if ![0, me].contains(&meta.uid()) {
+        return Err(Fatal::Machine(format!(
+            "the configuration {} belongs to user {}, who can read the token in it and change it; \
+             run `chown {me}` on it",
+            path.display(),
+            meta.uid()
+        )));
+    }
     // Reads one byte more than allowed, so that the parser reports a file that is too long.
     let limit = u64::try_from(MAX_BYTES).unwrap_or(u64::MAX).saturating_add(1);
-    // Opening a FIFO without a writer would block.
-    let mut options = fs::OpenOptions::new();
-    let nonblocking = i32::try_from(rustix::fs::OFlags::NONBLOCK.bits()).unwrap_or_default();
-    let file = options.read(true).custom_flags(nonblocking).open(path).map_err(read)?;
     if meta.file_type().is_fifo() {
         wait_for_writer(&file).map_err(read)?;
     }
@@ -181,6 +198,16 @@ mod tests {
         };
         assert!(text(&[0xFF, 0xFE, b'a', 0]).contains("it is UTF-16; save it as UTF-8"));
         assert!(text(b"a: b\n# caf\xE9\n").contains("line 2 is not UTF-8"));
+    }
+
+    #[test]
+    fn a_line_end_is_no_part_of_a_token() {
+        let token = Token::generate();
+        let text = token.expose().to_string();
+        for written in [format!("{text}\n"), format!(" {text}\r\n"), format!("{text}\u{a0}")] {
+            assert_eq!(parse_token(&written).unwrap().id(), token.id());
+        }
+        parse_token(&format!("{text}x")).unwrap_err();
     }
 
     /// The start hung, `--check` too.

@@ -30,14 +30,19 @@ pub fn load(dir: &Path, is_member: bool) -> Result<Option<(Identity, Promises)>,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(problem(format!("identity.key is missing; {REINITIALISE}")));
         }
-        Err(error) => return Err(problem(format!("cannot read identity.key: {error}"))),
+        Err(error) => {
+            return Err(Fatal::state(dir, format!("cannot read identity.key: {error}"), &error));
+        }
     };
     let identity = Identity::from_pkcs8(&bytes).map_err(|error| {
         problem(format!("identity.key contains no valid key ({error}); {REINITIALISE}"))
     })?;
     let (store, record) = PromiseStore::open(dir, identity.node_id()).map_err(|error| {
-        let advice = if error.is_permanent() { format!("; {REINITIALISE}") } else { String::new() };
-        problem(chain(&error) + &advice)
+        if error.is_permanent() {
+            problem(format!("{}; {REINITIALISE}", chain(&error)))
+        } else {
+            Fatal::state(dir, chain(&error), &error)
+        }
     })?;
     Ok(Some((identity, Promises { store, record })))
 }
@@ -48,10 +53,8 @@ pub fn open(state: &StateDir, is_member: bool) -> Result<(Identity, Promises), F
     if let Some(found) = load(state.path(), is_member)? {
         return Ok(found);
     }
-    let broken = |error: &dyn std::error::Error| Fatal::StateDir {
-        path: state.path().to_owned(),
-        problem: chain(error),
-    };
+    let broken =
+        |error: &(dyn std::error::Error + 'static)| Fatal::state(state.path(), chain(error), error);
     let identity = Identity::generate();
     let store = PromiseStore::create(state.path(), identity.node_id()).map_err(|e| broken(&e))?;
     muster_files::replace(&state.identity(), &identity.to_pkcs8(), muster_files::PRIVATE_MODE)

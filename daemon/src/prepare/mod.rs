@@ -13,9 +13,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_config::Config;
+use muster_config::{Config, KubernetesConfig};
 use muster_init::facts;
 use muster_init::units::etcd;
+use muster_init::units::etcd::dir::EtcdDir;
+use muster_kubernetes::host::Host;
+use muster_kubernetes::preflight;
 use muster_pki::identity::Identity;
 use muster_types::Role;
 use tracing::warn;
@@ -28,6 +31,7 @@ pub use wait::{NotReady, wait};
 use self::config_file::{ConfigFile, Configured};
 use self::name::{NameChoice, NameSources};
 use crate::args::Args;
+use crate::clock;
 use crate::fatal::Fatal;
 use crate::membership::Membership;
 use crate::restore::{self, Restore};
@@ -91,6 +95,16 @@ pub struct Checked {
     etcd_problem: Option<String>,
 }
 
+/// Returns the state directory of the node that runs on this machine.
+pub fn state_dir(args: &Args) -> Result<PathBuf, Fatal> {
+    if let Some(given) = &args.state_dir {
+        return Ok(given.clone());
+    }
+    let file = ConfigFile::read(&args.config)?;
+    let given = args.name.clone().or(file.hostname()?);
+    file.state_dir(&NameSources { given, host: facts::hostname() })
+}
+
 /// Checks everything and changes nothing. Waits for nothing: see the module `wait`.
 pub fn check(args: Args) -> Result<Checked, NotReady> {
     let file = ConfigFile::read(&args.config)?;
@@ -101,6 +115,14 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     };
     StateDir::check(&state_dir)?;
     let mut membership = load_membership(&state_dir)?;
+    // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
+    if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
+        return Err(NotReady::Awaited(
+            "the right time: this machine's clock shows a date before this version was built, so no \
+             certificate would be valid; set it with `date` or NTP"
+                .to_owned(),
+        ));
+    }
     let known = identity::load(&state_dir, membership.is_some())?;
     let registered = known.as_ref().zip(membership.as_ref());
     let registered = registered.and_then(|((me, _), mine)| mine.name_of(&me.node_id()));
@@ -121,13 +143,19 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
             None => return Err(file.invalid(problems).into()),
         },
     };
-    let addresses = addresses::choose(args.address, &config)?;
+    let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
+    let addresses = addresses::choose(args.address, &config, member)?;
     let etcd_problem =
         check_ports(&addresses, &config, &state_dir, membership.is_some(), args.check)?;
     let etcd = match config.role {
         Role::ControlPlane => Some(find_etcd(config.etcd.binary.as_deref(), membership.is_some())?),
         Role::Worker => None,
     };
+    let version_problem = etcd.as_ref().and_then(|etcd| version_problem(etcd, &state_dir));
+    if let Some(problem) = version_problem.as_ref().filter(|_| args.check) {
+        return Err(Fatal::Machine(problem.clone()).into());
+    }
+    let etcd_problem = etcd_problem.or(version_problem);
     let digest = file.digest();
     let given = args.restore_etcd.filter(|_| etcd.is_some());
     let restore_etcd = restore::check(&state_dir, given.as_deref(), membership.is_some())?;
@@ -174,7 +202,7 @@ fn check_ports(
         return Err(refuse(&problem));
     }
     let etcd = match config.role {
-        Role::ControlPlane => ports::etcd_problem(addresses)?,
+        Role::ControlPlane => ports::etcd_problem(addresses.first.local),
         Role::Worker => None,
     };
     match etcd {
@@ -199,6 +227,35 @@ impl Checked {
         if let Some(problem) = &self.etcd_problem {
             warn!(problem, "etcd cannot start yet");
         }
+    }
+
+    /// Checks the machine for Kubernetes, for `--check`. A node that starts waits instead: the cluster needs it
+    /// without Kubernetes too.
+    pub fn check_kubernetes(&self) -> Result<(), Fatal> {
+        let Some(KubernetesConfig { binaries, network, .. }) = &self.config.kubernetes else {
+            return Ok(());
+        };
+        let host = Host::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Fatal::Runtime)?;
+        let mut problems = runtime.block_on(preflight::problems(
+            &host,
+            self.config.role,
+            network,
+            self.addresses.first.local,
+        ));
+        if StateDir::check_not_in_use(&self.state_dir).is_ok() {
+            problems.extend(preflight::port_problems(self.config.role, network));
+        }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(Fatal::Machine(format!(
+            "this machine cannot run Kubernetes:\n  {}",
+            problems.join("\n  ")
+        )))
     }
 
     /// Opens the state directory. The first start creates it and the node's identity.
@@ -239,17 +296,24 @@ impl Checked {
     }
 }
 
-/// Finds etcd and runs it to get its version. Starting a process needs a runtime. A member's etcd may
-/// just be replaced by a newer one.
+/// Returns the reason why this etcd must not run on the data of this node. The unit checks it again
+/// before each start.
+fn version_problem(etcd: &etcd::Binary, state_dir: &Path) -> Option<String> {
+    let dir = EtcdDir::new(StateDir::etcd_in(state_dir));
+    // The unit reports a damaged record.
+    let last = dir.newest_record().ok().flatten()?;
+    let checked = etcd::check_version(etcd.version, last.version, last.agreed_version);
+    checked.err().map(|error| format!("{}: {error}", etcd.path.display()))
+}
+
+/// Finds etcd and runs it to get its version. A member's etcd may just be replaced by a newer one.
 fn find_etcd(given: Option<&Path>, is_member: bool) -> Result<etcd::Binary, NotReady> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(Fatal::Runtime)?;
-    runtime.block_on(etcd::locate(etcd::Tool::Etcd, given)).map_err(|error| {
+    etcd::locate_blocking(etcd::Tool::Etcd, given).map_err(|error| {
         let why = muster_types::error::chain(&error);
         if error.is_transient() || (is_member && error.is_absent()) {
             NotReady::Awaited(format!("etcd: {why}"))
+        } else if error.is_absent() {
+            NotReady::Fatal(Fatal::Missing(why))
         } else {
             NotReady::Fatal(Fatal::Machine(why))
         }
@@ -258,10 +322,8 @@ fn find_etcd(given: Option<&Path>, is_member: bool) -> Result<etcd::Binary, NotR
 
 /// Loads the membership from the state directory.
 fn load_membership(dir: &Path) -> Result<Option<Membership>, Fatal> {
-    Membership::load(&StateDir::membership_in(dir)).map_err(|error| Fatal::StateDir {
-        path: dir.to_owned(),
-        problem: muster_types::error::chain(&error),
-    })
+    Membership::load(&StateDir::membership_in(dir))
+        .map_err(|error| Fatal::state(dir, muster_types::error::chain(&error), &error))
 }
 
 /// Checks the membership against the configuration.

@@ -3,13 +3,10 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
-use muster_init::facts;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
 
-use super::Addresses;
-use crate::fatal::Fatal;
 use crate::ports::show_command;
 
 /// A port that cannot be bound now.
@@ -65,15 +62,10 @@ pub(super) fn problems(address: SocketAddr) -> impl Iterator<Item = PortProblem>
 }
 
 /// Returns the first problem of etcd's ports at this node's address.
-pub(super) fn etcd_problem(addresses: &Addresses) -> Result<Option<PortProblem>, Fatal> {
-    let found = facts::addresses(|address| addresses.includes(address))
-        .map_err(|error| Fatal::Machine(muster_types::error::chain(&error)))?;
-    let Some(address) = addresses.reachable(&found, None).first().map(SocketAddr::ip) else {
-        return Ok(None);
-    };
+pub(super) fn etcd_problem(address: IpAddr) -> Option<PortProblem> {
     let ports = [ETCD_CLIENT_PORT, ETCD_PEER_PORT].map(|port| SocketAddr::new(address, port));
-    Ok(ports.into_iter().find_map(|address| {
+    ports.into_iter().find_map(|address| {
         let error = TcpListener::bind(address).err()?;
         Some(PortProblem { protocol: "TCP", address, error, is_etcd: true })
-    }))
+    })
 }

@@ -11,18 +11,25 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::{ClusterState, Command, Outcome, Refusal, RefusalKind, TimestampedCommand};
 use muster_transport::endpoint::NodeChannel;
 use muster_types::NodeId;
+use muster_types::text::sanitize;
 use muster_types::wire::MAX_MESSAGE;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::time::{Instant, timeout_at};
+use tonic::Code;
 
 use super::codec::{decode, encode};
 use super::error::{GroupError, LocalRaftError};
 use super::group::Group;
 use super::retry::{LEADER_POLL_INTERVAL, LeaderRetry};
-use crate::clock;
 
 /// Timeout of a proposal or a read, including an election.
-const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Maximum age of the state by which this node honours tokens and renews certificates.
+const MAX_STATE_AGE: Duration = Duration::from_secs(2);
+
+/// Timeout of confirming that state: longer than an election, shorter than strangers wait.
+const RECENT_STATE_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 /// The largest command, in bytes of MessagePack. A leader's log refuses to write more than
 /// [`muster_storage::MAX_ENTRY`] and its Raft stops, and then the next leader would get the command.
@@ -57,7 +64,7 @@ impl Group {
         limit: Duration,
     ) -> Result<Outcome, GroupError> {
         let encoded = encode(&command);
-        if let Some(refusal) = too_large(encoded.len()) {
+        if let Err(refusal) = self.check_command(&command, encoded.len()) {
             return Ok(Outcome::Refused(refusal));
         }
         let mut retry = LeaderRetry::new(self, limit);
@@ -89,11 +96,11 @@ impl Group {
             return self.propose_as_leader(command.clone()).await;
         }
         let request = ProposeRequest { command: encoded.to_vec() };
-        let reply = self.client(leader).propose(request).await.map_err(not_answered)?;
+        let reply = self.client(leader).propose(request).await?;
         let ProposeReply { outcome, index } = reply.into_inner();
         match outcome {
             Some(propose_reply::Outcome::Applied(bytes)) => {
-                let outcome = decode(&bytes, "outcome").map_err(not_answered)?;
+                let outcome = decode(&bytes, "outcome")?;
                 Ok(AppliedCommand { outcome, index })
             }
             Some(propose_reply::Outcome::NotLeader(_)) | None => Err(LocalRaftError::NotLeader),
@@ -108,7 +115,7 @@ impl Group {
         if !self.is_leader() {
             return Err(LocalRaftError::NotLeader);
         }
-        if let Some(refusal) = too_large(encode(&command).len()) {
+        if let Err(refusal) = self.check_command(&command, encode(&command).len()) {
             return Ok(AppliedCommand::refused(refusal));
         }
         // Held until the command is applied.
@@ -119,10 +126,28 @@ impl Group {
         self.write(command).await
     }
 
+    /// Refuses a command that a log could not hold, or that a member could not read. The proposer
+    /// and the leader check this: an older leader could not even decode the command.
+    fn check_command(&self, command: &Command, length: usize) -> Result<(), Refusal> {
+        if length > MAX_COMMAND {
+            let message = format!("a command of {length} bytes is larger than {MAX_COMMAND}");
+            return Err(Refusal::new(RefusalKind::Invalid, message));
+        }
+        self.state().check_feature_level(command.feature_level())
+    }
+
     /// Appends a command to the log and waits until it is applied.
     pub(super) async fn write(&self, command: Command) -> Result<AppliedCommand, LocalRaftError> {
-        let now = clock::now_millis();
-        match self.raft.client_write(TimestampedCommand { now, command }).await {
+        let now = self.agreed_time().await?;
+        self.append(TimestampedCommand { now, command }).await
+    }
+
+    /// Like [`Self::write`], with the given time.
+    pub(crate) async fn append(
+        &self,
+        stamped: TimestampedCommand,
+    ) -> Result<AppliedCommand, LocalRaftError> {
+        match self.raft.client_write(stamped).await {
             Ok(written) => {
                 Ok(AppliedCommand { outcome: written.data, index: written.log_id.index })
             }
@@ -158,12 +183,28 @@ impl Group {
         }
     }
 
+    /// Returns a state that has every write acknowledged until `MAX_STATE_AGE` ago. For decisions
+    /// about strangers, who must not cause a read from the leader each time.
+    pub async fn recent_state(&self) -> Result<Arc<ClusterState>, GroupError> {
+        let mut confirmed_at = self.confirmed_at.lock().await;
+        let now = Instant::now();
+        if confirmed_at.is_none_or(|at| now - at >= MAX_STATE_AGE) {
+            let waited = self.leaderless_for();
+            if waited > RECENT_STATE_TIMEOUT {
+                return Err(GroupError::NoLeader { waited });
+            }
+            self.catch_up_within(RECENT_STATE_TIMEOUT).await?;
+            *confirmed_at = Some(now);
+        }
+        Ok(self.state())
+    }
+
     async fn read_index_from(&self, leader: NodeId) -> Result<u64, LocalRaftError> {
         if leader == self.me {
             return self.read_index_as_leader().await;
         }
         let request = ReadIndexRequest {};
-        let reply = self.client(leader).read_index(request).await.map_err(not_answered)?;
+        let reply = self.client(leader).read_index(request).await?;
         match reply.into_inner().outcome {
             Some(read_index_reply::Outcome::Index(index)) => Ok(index),
             Some(read_index_reply::Outcome::NotLeader(_)) | None => Err(LocalRaftError::NotLeader),
@@ -182,20 +223,38 @@ impl Group {
         }
     }
 
-    fn client(&self, node: NodeId) -> NodeClient<NodeChannel> {
+    pub(super) fn client(&self, node: NodeId) -> NodeClient<NodeChannel> {
         NodeClient::new(self.endpoint.channel(node))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE)
     }
 }
 
-/// Refuses a command that is too large for the log.
-fn too_large(length: usize) -> Option<Refusal> {
-    let message = || format!("a command of {length} bytes is larger than {MAX_COMMAND}");
-    (length > MAX_COMMAND).then(|| Refusal { kind: RefusalKind::Invalid, message: message() })
+/// A leader that does not answer counts as none: look for a leader again.
+impl From<tonic::Status> for LocalRaftError {
+    fn from(status: tonic::Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::Unimplemented
+            | Code::OutOfRange
+            | Code::ResourceExhausted => Self::Rejected(sanitize(status.message())),
+            _ => Self::NotLeader,
+        }
+    }
 }
 
-/// A leader that does not answer counts as none: look for a leader again.
-fn not_answered(_: tonic::Status) -> LocalRaftError {
-    LocalRaftError::NotLeader
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Any error of the leader was reported as "no leader answered; a majority must be up".
+    #[test]
+    fn a_rejected_call_is_told_from_a_leader_that_does_not_answer() {
+        let rejected = LocalRaftError::from(tonic::Status::invalid_argument("unknown command"));
+        assert!(matches!(rejected, LocalRaftError::Rejected(why) if why == "unknown command"));
+        let silent = LocalRaftError::from(tonic::Status::unavailable("no answer"));
+        assert!(matches!(silent, LocalRaftError::NotLeader));
+    }
 }

@@ -20,6 +20,11 @@ pub enum GroupError {
     Stuck { since: Duration },
     #[error("this node's Raft has stopped: {0}")]
     Stopped(String),
+    #[error(
+        "the leader {leader} rejected the request: {why}; if the versions of the nodes differ, upgrade the \
+         older ones (`musterctl version`)"
+    )]
+    Rejected { leader: String, why: String },
 }
 
 /// The reason why this node did not answer as the leader.
@@ -27,5 +32,7 @@ pub enum GroupError {
 pub enum LocalRaftError {
     /// This node is not the leader (any more).
     NotLeader,
+    /// The leader understood the call and rejected it, for this reason.
+    Rejected(String),
     Stopped(String),
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use muster_state::ClusterState;
 use muster_transport::endpoint::Endpoint;
-use muster_types::NodeId;
+use muster_types::{FeatureLevel, LogIndex, NodeId};
+use openraft::Vote;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -23,8 +24,19 @@ pub struct Group {
     /// Time of the last append from a leader. openraft drops a silent leader only where it may
     /// elect another, so a learner would keep it indefinitely.
     pub(super) last_append: Arc<watch::Sender<Option<Instant>>>,
+    /// The error of a node whose group went back; see [`super::rollback`].
+    pub(super) rollback: Arc<watch::Sender<Option<String>>>,
+    /// The last leader that a majority follows: it has committed an entry of its own.
+    pub(super) proven_leader: Arc<watch::Sender<Option<Vote<NodeId>>>>,
+    /// The highest feature level that a received message needed and this build does not support; else
+    /// the first level.
+    pub(super) received_level: Arc<watch::Sender<FeatureLevel>>,
+    /// Time at which [`Self::recent_state`] last had the state confirmed. Held during the next
+    /// confirmation, so that there is one at a time.
+    pub(super) confirmed_at: Arc<Mutex<Option<Instant>>>,
     /// Held on this node while Raft's membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
+    index_at_start: LogIndex,
 }
 
 impl std::fmt::Debug for Group {
@@ -41,16 +53,37 @@ impl Group {
         state: watch::Receiver<Arc<ClusterState>>,
         channels: WatchChannels,
     ) -> Self {
-        let (last_append, membership_lock) = (Arc::default(), Arc::default());
-        Self { me, raft, endpoint, state, channels, last_append, membership_lock }
+        Self {
+            me,
+            raft,
+            endpoint,
+            state,
+            channels,
+            last_append: Arc::default(),
+            rollback: Arc::default(),
+            proven_leader: Arc::default(),
+            received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
+            confirmed_at: Arc::default(),
+            membership_lock: Arc::default(),
+            index_at_start: LogIndex::default(),
+        }
+    }
+
+    pub(super) fn with_index_at_start(self, index_at_start: LogIndex) -> Self {
+        Self { index_at_start, ..self }
+    }
+
+    /// The index of the last log entry when this node started.
+    pub(crate) fn index_at_start(&self) -> LogIndex {
+        self.index_at_start
     }
 
     pub(crate) fn me(&self) -> NodeId {
         self.me
     }
 
-    /// The state that this node has applied. It may be behind the leader: call [`Self::catch_up`]
-    /// first if a decision depends on it.
+    /// The state that this node has applied. It may be behind the leader: call [`Self::catch_up`] or
+    /// [`Self::recent_state`] if a decision depends on it.
     pub fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.state.borrow())
     }

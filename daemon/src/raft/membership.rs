@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_state::{ClusterState, Command, Refusal, RemovalContext, RemovalStep, decide_removal};
+use muster_state::{ClusterState, Command, Refusal, RemovalStep, decide_removal};
 use muster_types::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
@@ -133,20 +133,19 @@ impl Group {
     ) -> Result<Result<Option<MembershipLock>, Refusal>, LocalRaftError> {
         let Command::Remove(remove) = command else { return Ok(Ok(None)) };
         let (lock, state) = self.lock_membership().await?;
-        // The node that an operator asked has checked that the voters answer. Here the change of
-        // the membership itself shows that.
-        let context = RemovalContext {
-            raft_voters: self.voters(),
-            leader: Some(self.me),
-            ..RemovalContext::default()
-        };
-        let plan = match decide_removal(&state, &context, remove) {
+        let is_allowed = |evidence: &_| decide_removal(&state, evidence, remove).is_ok();
+        let evidence = self.collect_evidence(is_allowed).await?;
+        let plan = match decide_removal(&state, &evidence, remove) {
             Ok(plan) => plan,
             Err(refusal) => return Ok(Err(refusal)),
         };
         for step in plan.steps {
             match step {
-                RemovalStep::HandOverLeadership => return Err(self.hand_over().await),
+                RemovalStep::HandOverLeadership => {
+                    self.hand_over().await;
+                    // The next leader performs the removal.
+                    return Err(LocalRaftError::NotLeader);
+                }
                 RemovalStep::RemoveRaftVoter => {
                     lock.remove_voter(plan.node).await.map_err(|error| not_changed(&error))?;
                 }
@@ -157,14 +156,13 @@ impl Group {
         Ok(Ok(Some(lock)))
     }
 
-    /// Hands the leadership over to another node, which then performs the removal.
-    async fn hand_over(&self) -> LocalRaftError {
-        info!("handing over leadership before this node is removed");
+    /// Hands the leadership over to another node, if one is elected in time.
+    pub(crate) async fn hand_over(&self) {
+        info!("handing over leadership before this node is removed or restarted");
         let _handover = LeadershipHandover::begin(self);
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|m| m.current_leader.is_some_and(|leader| leader != self.me));
         timeout(ATTEMPT_TIMEOUT, other).await.ok(); // the caller looks for the leader either way
-        LocalRaftError::NotLeader
     }
 }
 

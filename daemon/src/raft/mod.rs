@@ -1,9 +1,13 @@
 //! The Raft group: the handle to it, network, timers and quorum watch. Only this module talks to
 //! openraft. The store is in `muster_storage`, the replicated state in `muster_state`.
 
+mod acknowledgements;
+mod agreed_time;
 mod client;
 pub mod codec;
 mod error;
+mod evidence;
+mod feature_level;
 mod group;
 mod health;
 mod membership;
@@ -12,14 +16,15 @@ mod quorum;
 mod quorum_watch;
 mod receive;
 mod retry;
+mod rollback;
 mod start;
 pub mod timing;
 pub mod types;
 pub(crate) mod voters;
 
 pub use client::AppliedCommand;
-pub(crate) use codec::SnapshotHeader;
 pub use error::{GroupError, LocalRaftError};
+pub(crate) use evidence::encode_evidence;
 pub use group::Group;
 pub use membership::{MembershipError, MembershipLock};
 pub(crate) use start::prepare_store;

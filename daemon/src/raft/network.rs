@@ -8,8 +8,8 @@ use std::time::Duration;
 use muster_messages::node::{RaftMessage, SnapshotChunk};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{Endpoint, NodeChannel};
-use muster_types::NodeId;
 use muster_types::wire::MAX_MESSAGE;
+use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError,
     Unreachable,
@@ -18,17 +18,19 @@ use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, Vote};
+use openraft::{EmptyNode, EntryPayload, LogId, RaftLogReader as _, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::timeout;
-use tonic::{Response, Status};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Response, Status};
 use tracing::info;
 
+use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::codec::{SnapshotHeader, decode, encode};
-use super::types::{LogStore, Snapshot, TypeConfig};
-use muster_storage::DurableWatch;
+use super::rollback::EntryContent;
+use super::types::{LogReader, LogStore, Snapshot, TypeConfig};
+use muster_storage::{DurableWatch, SnapshotBody};
 
 /// Size of a snapshot chunk on the wire, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -43,19 +45,42 @@ pub(super) struct Network {
     endpoint: Endpoint,
     log_watch: LogWatch,
     unreachable_peers: UnreachablePeers,
+    acknowledgements: SharedAcknowledgements,
 }
 
 /// State of this node's own log that limits what may be sent from it.
 #[derive(Debug, Clone)]
 struct LogWatch {
+    reader: LogReader,
     flushed: DurableWatch,
     voted: watch::Receiver<Option<Vote<NodeId>>>,
 }
 
+impl LogWatch {
+    /// Describes the entry with this id, which precedes an append.
+    async fn previous(&self, id: Option<LogId<NodeId>>) -> EntryContent {
+        let Some(id) = id else { return EntryContent::Unknown };
+        // Raft itself reports an error of the store.
+        let read = self.reader.clone().try_get_log_entries(id.index..=id.index).await;
+        let previous = read.unwrap_or_default().into_iter().find(|entry| entry.log_id == id);
+        previous.as_ref().map_or(EntryContent::Unknown, EntryContent::of)
+    }
+}
+
 impl Network {
-    pub(super) fn new(endpoint: Endpoint, log: &LogStore) -> Self {
-        let log_watch = LogWatch { flushed: log.flushed(), voted: log.voted() };
-        Self { endpoint, log_watch, unreachable_peers: UnreachablePeers::default() }
+    pub(super) fn new(endpoint: Endpoint, log: &LogStore, reader: LogReader) -> Self {
+        let log_watch = LogWatch { reader, flushed: log.flushed(), voted: log.voted() };
+        Self {
+            endpoint,
+            log_watch,
+            unreachable_peers: UnreachablePeers::default(),
+            acknowledgements: SharedAcknowledgements::default(),
+        }
+    }
+
+    /// The acknowledgements of appends that any client of this network has sent.
+    pub(super) fn acknowledgements(&self) -> SharedAcknowledgements {
+        Arc::clone(&self.acknowledgements)
     }
 }
 
@@ -85,6 +110,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             bulk,
             log_watch: self.log_watch.clone(),
             unreachable_peers: self.unreachable_peers.clone(),
+            acknowledgements: Arc::clone(&self.acknowledgements),
         }
     }
 }
@@ -98,22 +124,29 @@ pub(super) struct PeerClient {
     bulk: NodeClient<NodeChannel>,
     log_watch: LogWatch,
     unreachable_peers: UnreachablePeers,
+    acknowledgements: SharedAcknowledgements,
 }
 
 type RaftRpcError = RPCError<NodeId, EmptyNode, RaftError<NodeId>>;
 
 impl PeerClient {
-    /// Sends one message and reads the reply, which may be the peer's own error.
+    /// Sends one message and reads the reply, which may be the peer's own error. Returns it with the
+    /// peer's clock.
     async fn request<T: DeserializeOwned>(
         &self,
         answer: impl Future<Output = Result<Response<RaftMessage>, Status>>,
         limit: Duration,
-    ) -> Result<T, RaftRpcError> {
+    ) -> Result<(T, ClockReading), RaftRpcError> {
         let answer = timeout(limit, answer).await.map_err(|elapsed| unreachable(&elapsed))?;
-        let body = answer.map_err(|status| unreachable(&status))?.into_inner().body;
+        let RaftMessage { body, clock_ms, .. } =
+            answer.map_err(|status| unreachable(&status))?.into_inner();
+        let clock = UnixMillis::from_millis(clock_ms);
+        let reading = ClockReading { clock, received: Instant::now() };
         let answer: Result<T, RaftError<NodeId>> = decode(&body, "answer")
             .map_err(|status| RPCError::Network(NetworkError::new(&status)))?;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+        let answer =
+            answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))?;
+        Ok((answer, reading))
     }
 }
 
@@ -152,8 +185,21 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> RaftRpcError {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-fn message(body: &impl Serialize) -> RaftMessage {
-    RaftMessage { body: encode(body) }
+/// The feature level that a reader of the append needs.
+fn feature_level(append: &AppendEntriesRequest<TypeConfig>) -> FeatureLevel {
+    let levels = append.entries.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Normal(stamped) => Some(stamped.command.feature_level()),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    });
+    levels.max().unwrap_or(FeatureLevel::FIRST)
+}
+
+fn message(body: &impl Serialize, feature_level: FeatureLevel) -> RaftMessage {
+    RaftMessage {
+        body: encode(body),
+        feature_level: feature_level.into(),
+        ..RaftMessage::default()
+    }
 }
 
 impl RaftNetwork<TypeConfig> for PeerClient {
@@ -175,10 +221,29 @@ impl RaftNetwork<TypeConfig> for PeerClient {
                 .map_err(|elapsed| RPCError::Network(NetworkError::new(&elapsed)))?
                 .map_err(|error| unreachable(&error))?;
         }
-        let mut client = self.client.clone();
-        let answer = self.request(client.append_entries(message(&rpc)), option.hard_ttl()).await;
+        let previous = self.log_watch.previous(rpc.prev_log_id).await;
+        let message = previous.describe_in(message(&rpc, feature_level(&rpc)));
+        let (mut client, sent) = (self.client.clone(), Instant::now());
+        self.acknowledgements.send_if_modified(|known| {
+            known.on_send(rpc.vote, self.target, sent);
+            false
+        });
+        let appended = async {
+            let answer = client.append_entries(message).await;
+            if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
+                self.acknowledgements.send_modify(|known| known.on_conflict(rpc.vote, self.target));
+            }
+            answer
+        };
+        let answer = self.request(appended, option.hard_ttl()).await;
         self.log_reachability(&answer);
-        answer
+        let (answer, clock) = answer?;
+        // A conflict is an acknowledgement too: the peer follows this leader and lacks entries.
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.acknowledgements
+                .send_modify(|known| known.on_acknowledged(rpc.vote, self.target, sent, clock));
+        }
+        Ok(answer)
     }
 
     async fn vote(
@@ -187,7 +252,9 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RaftRpcError> {
         let mut client = self.client.clone();
-        self.request(client.request_vote(message(&rpc)), option.hard_ttl()).await
+        let message = message(&rpc, FeatureLevel::FIRST);
+        let answer = self.request(client.request_vote(message), option.hard_ttl()).await;
+        answer.map(|(answer, _)| answer)
     }
 
     async fn full_snapshot(
@@ -197,8 +264,8 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
-        let header = encode(&SnapshotHeader { vote, meta: snapshot.meta });
-        let body = snapshot.snapshot.0;
+        let SnapshotBody { feature_level, state: body } = *snapshot.snapshot;
+        let header = encode(&SnapshotHeader { vote, meta: snapshot.meta, feature_level });
         let first = SnapshotChunk { header, body: Vec::new() };
         let rest = (0..body.len()).step_by(CHUNK_BYTES).map(move |start| {
             let end = body.len().min(start + CHUNK_BYTES);
@@ -234,9 +301,13 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use muster_pki::identity::Identity;
+    use muster_storage::{SLED, StoreIdentity};
     use muster_transport::endpoint::Bind;
-    use openraft::{CommittedLeaderId, Entry, LogId};
+    use muster_types::ClusterId;
+    use openraft::storage::RaftLogStorage as _;
+    use openraft::{CommittedLeaderId, Entry};
 
+    use super::super::types::RaftStorage;
     use super::*;
 
     #[test]
@@ -271,9 +342,18 @@ mod tests {
         let (endpoint, _listener) = Endpoint::bind(bind).unwrap();
         let [me, peer] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
         let (voted, vote) = watch::channel(Some(Vote::new_committed(5, me)));
-        let log_watch = LogWatch { flushed: DurableWatch::unlimited(), voted: vote };
-        let mut network =
-            Network { endpoint, log_watch, unreachable_peers: UnreachablePeers::default() };
+        let dir = tempfile::tempdir().unwrap();
+        let identity = StoreIdentity { node: me, cluster: ClusterId::from_bytes([7; 32]) };
+        let store = muster_storage::open(&dir.path().join("raft"), &identity, SLED).unwrap();
+        let RaftStorage { mut log, .. } = store;
+        let reader = log.get_log_reader().await;
+        let log_watch = LogWatch { reader, flushed: DurableWatch::unlimited(), voted: vote };
+        let mut network = Network {
+            endpoint,
+            log_watch,
+            unreachable_peers: UnreachablePeers::default(),
+            acknowledgements: SharedAcknowledgements::default(),
+        };
         let mut peer_client = network.new_client(peer, &EmptyNode::default()).await;
         let append = || AppendEntriesRequest {
             vote: Vote::new_committed(5, me),

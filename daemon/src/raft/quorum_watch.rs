@@ -8,22 +8,27 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::acknowledgements::SharedAcknowledgements;
 use super::quorum::{Effect, LeaderState, QuorumSample, core_silence, step};
 use super::timing::QUORUM_TIMERS;
-use super::types::Raft;
+use super::types::{LogReader, Raft};
 use muster_storage::DiskStall;
 
 /// Sampling interval of the time since the last acknowledgement, which passes without any event. A
 /// leader without a majority steps down after two leases and at most one interval.
 const TICK: Duration = Duration::from_millis(225);
 
-/// Channels between the handle and the quorum watch.
+/// Channels between the handle, the quorum watch and Raft's network.
 #[derive(Debug, Clone)]
 pub(super) struct WatchChannels {
     /// Published by the watch.
     pub leadership: watch::Receiver<Leadership>,
     /// The stall of the node's store.
     pub stall: DiskStall,
+    /// Written by the network.
+    pub acknowledgements: SharedAcknowledgements,
+    /// This node's own log.
+    pub log: LogReader,
     /// Read by the watch. True while this node steps down, until another leader is elected. See
     /// [`super::membership`].
     pub stepping_down: watch::Sender<bool>,

@@ -2,20 +2,24 @@
 //! node API bounds them and checks the sender.
 
 use bytes::Bytes;
+use muster_messages::node::RaftMessage;
 use muster_storage::SnapshotBody;
 use muster_types::NodeId;
 use openraft::error::Fatal;
-use openraft::raft::SnapshotResponse;
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use tonic::Status;
 
 use super::codec::{SnapshotHeader, decode, encode};
 use super::group::Group;
-use super::types::Snapshot;
+use super::rollback::EntryContent;
+use super::types::{Snapshot, TypeConfig};
 
 impl Group {
     /// Receives an append, or a heartbeat.
-    pub(crate) async fn receive_append(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
-        let append = decode(message, "append")?;
+    pub(crate) async fn receive_append(&self, message: &RaftMessage) -> Result<Vec<u8>, Status> {
+        self.check_feature_level(message.feature_level.into())?;
+        let append: AppendEntriesRequest<TypeConfig> = decode(&message.body, "append")?;
+        self.check_append(&append, EntryContent::read(message)).await?;
         self.on_append();
         Ok(encode(&self.raft.append_entries(append).await))
     }
@@ -26,20 +30,32 @@ impl Group {
         Ok(encode(&self.raft.vote(request).await))
     }
 
+    /// Decodes the announcement of a snapshot. Rejects one that this build cannot read.
+    pub(crate) fn receive_snapshot_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
+        let header: SnapshotHeader = decode(header, "snapshot header")?;
+        self.check_feature_level(header.feature_level)?;
+        Ok(header)
+    }
+
     /// The answer to a snapshot of a deposed leader. Raft would reject the snapshot too, but only
     /// after the transfer.
-    pub(crate) fn reject_snapshot(&self, header: &SnapshotHeader) -> Option<Vec<u8>> {
+    pub(crate) fn reject_snapshot(
+        &self,
+        header: &SnapshotHeader,
+    ) -> Result<Option<Vec<u8>>, Status> {
         let known = self.raft.metrics().borrow().vote;
         if header.vote >= known {
-            return None;
+            self.check_log_ids(&header.vote, header.meta.last_log_id)?;
+            return Ok(None);
         }
-        Some(encode(&Ok::<_, Fatal<NodeId>>(SnapshotResponse::new(known))))
+        Ok(Some(encode(&Ok::<_, Fatal<NodeId>>(SnapshotResponse::new(known)))))
     }
 
     /// Installs a snapshot.
     pub(crate) async fn receive_snapshot(&self, header: SnapshotHeader, body: Bytes) -> Vec<u8> {
-        let SnapshotHeader { vote, meta } = header;
-        let snapshot = Snapshot { meta, snapshot: Box::new(SnapshotBody(body)) };
+        let SnapshotHeader { vote, meta, feature_level } = header;
+        let body = SnapshotBody { feature_level, state: body };
+        let snapshot = Snapshot { meta, snapshot: Box::new(body) };
         encode(&self.raft.install_full_snapshot(vote, snapshot).await)
     }
 }

@@ -29,19 +29,26 @@ pub(super) struct LeaderRetry {
     start: Instant,
     pub(super) deadline: Instant,
     has_failed: bool,
+    /// The last leader that rejected the call, and its reason.
+    rejection: Option<(NodeId, String)>,
 }
 
 impl LeaderRetry {
     pub(super) fn new(group: &Group, limit: Duration) -> Self {
         let start = Instant::now();
         let metrics = group.raft.metrics();
-        Self { group: group.clone(), metrics, start, deadline: start + limit, has_failed: false }
+        let (deadline, rejection) = (start + limit, None);
+        Self { group: group.clone(), metrics, start, deadline, has_failed: false, rejection }
     }
 
     pub(super) fn timeout_error(&self) -> GroupError {
-        match self.group.stuck_for() {
-            Some(since) => GroupError::Stuck { since },
-            None => GroupError::NoLeader { waited: self.start.elapsed() },
+        match (self.group.stuck_for(), &self.rejection) {
+            (Some(since), _) => GroupError::Stuck { since },
+            (None, Some((leader, why))) => {
+                let leader = self.group.state().name_or_id(leader);
+                GroupError::Rejected { leader, why: why.clone() }
+            }
+            (None, None) => GroupError::NoLeader { waited: self.start.elapsed() },
         }
     }
 
@@ -89,7 +96,14 @@ impl LeaderRetry {
         match answer {
             Ok(Ok(answer)) => Ok(Some(answer)),
             Ok(Err(LocalRaftError::Stopped(why))) => Err(GroupError::Stopped(why)),
-            Ok(Err(LocalRaftError::NotLeader)) | Err(_) => Ok(None),
+            Ok(Err(LocalRaftError::Rejected(why))) => {
+                self.rejection = Some((leader, why));
+                Ok(None)
+            }
+            Ok(Err(LocalRaftError::NotLeader)) | Err(_) => {
+                self.rejection = None;
+                Ok(None)
+            }
         }
     }
 }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_transport::endpoint::Endpoint;
-use muster_types::{ClusterId, NodeId};
+use muster_types::{ClusterId, LogIndex, NodeId};
 use openraft::error::{InitializeError, RaftError};
+use openraft::storage::RaftLogStorage as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -89,14 +90,18 @@ pub async fn start(start: StartOptions, endpoint: Endpoint) -> Result<RaftTask, 
         .validate()
         .map_err(|error| StartError::Config(Box::new(error)))?;
     let identity = StoreIdentity { node: me, cluster };
-    let RaftStorage { log, machine, state } =
+    let RaftStorage { mut log, machine, state } =
         tokio::task::spawn_blocking(move || muster_storage::open(&dir, &identity, SLED))
             .await
             .map_err(|_| StartError::Panicked)?
             .map_err(StartError::Open)?;
     let core = |error: &dyn std::error::Error| StartError::Core(muster_types::error::chain(error));
+    let last = log.get_log_state().await.map_err(|error| core(&error))?.last_log_id;
+    let index_at_start = LogIndex(last.map_or(0, |id| id.index));
     let stall = log.stall();
-    let network = Network::new(endpoint.clone(), &log);
+    let log_reader = log.get_log_reader().await;
+    let network = Network::new(endpoint.clone(), &log, log_reader.clone());
+    let acknowledgements = network.acknowledgements();
     let raft = Raft::new(me, Arc::new(config), network, log.ahead_as(me), machine)
         .await
         .map_err(|error| core(&error))?;
@@ -107,13 +112,18 @@ pub async fn start(start: StartOptions, endpoint: Endpoint) -> Result<RaftTask, 
             Err(error) => return Err(core(&error)),
         }
     }
+    // Before its first answer, Raft's metrics lack the last applied entry. Leaders' messages are
+    // checked against it.
+    raft.with_raft_state(|_| ()).await.map_err(|error| core(&error))?;
     let (leadership, leadership_reader) = watch::channel(Leadership::default());
     let (stepping_down_writer, stepping_down) = watch::channel(false);
     let channels = WatchChannels {
         leadership: leadership_reader,
         stall: stall.clone(),
+        acknowledgements,
+        log: log_reader,
         stepping_down: stepping_down_writer,
     };
-    let group = Group::new(me, raft, endpoint, state, channels);
+    let group = Group::new(me, raft, endpoint, state, channels).with_index_at_start(index_at_start);
     Ok(RaftTask { group, leadership, stall, stepping_down })
 }

@@ -7,6 +7,9 @@ use muster_types::NodeId;
 /// The store of a node's vote and log.
 pub(crate) type LogStore = muster_storage::LogStore<TypeConfig>;
 
+/// Reads entries of a [`LogStore`].
+pub(crate) type LogReader = muster_storage::LogReader<TypeConfig>;
+
 /// The opened Raft store of a node.
 pub type RaftStorage = muster_storage::RaftStorage<TypeConfig, ClusterState>;
 

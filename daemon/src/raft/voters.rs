@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_state::QuorumEvidence;
 use muster_types::NodeId;
 
 /// Raft's current membership, as the leader sees it.
@@ -30,21 +31,33 @@ pub(crate) enum MembershipChange {
 }
 
 /// Returns the next change from `have` towards `want`; `None` once they agree, or while a learner
-/// has yet to catch up.
+/// has yet to catch up. No change leaves voters of which no majority answers: they could neither
+/// commit it nor elect a leader.
 pub(crate) fn next_change(
     want: &BTreeSet<NodeId>,
     have: &RaftMembership,
+    evidence: &QuorumEvidence,
 ) -> Option<MembershipChange> {
     if have.joint {
         return Some(MembershipChange::Finish(have.voters.clone()));
     }
-    if let Some(gone) = have.voters.difference(want).next() {
+    let can_lose = |gone: &&NodeId| {
+        let left = have.voters.iter().filter(|voter| voter != gone);
+        evidence.has_majority_of(&left.copied().collect())
+    };
+    if let Some(gone) = have.voters.difference(want).find(can_lose) {
         return Some(MembershipChange::RemoveVoter(*gone));
     }
     if let Some(gone) = have.learners.difference(want).next() {
         return Some(MembershipChange::RemoveLearner(*gone));
     }
-    if let Some(ready) = have.learners.iter().find(|id| have.caught_up.contains(id)) {
+    let can_vote = |new: &&NodeId| {
+        let all = have.voters.iter().chain([*new]);
+        have.caught_up.contains(new)
+            && evidence.answers(new)
+            && evidence.has_majority_of(&all.copied().collect())
+    };
+    if let Some(ready) = have.learners.iter().find(can_vote) {
         return Some(MembershipChange::Promote(*ready));
     }
     let known: BTreeSet<_> = have.voters.union(&have.learners).copied().collect();
@@ -65,11 +78,22 @@ mod tests {
         numbers.iter().map(|n| id(*n)).collect()
     }
 
+    /// Node 1 leads; it and these nodes answer.
+    fn answering(numbers: &[u8]) -> QuorumEvidence {
+        QuorumEvidence {
+            leader: id(1),
+            voters: BTreeSet::new(),
+            acknowledged: ids(numbers),
+            etcd_silent: BTreeSet::new(),
+        }
+    }
+
     #[test]
     fn a_half_done_change_is_finished_before_anything_else() {
         let have =
             RaftMembership { voters: ids(&[1, 2, 3]), joint: true, ..RaftMembership::default() };
-        assert_eq!(next_change(&ids(&[1]), &have), Some(MembershipChange::Finish(ids(&[1, 2, 3]))));
+        let next = next_change(&ids(&[1]), &have, &answering(&[2]));
+        assert_eq!(next, Some(MembershipChange::Finish(ids(&[1, 2, 3]))));
     }
 
     #[test]
@@ -79,9 +103,21 @@ mod tests {
             learners: ids(&[4]),
             ..RaftMembership::default()
         };
-        assert_eq!(next_change(&ids(&[1, 2, 3, 4]), &have), None);
+        let next = |have: &_, up: &_| next_change(&ids(&[1, 2, 3, 4]), have, &answering(up));
+        assert_eq!(next(&have, &[2, 3, 4]), None);
         have.caught_up = ids(&[4]);
-        assert_eq!(next_change(&ids(&[1, 2, 3, 4]), &have), Some(MembershipChange::Promote(id(4))));
+        assert_eq!(next(&have, &[2, 3]), None, "it does not answer");
+        assert_eq!(next(&have, &[4]), None, "two of four");
+        assert_eq!(next(&have, &[2, 4]), Some(MembershipChange::Promote(id(4))));
+    }
+
+    /// Its removal was committed by a leader that died before it took the vote.
+    #[test]
+    fn a_removed_node_keeps_its_vote_until_a_majority_of_the_others_answers() {
+        let have = RaftMembership { voters: ids(&[1, 2, 3]), ..RaftMembership::default() };
+        assert_eq!(next_change(&ids(&[1, 3]), &have, &answering(&[2])), None);
+        let next = next_change(&ids(&[1, 3]), &have, &answering(&[3]));
+        assert_eq!(next, Some(MembershipChange::RemoveVoter(id(2))));
     }
 
     /// Performs a change as Raft would.
@@ -114,9 +150,10 @@ mod tests {
             let learners: BTreeSet<_> =
                 learners.into_iter().map(id).filter(|l| !voters.contains(l)).collect();
             let mut have = RaftMembership { caught_up: learners.clone(), voters, learners, joint };
-            let mut steps = 0;
-            while let Some(change) = next_change(&want, &have) {
+            let (mut steps, evidence) = (0, answering(&[2, 3, 4, 5, 6, 7, 8]));
+            while let Some(change) = next_change(&want, &have, &evidence) {
                 perform(&mut have, &change);
+                prop_assert!(!have.voters.is_empty());
                 steps += 1;
                 prop_assert!(steps < 40);
             }

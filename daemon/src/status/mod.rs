@@ -2,20 +2,31 @@
 //! APIs, readiness and reports read it. Decides nothing: whether the node is ready follows from it,
 //! in [`readiness`].
 
+mod config;
+mod kubernetes;
+mod other_clusters;
 pub mod readiness;
+mod releases;
 mod units;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use muster_init::units::UnitName;
 use muster_messages::node::ClusterView;
+use muster_pki::CertificateDer;
+use muster_release::Digest;
 use muster_state::EtcdReport;
-use muster_types::ClusterId;
+use muster_types::{ClusterId, NodeName};
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
+use tokio::time::Instant;
 
+pub use config::ConfigStatus;
+pub use kubernetes::{KubernetesPart, KubernetesStatus};
+pub use other_clusters::{Meeting, OtherClusters};
+pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use units::{PublishedUnit, UnitLeaf, UnitWriter};
 
 use crate::raft::Group;
@@ -39,6 +50,30 @@ pub struct NodeStatus {
     pub etcd_report: Option<EtcdReport>,
     /// Reason why the operator port is not open yet.
     pub port_problem: Option<String>,
+    /// The difference between this machine's clock and the cluster's, if it makes certificates invalid.
+    pub clock_problem: Option<String>,
+    /// Reason why the audit log is not written to its file.
+    pub audit_problem: Option<String>,
+    /// Certificate that the operator port presents.
+    pub operator_leaf: Option<CertificateDer<'static>>,
+    /// Other clusters for this cluster's token.
+    pub other_clusters: OtherClusters,
+    /// Address of this machine where the other nodes' packets arrive. `None` until it is known.
+    pub local_address: Option<IpAddr>,
+    /// Settings that the configuration has for this node.
+    pub config: ConfigStatus,
+    /// Releases of the catalogue.
+    pub releases: ReleaseStatuses,
+    pub kubernetes: KubernetesStatus,
+}
+
+/// The addresses of this node at one time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnAddresses {
+    /// Address of this machine where the other nodes' packets arrive. etcd listens there.
+    pub local: IpAddr,
+    /// Addresses that other nodes use, best first. Another one than `local` if a router translates it.
+    pub announced: Vec<SocketAddr>,
 }
 
 /// Stage of this node's life in a cluster.
@@ -72,6 +107,14 @@ impl StatusWriter {
             units: BTreeMap::new(),
             etcd_report: None,
             port_problem: None,
+            clock_problem: None,
+            audit_problem: None,
+            operator_leaf: None,
+            other_clusters: OtherClusters::default(),
+            local_address: None,
+            config: ConfigStatus::default(),
+            releases: ReleaseStatuses::new(),
+            kubernetes: KubernetesStatus::default(),
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }
@@ -118,14 +161,54 @@ impl StatusWriter {
         self.set(|node| &mut node.port_problem, problem);
     }
 
-    /// Sets the addresses at which other nodes reach this one, best first. An empty list keeps the
-    /// old ones, because an address may be lost for a moment only.
-    pub fn set_addresses(&self, addresses: Vec<SocketAddr>) {
+    pub fn set_clock_problem(&self, problem: Option<String>) {
+        self.set(|node| &mut node.clock_problem, problem);
+    }
+
+    /// Sets the reason why the audit log is not written to its file. Returns true if it has changed.
+    pub fn set_audit_problem(&self, problem: Option<String>) -> bool {
+        self.set(|node| &mut node.audit_problem, problem)
+    }
+
+    pub fn set_operator_leaf(&self, certificate: CertificateDer<'static>) {
+        self.set(|node| &mut node.operator_leaf, Some(certificate));
+    }
+
+    pub fn set_config(&self, config: ConfigStatus) {
+        self.set(|node| &mut node.config, config);
+    }
+
+    /// Sets the state of a release. Returns true if it has changed.
+    pub fn set_release(&self, release: Digest, status: ReleaseStatus) -> bool {
+        self.node.send_if_modified(|node| {
+            let is_new = node.releases.get(&release) != Some(&status);
+            node.releases.insert(release, status);
+            is_new
+        })
+    }
+
+    /// Removes all releases but these.
+    pub fn retain_releases(&self, catalogue: &BTreeSet<Digest>) {
+        self.node.send_if_modified(|node| {
+            let before = node.releases.len();
+            node.releases.retain(|release, _| catalogue.contains(release));
+            node.releases.len() < before
+        });
+    }
+
+    /// Records a meeting with a member of another cluster for this cluster's token. Returns true if that
+    /// cluster was not known.
+    pub fn meet_cluster(&self, cluster: ClusterId, node: NodeName, address: SocketAddr) -> bool {
+        let meeting = Meeting { node, address, at: Instant::now().into_std() };
+        self.node.send_if_modified(|node| node.other_clusters.meet(cluster, meeting))
+    }
+
+    /// Sets the addresses at which other nodes reach this one.
+    pub fn set_addresses(&self, own: &OwnAddresses) {
+        self.set(|node| &mut node.local_address, Some(own.local));
         self.addresses.send_if_modified(|known| {
-            let changed = !addresses.is_empty() && *known != addresses;
-            if changed {
-                *known = addresses;
-            }
+            let changed = *known != own.announced;
+            known.clone_from(&own.announced);
             changed
         });
     }

@@ -73,6 +73,9 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
         Role::ControlPlane => raft.as_ref().is_some_and(|raft| raft.has_live_leader),
         Role::Worker => node.connected,
     };
+    if let Some(problem) = node.clock_problem.as_ref().filter(|_| !connected) {
+        return Some(problem.clone());
+    }
     let (founded, votes) = raft.as_ref().map_or((true, true), |raft| (raft.founded, raft.votes));
     let checks = [
         (connected, connected_words(*role)),
@@ -83,7 +86,14 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     if let Some((_, words)) = checks.iter().find(|(holds, _)| !holds) {
         return Some((*words).to_owned());
     }
-    node.units.iter().find_map(|(name, unit)| unit_reason(*name, unit))
+    let of_unit = node.units.iter().find_map(|(name, unit)| unit_reason(*name, unit));
+    let of_kubernetes = || node.kubernetes.waiting_for.values().next().cloned();
+    // Kubernetes starts after etcd. Once it runs, its units depend on its other parts.
+    of_kubernetes()
+        .filter(|_| node.kubernetes.specs.is_some())
+        .or(of_unit)
+        .or_else(of_kubernetes)
+        .or_else(|| node.audit_problem.clone())
 }
 
 fn connected_words(role: Role) -> &'static str {
@@ -95,7 +105,8 @@ fn connected_words(role: Role) -> &'static str {
     }
 }
 
-fn unit_reason(name: UnitName, unit: &PublishedUnit) -> Option<String> {
+/// Returns the condition that a unit waits for; `None` if it serves.
+pub fn unit_reason(name: UnitName, unit: &PublishedUnit) -> Option<String> {
     if let Some(blocked) = &unit.blocked {
         return Some(blocked.clone());
     }

@@ -39,6 +39,8 @@ fn a_node_with_everything_waits_for_nothing() {
     let worker = StatusWriter::new(None, Vec::new());
     worker.set_member();
     assert!(waiting_for(&inputs(Role::Worker, &worker)).unwrap().contains("reply"));
+    worker.set_clock_problem(Some("the right time".to_owned()));
+    assert_eq!(waiting_for(&inputs(Role::Worker, &worker)).unwrap(), "the right time");
     worker.set_connected(true);
     assert_eq!(waiting_for(&inputs(Role::Worker, &worker)), None);
 }
@@ -110,12 +112,4 @@ fn readers_are_notified_of_changes_only() {
     reader.get_and_update(|_| ());
     etcd.publish(running(UnitHealth::Unknown));
     assert!(reader.node.has_changed().unwrap());
-}
-
-#[test]
-fn an_address_that_is_lost_for_a_moment_stays_published() {
-    let address: SocketAddr = "10.0.0.1:50000".parse().unwrap();
-    let status = StatusWriter::new(None, vec![address]);
-    status.set_addresses(Vec::new());
-    assert_eq!(*status.reader().addresses().borrow(), [address]);
 }

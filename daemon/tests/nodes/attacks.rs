@@ -11,8 +11,10 @@ use muster_messages::hello::{
     AnchorRequest, BirthRequest, GreetRequest, JoinRequest, ProveRequest, RenewRequest, join_reply,
 };
 use muster_messages::node::{
-    ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest, ReportRequest, SnapshotChunk,
-    WatchRequest,
+    CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
+    DisruptRequest, FetchConfigRequest, FetchReleaseChunkRequest, ForwardRequest,
+    JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest, ReportRequest,
+    RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -36,9 +38,18 @@ const NODE: &[(&str, bool)] = &[
     ("InstallSnapshot", false),
     ("Propose", false),
     ("ReadIndex", false),
+    ("CheckQuorum", false),
     ("Report", true),
     ("Watch", true),
     ("Forward", false),
+    ("FetchConfig", true),
+    ("CheckHealth", false),
+    ("Disrupt", false),
+    ("RequestSlot", true),
+    ("CheckProof", true),
+    ("DescribeRelease", true),
+    ("FetchReleaseChunk", true),
+    ("JoinKubernetes", true),
 ];
 
 /// Calls of `muster.hello.v1.Hello`, and whether they are answered before the proof.
@@ -90,9 +101,29 @@ macro_rules! call_node {
             "InstallSnapshot" => client.install_snapshot(within(piece)).await.map(drop),
             "Propose" => client.propose(within(ProposeRequest::default())).await.map(drop),
             "ReadIndex" => client.read_index(within(ReadIndexRequest {})).await.map(drop),
+            "CheckQuorum" => client.check_quorum(within(CheckQuorumRequest {})).await.map(drop),
             "Report" => client.report(within(ReportRequest::default())).await.map(drop),
             "Watch" => client.watch(within(WatchRequest {})).await.map(drop),
             "Forward" => client.forward(within(forward)).await.map(drop),
+            "FetchConfig" => client.fetch_config(within(FetchConfigRequest {})).await.map(drop),
+            "CheckHealth" => client.check_health(within(CheckHealthRequest {})).await.map(drop),
+            "Disrupt" => client.disrupt(within(DisruptRequest::default())).await.map(drop),
+            "RequestSlot" => {
+                client.request_slot(within(RequestSlotRequest { is_done: true })).await.map(drop)
+            }
+            "DescribeRelease" => {
+                client.describe_release(within(DescribeReleaseRequest::default())).await.map(drop)
+            }
+            "FetchReleaseChunk" => {
+                let request = within(FetchReleaseChunkRequest::default());
+                client.fetch_release_chunk(request).await.map(drop)
+            }
+            "JoinKubernetes" => {
+                client.join_kubernetes(within(JoinKubernetesRequest::default())).await.map(drop)
+            }
+            "CheckProof" => {
+                client.check_proof(within(CheckProofRequest::default())).await.map(drop)
+            }
             other => panic!("{other} is not called yet"),
         };
         outcome.map_or_else(|status| status.code(), |()| Code::Ok)
@@ -316,7 +347,7 @@ async fn a_session_ends_with_the_token_that_opened_it() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_used_up_token_keeps_its_last_session() -> Test {
+async fn a_used_up_token_serves_only_the_node_that_it_admitted() -> Test {
     let lab = Lab::founded(LabOptions { workers: 1, ..LabOptions::default() }).await;
     let (token, create) = new_token(&[muster_types::Role::Worker], None);
     let Command::CreateToken(mut create) = create else { unreachable!() };
@@ -334,13 +365,17 @@ async fn a_used_up_token_keeps_its_last_session() -> Test {
     };
     // The first reply may be lost.
     for _ in 0..2 {
-        let reply =
-            session.client().join(JoinRequest { candidate: Some(me.clone()) }).await?.into_inner();
+        let reply = session
+            .client()
+            .join(JoinRequest { candidate: Some(me.clone()), feature_level: 1 })
+            .await?
+            .into_inner();
         let is_admitted = matches!(reply.outcome, Some(join_reply::Outcome::Admitted(_)));
         assert!(is_admitted, "{reply:?}");
     }
-    let again = dial(&lab, 3, 0).await?.prove(&token).await;
-    assert!(again.is_err(), "it opens no new session");
+    dial(&lab, 3, 0).await?.prove(&token).await?;
+    let other = dial(&lab, 1, 0).await?.prove(&token).await;
+    assert!(other.is_err(), "it opens no session for another node");
     let remove = Remove { node: lab.id(3), by: Actor::Cluster, force: false };
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     bounded("the group continues", lab.group(0).catch_up()).await?;
@@ -386,7 +421,7 @@ async fn a_worker_that_reports_changes_endlessly_is_rate_limited() -> Test {
         let report = ReportRequest {
             addresses: vec!["127.98.0.1:50000".to_owned()],
             version: format!("0.0.{number}"),
-            etcd: Vec::new(),
+            ..ReportRequest::default()
         };
         match client.report(within(report)).await {
             Ok(_) => taken += 1,

@@ -100,6 +100,40 @@ async fn a_leader_that_is_to_be_removed_hands_over_before_its_vote_is_taken() ->
     Ok(())
 }
 
+/// A dead voter was unknown to a leader that had been restarted since, and counted as up. The
+/// removal of one of the two others then left a majority that needed the dead one: no leader until
+/// it returned. Only what the leader hears now counts, and force does not override that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_needs_a_majority_of_those_that_remain_to_answer_the_leader() -> Test {
+    let mut lab = Lab::founded(LabOptions::default()).await;
+    lab.kill(2);
+    for at in [0, 1] {
+        lab.kill(at);
+    }
+    for at in [0, 1] {
+        lab.restart(at).await;
+    }
+    let leader = lab.leader_among(&[0, 1]).await;
+    let other = 1 - leader;
+    for asked in [leader, other] {
+        let evidence = lab.group(asked).quorum_evidence().await?;
+        assert_eq!(evidence.leader, lab.id(leader));
+        assert_eq!(evidence.voters, lab.ids(0..3));
+        assert_eq!(evidence.answering(), lab.ids(0..2), "asked at {asked}");
+    }
+    let remove = |node, force| Command::Remove(Remove { node, by: Actor::Cluster, force });
+    for (node, force) in [(other, false), (other, true), (leader, true)] {
+        let refusal = lab.group(other).propose(remove(lab.id(node), force)).await?;
+        let refusal = refusal.into_result().unwrap_err();
+        assert_eq!(refusal.kind, RefusalKind::QuorumAtRisk);
+        assert!(refusal.message.contains("start n3 again"), "{}", refusal.message);
+    }
+    assert_eq!(voters(&lab.group(leader)), [lab.ids(0..3)], "nothing was changed");
+    lab.group(other).propose(remove(lab.id(2), false)).await?.into_result()?;
+    lab.group(other).propose(lab.numbered_write(1)).await?.into_result()?;
+    Ok(())
+}
+
 /// The snapshot files of a node.
 fn snapshots(lab: &Lab, at: usize) -> usize {
     let dir = lab.nodes[at].plan.dir.join("raft/snapshots");

@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use crate::support::{Lab, LabOptions, new_token};
+use muster_kit::until;
 use muster_messages::hello::refusal::Reason;
-use muster_messages::hello::{Candidate, JoinRequest, RenewRequest, join_reply, renew_reply};
+use muster_messages::hello::{
+    AnchorRequest, Candidate, JoinRequest, RenewRequest, join_reply, renew_reply,
+};
+use muster_pki::identity::Identity;
 use muster_pki::token::Token;
 use muster_state::command::{Remove, RevokeToken};
 use muster_state::{Actor, Command, view};
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::{Caller, Trust};
 use muster_transport::hello::{HelloHandler as _, HelloSession, ProveError};
-use muster_types::Role;
+use muster_types::{FeatureLevel, Role};
 
 type Test = anyhow::Result<()>;
 
@@ -33,6 +37,7 @@ fn me(lab: &Lab, at: usize, name: &str, role: Role) -> JoinRequest {
             version: "0.1.0".to_owned(),
             ..Candidate::default()
         }),
+        feature_level: FeatureLevel::FIRST.into(),
     }
 }
 
@@ -48,6 +53,14 @@ async fn join(
     let session = dial(lab, at, door).await?;
     session.prove(token).await?;
     Ok(session.client().join(request).await?.into_inner().outcome.unwrap())
+}
+
+/// Returns whether a node accepts proofs of this token by a machine that is no member.
+async fn accepts(lab: &Lab, at: usize, token: &Token) -> bool {
+    let (stranger, remote) = (Identity::generate(), lab.nodes[at].plan.address);
+    let (node_id, public_key) = (stranger.node_id(), stranger.public_key());
+    let caller = Caller { node_id, public_key, role: None, remote };
+    lab.nodes[at].hello().verifier(&caller, token.id()).await.unwrap().is_some()
 }
 
 fn reason(outcome: join_reply::Outcome) -> Reason {
@@ -85,6 +98,94 @@ async fn a_voter_that_asks_to_join_has_forgotten_its_votes_and_is_refused() -> T
     let join_reply::Outcome::Refused(refusal) = &outcome else { panic!("{outcome:?}") };
     assert!(refusal.message.contains(&format!("musterctl node remove {name}")), "{refusal:?}");
     assert_eq!(reason(outcome), Reason::Invalid);
+    Ok(())
+}
+
+/// The bug: a machine lost power after the commit of its admission and before its first write to disk.
+/// Its token had one use, so it was refused and never joined.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_lost_its_admission_is_let_in_by_its_key() -> Test {
+    let lab = lab().await;
+    let (once, mut create) = new_token(&[Role::Worker], None);
+    if let Command::CreateToken(create) = &mut create {
+        create.grant.uses_allowed = Some(1);
+    }
+    lab.group(0).propose(create).await?.into_result()?;
+    let rejoin = async || {
+        let outcome = join(&lab, 4, &once, me(&lab, 4, "n5", Role::Worker)).await.unwrap();
+        assert!(matches!(outcome, join_reply::Outcome::Admitted(_)), "{outcome:?}");
+    };
+    rejoin().await;
+    rejoin().await;
+    let other = join(&lab, 5, &once, me(&lab, 5, "n6", Role::Worker)).await;
+    assert!(other.is_err(), "a used-up token admitted another node: {other:?}");
+    let revoke = RevokeToken { token: once.id().clone(), by: Actor::Cluster };
+    lab.group(0).propose(Command::RevokeToken(revoke)).await?.into_result()?;
+    rejoin().await;
+    Ok(())
+}
+
+/// The bug: each repeated join of a member was written to every disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_joins_again_and_again_cannot_fill_the_log() -> Test {
+    let lab = lab().await;
+    let rejoin = async |address: String| {
+        let mut request = me(&lab, 4, "n5", Role::Worker);
+        request.candidate.as_mut().unwrap().addresses = vec![address];
+        join(&lab, 4, &lab.token, request).await.unwrap()
+    };
+    let own = lab.nodes[4].plan.address.to_string();
+    rejoin(own.clone()).await;
+    let joined = lab.group(0).catch_up().await?.index();
+    for _ in 0..20 {
+        assert!(matches!(rejoin(own.clone()).await, join_reply::Outcome::Admitted(_)));
+    }
+    assert_eq!(lab.group(0).catch_up().await?.index(), joined, "nothing was written");
+    let mut refused = 0;
+    for number in 1..=40 {
+        let outcome = rejoin(format!("10.0.0.{number}:50000")).await;
+        refused += usize::from(matches!(outcome, join_reply::Outcome::Refused(_)));
+    }
+    assert!(refused >= 20, "{refused} of 40 changes were refused");
+    Ok(())
+}
+
+/// The bug: a node in a minority honoured revoked tokens and renewed the certificates of removed nodes,
+/// for as long as the partition lasted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -> Test {
+    let lab = lab().await;
+    lab.admit(4).await;
+    let cut = lab.others(lab.leader().await)[0];
+    lab.group(cut).catch_up().await?;
+    dial(&lab, 5, cut).await?.prove(&lab.token).await?;
+    lab.isolate(cut);
+    let door = lab.leader_among(&lab.others(cut)).await;
+    let revoke = RevokeToken { token: lab.token.id().clone(), by: Actor::Cluster };
+    lab.group(door).propose(Command::RevokeToken(revoke)).await?.into_result()?;
+    let remove = Remove { node: lab.id(4), by: Actor::Cluster, force: false };
+    lab.group(door).propose(Command::Remove(remove)).await?.into_result()?;
+
+    let renew = async || -> anyhow::Result<Reason> {
+        let reply = dial(&lab, 4, cut).await?.client().renew(RenewRequest {}).await?;
+        Ok(match reply.into_inner().outcome.unwrap() {
+            renew_reply::Outcome::Refused(refusal) => refusal.reason(),
+            renew_reply::Outcome::Renewed(_) => Reason::Unspecified,
+        })
+    };
+    until("the isolated node refuses the revoked token", async || {
+        let proved = dial(&lab, 5, cut).await.ok()?.prove(&lab.token).await;
+        matches!(proved, Err(ProveError::Refused { .. })).then_some(())
+    })
+    .await;
+    assert_eq!(renew().await?, Reason::NotNow);
+    lab.heal(cut);
+    until("the node knows the removal", async || {
+        (renew().await.ok()? == Reason::Removed).then_some(())
+    })
+    .await;
+    let revoked = dial(&lab, 5, cut).await?.prove(&lab.token).await;
+    assert!(matches!(revoked, Err(ProveError::Refused { .. })), "{revoked:?}");
     Ok(())
 }
 
@@ -144,17 +245,16 @@ async fn a_refused_join_that_is_tried_again_and_again_is_written_down_once() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
     let lab = lab().await;
-    for at in 3..6 {
+    for at in 3..5 {
         lab.admit(at).await;
     }
     let tell = async || {
         let state = lab.group(0).catch_up().await.unwrap();
         lab.nodes[4].status.set_cluster_view(Arc::new(view::cluster_view(&state)));
     };
-    let worker = lab.nodes[4].hello();
-    assert!(worker.verifier(lab.token.id()).await.is_none(), "it has received no view yet");
+    assert!(!accepts(&lab, 4, &lab.token).await, "it has received no view yet");
     tell().await;
-    assert!(worker.verifier(lab.token.id()).await.is_some());
+    assert!(accepts(&lab, 4, &lab.token).await);
     let session = dial(&lab, 5, 4).await?;
     session.prove(&lab.token).await?;
     let outcome = session.client().join(me(&lab, 5, "n6", Role::Worker)).await?.into_inner();
@@ -168,13 +268,41 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
     tell().await;
     for at in 0..3 {
         lab.group(at).catch_up().await?;
-        assert!(lab.nodes[at].hello().verifier(lab.token.id()).await.is_none(), "founder {at}");
+        assert!(!accepts(&lab, at, &lab.token).await, "founder {at}");
     }
-    assert!(worker.verifier(lab.token.id()).await.is_none());
+    assert!(!accepts(&lab, 4, &lab.token).await);
+    // Both answer that the cluster exists, so that new machines with this token found no other one.
     for door in [0, 4] {
-        let refused = dial(&lab, 5, door).await?.prove(&lab.token).await;
-        assert!(matches!(refused, Err(ProveError::Rejected { .. })), "{refused:?}");
+        let session = dial(&lab, 5, door).await?;
+        let refused = session.prove(&lab.token).await;
+        assert!(matches!(refused, Err(ProveError::Refused { .. })), "{refused:?}");
+        session.client().anchor(AnchorRequest {}).await.unwrap_err();
+        let other = dial(&lab, 5, door).await?;
+        let unproven = other.prove_with(lab.token.id(), &Token::generate().verifier()).await;
+        assert!(matches!(unproven, Err(ProveError::Rejected { .. })), "{unproven:?}");
     }
+    Ok(())
+}
+
+/// The bug: a machine with a token of its own that knew only a worker's address never joined.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_sends_the_holder_of_any_token_to_the_control_plane() -> Test {
+    let lab = lab().await;
+    lab.admit(4).await;
+    let (token, create) = new_token(&[Role::Worker], None);
+    lab.group(0).propose(create).await?.into_result()?;
+    for at in 0..3 {
+        lab.group(at).catch_up().await?;
+    }
+    let redirected = dial(&lab, 5, 4).await?.prove(&token).await;
+    let Err(ProveError::Redirected { to, .. }) = redirected else { panic!("{redirected:?}") };
+    assert_eq!(to.len(), 4, "the control plane");
+    // A worker learns of no token, and a stranger nothing of the cluster.
+    let (wrong, unknown) = (Token::generate(), Token::generate());
+    let wrong = dial(&lab, 5, 4).await?.prove_with(token.id(), &wrong.verifier()).await;
+    assert!(matches!(wrong, Err(ProveError::Rejected { .. })), "{wrong:?}");
+    let unknown = dial(&lab, 5, 4).await?.prove(&unknown).await;
+    assert!(matches!(unknown, Err(ProveError::Rejected { .. })), "{unknown:?}");
     Ok(())
 }
 
@@ -190,7 +318,9 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
         lab.group(at).catch_up().await?;
     }
     let renewed = renew(4, 0).await?;
-    assert!(matches!(renewed, renew_reply::Outcome::Renewed(_)), "{renewed:?}");
+    let renew_reply::Outcome::Renewed(renewed) = renewed else { panic!("{renewed:?}") };
+    // With all members, the reply was too large above some 600 of them.
+    assert_eq!(renewed.peers.len(), 3, "the control plane only");
     let stranger = renew(5, 0).await?;
     let renew_reply::Outcome::Refused(refusal) = stranger else { panic!("{stranger:?}") };
     assert_eq!((refusal.reason(), refusal.message.as_str()), (Reason::NotAMember, ""));
@@ -208,6 +338,6 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     assert_eq!(refusal.reason(), Reason::NotNow, "a worker renews no certificate");
     lab.nodes[4].status.set_removed();
     lab.nodes[4].trust.send_replace(Arc::new(Trust::default()));
-    assert!(lab.nodes[4].hello().verifier(lab.token.id()).await.is_none(), "a removed node");
+    assert!(!accepts(&lab, 4, &lab.token).await, "a removed node");
     Ok(())
 }

@@ -7,7 +7,11 @@
 mod attacks;
 mod group;
 mod hello;
+mod neighbours;
 mod node_api;
 mod quorum;
 mod reads;
+mod releases;
+mod rollback;
 mod support;
+mod versions;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use crate::support::{Lab, LabOptions};
 use muster_kit::bounded;
 use muster_messages::node::{
-    ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest, ReportRequest, SnapshotChunk,
-    WatchRequest,
+    CheckQuorumRequest, ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
+    ReportRequest, SnapshotChunk, WatchRequest,
 };
 use muster_storage::MAX_SNAPSHOT;
-use muster_types::NodeId;
+use muster_types::{FeatureLevel, NodeId};
 use musterd::raft::codec::encode;
 use openraft::error::Fatal;
 use openraft::raft::SnapshotResponse;
@@ -30,7 +30,7 @@ fn report(version: &str) -> ReportRequest {
     ReportRequest {
         addresses: vec!["127.98.0.1:50000".to_owned()],
         version: version.to_owned(),
-        etcd: Vec::new(),
+        ..ReportRequest::default()
     }
 }
 
@@ -40,14 +40,14 @@ fn header(vote: Vote<NodeId>) -> SnapshotChunk {
         last_membership: StoredMembership::default(),
         snapshot_id: "1-x".to_owned(),
     };
-    SnapshotChunk { header: encode(&(vote, meta)), body: Vec::new() }
+    SnapshotChunk { header: encode(&(vote, meta, FeatureLevel::FIRST)), body: Vec::new() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_may_report_and_watch_and_nothing_else() -> Test {
     let lab = lab_with_worker().await;
     let mut client = lab.nodes[3].client(&lab.nodes[0]);
-    let body = || RaftMessage { body: vec![0xc1] };
+    let body = || RaftMessage { body: vec![0xc1], ..RaftMessage::default() };
     let forward = ForwardRequest { method: "NodeStatus".to_owned(), ..ForwardRequest::default() };
     let answers = [
         ("append", client.append_entries(body()).await.map(drop)),
@@ -58,6 +58,7 @@ async fn a_worker_may_report_and_watch_and_nothing_else() -> Test {
         ),
         ("propose", client.propose(ProposeRequest::default()).await.map(drop)),
         ("read index", client.read_index(ReadIndexRequest {}).await.map(drop)),
+        ("check quorum", client.check_quorum(CheckQuorumRequest {}).await.map(drop)),
         ("forward", client.forward(forward).await.map(drop)),
     ];
     for (call, answer) in answers {
@@ -172,7 +173,7 @@ async fn malformed_raft_messages_are_answered_and_the_node_goes_on() -> Test {
     for body in
         [vec![], vec![0xc1], vec![0xdf; 64], vec![0x91; 4096], encode(&"text"), vec![0; 1 << 20]]
     {
-        let message = || RaftMessage { body: body.clone() };
+        let message = || RaftMessage { body: body.clone(), ..RaftMessage::default() };
         let piece = || tokio_stream::once(SnapshotChunk { header: body.clone(), body: vec![1] });
         let command = || ProposeRequest { command: body.clone() };
         for (call, answer) in [
@@ -187,7 +188,10 @@ async fn malformed_raft_messages_are_answered_and_the_node_goes_on() -> Test {
     }
     let empty = client.install_snapshot(tokio_stream::empty()).await.unwrap_err();
     assert_eq!(empty.code(), Code::InvalidArgument);
-    let too_long = RaftMessage { body: vec![0; muster_types::wire::MAX_MESSAGE + 1] };
+    let too_long = RaftMessage {
+        body: vec![0; muster_types::wire::MAX_MESSAGE + 1],
+        ..RaftMessage::default()
+    };
     let mut far = lab.nodes[from].client(&lab.nodes[to]).max_encoding_message_size(usize::MAX);
     assert_eq!(far.append_entries(too_long).await.unwrap_err().code(), Code::OutOfRange);
     for (number, at) in [leader, from, to].into_iter().enumerate() {

@@ -2,42 +2,48 @@
 //! afterwards, the registry does. Tokens are checked against the group's state, and the group
 //! admits nodes.
 
+mod admission;
+mod redirect;
 mod rejections;
+mod strangers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
-    Admitted, AnchorReply, BirthMessage, Candidate, Credentials, GreetReply, GreetRequest,
-    JoinReply, JoinRequest, NodeRole, Redirect, Refusal, RenewReply, candidate, join_reply,
-    renew_reply,
+    AnchorReply, BirthMessage, Candidate, GreetReply, GreetRequest, JoinReply, JoinRequest,
+    NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate, join_reply, renew_reply,
 };
+use muster_pki::proof::Transcript;
 use muster_pki::token::{Token, TokenId, Verifier};
 use muster_transport::endpoint::{Caller, Trust};
 use muster_transport::hello::{AuthenticatedPeer, HelloHandler, RejectReason, Rejection};
-use muster_types::address::{address_strings, parse_addresses};
-use muster_types::{ClusterId, NodeName, Role, VERSION};
+use muster_types::address::address_strings;
+use muster_types::{ClusterId, Role, VERSION};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
+use tracing::debug;
 
-use rejections::should_record;
+pub use admission::JoinLimiter;
+use admission::admission_reply;
+pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
 
 use super::node_status::NodeStatusProvider;
-use crate::certificate;
 use crate::clock;
 use crate::convert;
 use crate::raft::Group;
-use crate::status::{self, StatusReader};
-use muster_state::command::Admit;
-use muster_state::{ClusterState, Command, Member, TokenStatus, view};
+use crate::status::{self, StatusReader, StatusWriter};
+use muster_state::{ClusterState, TokenStatus, view};
 
 /// The hello service of one node.
 #[derive(Debug)]
 pub struct HelloService {
     /// Status provider of this node.
     pub node_status: Arc<NodeStatusProvider>,
+    /// Publishes the meetings with other clusters.
+    pub status: StatusWriter,
     /// The token of this node's own configuration.
     pub token: Token,
     /// Answers until this node is a member, and late messages about the birth afterwards.
@@ -48,6 +54,8 @@ pub struct HelloService {
     pub birth_fields: BTreeMap<String, String>,
     /// Queue of rejected peers for the audit log.
     pub rejections: mpsc::Sender<Rejection>,
+    /// Limits how often a member changes its entry by joining again.
+    pub joins: JoinLimiter,
 }
 
 /// Stage of this node, as far as it decides how hello calls are answered.
@@ -118,63 +126,34 @@ impl HelloService {
         }
     }
 
-    async fn admit(
-        &self,
-        group: &Group,
-        peer: &AuthenticatedPeer,
-        me: Candidate,
-    ) -> join_reply::Outcome {
-        let refuse = |reason: Reason, message: String| {
-            join_reply::Outcome::Refused(Refusal { reason: reason.into(), message })
-        };
-        let (Ok(name), Some(role)) = (me.name.parse::<NodeName>(), NodeRole::role_of(me.role))
-        else {
-            return refuse(Reason::Invalid, "invalid node name or role".to_owned());
-        };
-        let mut addresses = parse_addresses(&me.addresses);
-        if addresses.is_empty() {
-            addresses.push(peer.caller.remote);
+    /// Answers a member that asks for a certificate, by this state.
+    fn renew_member(&self, state: &ClusterState, caller: &Caller) -> renew_reply::Outcome {
+        if let Some(member) = state.member(&caller.node_id) {
+            // The reply to an unproven session is short. The rest comes with the cluster view.
+            let control_plane = state.members().filter(|member| member.is_control_plane());
+            return admission_reply(state, member, view::peers(control_plane)).map_or_else(
+                || refuse_renewal(Reason::NotNow, "the cluster has no machine authority yet"),
+                renew_reply::Outcome::Renewed,
+            );
         }
-        let admit = Admit {
-            public_key: peer.caller.public_key,
-            name,
-            role,
-            addresses,
-            version: me.version,
-            token: peer.token.clone(),
-            verified_by: group.me(),
-        };
-        let joining = peer.caller.node_id;
-        // Checked first: refused joins must not fill the Raft log, however often they are retried.
-        let now = clock::now_millis();
-        let checked = match group.catch_up().await {
-            Ok(state) if state.member(&joining).is_some() && group.voters().contains(&joining) => {
-                return refuse(Reason::Invalid, lost_membership(&admit.name));
-            }
-            Ok(state) => state.check_admit(&admit, now).map_err(|r| (r, state)),
-            Err(error) => return refuse(Reason::NotNow, error.to_string()),
-        };
-        if let Err((refusal, state)) = checked
-            && !should_record(&state, &admit, &refusal, now)
-        {
-            return join_reply::Outcome::Refused(view::refusal(&refusal));
+        if !state.is_removed(&caller.node_id) {
+            return refuse_renewal(Reason::NotAMember, "");
         }
-        let outcome = match group.propose(Command::Admit(admit)).await {
-            Ok(outcome) => outcome,
-            Err(error) => return refuse(Reason::NotNow, error.to_string()),
+        let Caller { remote, public_key, .. } = *caller;
+        let reason = RejectReason::Removed;
+        self.on_rejection(Rejection { remote, public_key, token: None, reason });
+        refuse_renewal(Reason::Removed, "this node was removed from the cluster")
+    }
+
+    /// Returns this node's certificate chain, for a caller that this cluster knows by its key.
+    fn own_chain(&self, outcome: &renew_reply::Outcome) -> Vec<Vec<u8>> {
+        let is_known = match outcome {
+            renew_reply::Outcome::Renewed(_) => true,
+            renew_reply::Outcome::Refused(refusal) => refusal.reason() == Reason::Removed,
         };
-        if let Err(refusal) = outcome.into_result() {
-            return join_reply::Outcome::Refused(view::refusal(&refusal));
-        }
-        match group.catch_up().await {
-            Ok(state) => {
-                match state.member(&peer.caller.node_id).and_then(|m| admission_reply(&state, m)) {
-                    Some(admitted) => join_reply::Outcome::Admitted(admitted),
-                    None => refuse(Reason::NotNow, "the certificate is not issued yet".to_owned()),
-                }
-            }
-            Err(error) => refuse(Reason::NotNow, error.to_string()),
-        }
+        let trust = self.trust.borrow();
+        let own = trust.credentials.iter().filter(|_| is_known).flat_map(|own| own.chain());
+        own.map(|der| der.to_vec()).collect()
     }
 
     fn redirect(&self) -> Redirect {
@@ -182,47 +161,31 @@ impl HelloService {
     }
 }
 
-/// Message for a voter that asks to join again. A node votes only after its membership is on its
-/// disk, and with that it rejoins by itself. A voter that asks to join has lost its disk state,
-/// including its votes and acknowledged entries. Readmitted as the same voter, it could cause the
-/// loss of an acknowledged write.
-fn lost_membership(name: &NodeName) -> String {
-    format!(
-        "this node is the voter {name}, but its disk has no membership (an old disk image?); run \
-         `musterctl node remove {name}`, wipe its state directory and let it join as a new node"
-    )
+/// Returns the state that decides about strangers. Tells them nothing but that they may try another
+/// node: this one may not know which tokens were revoked.
+async fn recent_state(group: &Group) -> Result<Arc<ClusterState>, Status> {
+    group.recent_state().await.map_err(|error| {
+        debug!(%error, "cannot check a token");
+        Status::unavailable("")
+    })
 }
 
-/// Builds the reply that a member needs to use `muster-node/1`. `None` before the authorities are
-/// installed.
-fn admission_reply(state: &ClusterState, member: &Member) -> Option<Admitted> {
-    let certificate = certificate::issue(state, member, clock::now())?;
-    let birth = state.birth()?;
-    let der = |list: Vec<muster_pki::CertificateDer<'static>>| -> Vec<Vec<u8>> {
-        list.into_iter().map(|der| der.to_vec()).collect()
-    };
-    Some(Admitted {
-        cluster_id: birth.cluster_id.to_vec(),
-        cluster_name: birth.cluster_name.clone(),
-        credentials: Some(Credentials {
-            certificate_chain: der(certificate.chain),
-            machine_authorities: der(certificate.authorities),
-        }),
-        peers: view::peers(state),
-    })
+fn refuse_renewal(reason: Reason, message: &str) -> renew_reply::Outcome {
+    renew_reply::Outcome::Refused(Refusal { reason: reason.into(), message: message.to_owned() })
 }
 
 #[tonic::async_trait]
 impl HelloHandler for HelloService {
-    async fn verifier(&self, token: &TokenId) -> Option<Verifier> {
+    async fn verifier(&self, caller: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
         let own = || (token == self.token.id()).then(|| self.token.verifier());
-        match self.stage() {
+        Ok(match self.stage() {
             HelloStage::Removed => None,
             HelloStage::Forming => own(),
-            HelloStage::ControlPlane(_, state) => {
+            HelloStage::ControlPlane(group, _) => {
+                let state = recent_state(&group).await?;
                 let now = clock::cluster_now(&state);
-                let known = state.token(token)?;
-                (known.status(now) == TokenStatus::Valid).then(|| known.verifier.clone())
+                let known = state.provable_token(token, &caller.node_id, now);
+                known.map(|token| token.verifier.clone())
             }
             HelloStage::Other => match (self.node_status.role, self.status().cluster_view()) {
                 // Only at genesis is the founding token the only one. A node that has a certificate
@@ -233,22 +196,36 @@ impl HelloHandler for HelloService {
                     own().filter(|_| cluster_view.token_ids.iter().any(|id| id == token.as_str()))
                 }
             },
+        })
+    }
+
+    async fn refused_verifier(&self, token: &TokenId) -> Option<Verifier> {
+        match self.stage() {
+            HelloStage::ControlPlane(_, state) => Some(state.token(token)?.verifier.clone()),
+            HelloStage::Other => (token == self.token.id()).then(|| self.token.verifier()),
+            HelloStage::Forming | HelloStage::Removed => None,
         }
     }
 
-    async fn is_still_valid(&self, token: &TokenId) -> bool {
-        match self.stage() {
-            HelloStage::ControlPlane(_, state) => {
+    async fn forward_proof(&self, transcript: &Transcript, proof: &[u8]) -> Option<ProveReply> {
+        self.ask_control_plane(transcript, proof).await
+    }
+
+    async fn is_still_valid(&self, peer: &AuthenticatedPeer) -> Result<bool, Status> {
+        let AuthenticatedPeer { caller, token } = peer;
+        Ok(match self.stage() {
+            HelloStage::ControlPlane(group, _) => {
+                let state = recent_state(&group).await?;
                 let now = clock::cluster_now(&state);
-                let status = state.token(token).map(|token| token.status(now));
-                matches!(status, Some(TokenStatus::Valid | TokenStatus::UsedUp))
+                state.provable_token(token, &caller.node_id, now).is_some()
+                    || state.token(token).is_some_and(|t| t.status(now) == TokenStatus::UsedUp)
             }
             // A worker that has just joined does not know yet which tokens are valid.
             HelloStage::Other if self.status().cluster_view().is_none() => token == self.token.id(),
             HelloStage::Other | HelloStage::Forming | HelloStage::Removed => {
-                self.verifier(token).await.is_some()
+                self.verifier(caller, token).await?.is_some()
             }
-        }
+        })
     }
 
     async fn greet(
@@ -262,6 +239,7 @@ impl HelloHandler for HelloService {
                 .await
                 .map_err(|error| Status::failed_precondition(error.to_string()));
         }
+        self.check_cluster(peer.caller.public_key, peer.caller.remote, request.candidate);
         let peers = convert::control_plane_hints(&self.trust.borrow());
         Ok(GreetReply { candidate: Some(self.own_candidate()), peers })
     }
@@ -283,11 +261,10 @@ impl HelloHandler for HelloService {
         peer: AuthenticatedPeer,
         request: JoinRequest,
     ) -> Result<JoinReply, Status> {
-        let me = request
-            .candidate
-            .ok_or_else(|| Status::invalid_argument("join request without a candidate"))?;
         let outcome = match self.stage() {
-            HelloStage::ControlPlane(group, _) => self.admit(&group, &peer, me).await,
+            HelloStage::ControlPlane(group, _) => {
+                admission::admit(&self.joins, &group, &peer, request).await
+            }
             HelloStage::Other | HelloStage::Forming | HelloStage::Removed => {
                 join_reply::Outcome::Redirect(self.redirect())
             }
@@ -296,32 +273,18 @@ impl HelloHandler for HelloService {
     }
 
     async fn renew(&self, caller: Caller) -> Result<RenewReply, Status> {
-        let refuse = |reason: Reason, message: &str| {
-            renew_reply::Outcome::Refused(Refusal {
-                reason: reason.into(),
-                message: message.to_owned(),
-            })
-        };
         let outcome = match self.stage() {
-            HelloStage::ControlPlane(_, state) => match state.member(&caller.node_id) {
-                Some(member) => admission_reply(&state, member).map_or_else(
-                    || refuse(Reason::NotNow, "the cluster has no machine authority yet"),
-                    renew_reply::Outcome::Renewed,
-                ),
-                None if state.is_removed(&caller.node_id) => {
-                    let Caller { remote, public_key, .. } = caller;
-                    let reason = RejectReason::Removed;
-                    self.on_rejection(Rejection { remote, public_key, token: None, reason });
-                    refuse(Reason::Removed, "this node was removed from the cluster")
-                }
-                None => refuse(Reason::NotAMember, ""),
+            // A node that has lost its group may not know yet that the caller was removed.
+            HelloStage::ControlPlane(group, _) => match group.recent_state().await {
+                Ok(state) => self.renew_member(&state, &caller),
+                Err(_) => refuse_renewal(Reason::NotNow, ""),
             },
             // Reveals nothing of the cluster to an unauthenticated peer, not even hints.
             HelloStage::Other | HelloStage::Forming | HelloStage::Removed => {
-                refuse(Reason::NotNow, "")
+                refuse_renewal(Reason::NotNow, "")
             }
         };
-        Ok(RenewReply { outcome: Some(outcome) })
+        Ok(RenewReply { certificate_chain: self.own_chain(&outcome), outcome: Some(outcome) })
     }
 
     async fn anchor(&self, _peer: AuthenticatedPeer) -> Result<AnchorReply, Status> {

@@ -2,13 +2,12 @@
 //! so that neither a flood nor one misconfigured machine that retries for days fills the log.
 //! Entries skipped here are counted; those dropped by a full queue are not.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use muster_pki::identity::node_id;
 use muster_transport::hello::{RejectReason, Rejection};
-use muster_transport::limits::RateLimiter;
-use muster_types::UnixMillis;
+use muster_transport::limits::{RateLimiter, Source};
+use muster_types::{NodeId, UnixMillis};
 use tokio::sync::mpsc;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +16,7 @@ use tracing::warn;
 use crate::raft::Group;
 use crate::status::StatusReader;
 use muster_state::command::{Actor, Admit, RecordAudit};
-use muster_state::{AuditEntry, ClusterState, Command, Refusal};
+use muster_state::{AuditAction, AuditEntry, ClusterState, Command, Refusal};
 
 /// Capacity of the queue of rejections.
 const QUEUE_CAPACITY: usize = 64;
@@ -33,14 +32,23 @@ pub fn rejection_queue() -> (mpsc::Sender<Rejection>, mpsc::Receiver<Rejection>)
     mpsc::channel(QUEUE_CAPACITY)
 }
 
-/// Time in which the same rejection (address, claimed identity, reason) is recorded once.
+/// Time in which the same rejection is recorded once.
 const DEDUP_WINDOW: Duration = Duration::from_hours(1);
 
 /// Maximum number of rejections remembered for that.
 const MAX_REMEMBERED: usize = 1024;
 
-/// Key of equal rejections: source address, claimed identity, reason.
-type RejectionKey = (IpAddr, String, String);
+/// Key of equal rejections: the source, the reason, and the node that was recognised by its key. The
+/// token is not part of it: a peer can claim a new one each time.
+type RejectionKey = (Source, RejectReason, Option<NodeId>);
+
+fn rejection_key(rejection: &Rejection) -> RejectionKey {
+    let node = match rejection.reason {
+        RejectReason::NotForWorkers | RejectReason::Removed => Some(node_id(&rejection.public_key)),
+        RejectReason::NotAToken | RejectReason::UnknownToken | RejectReason::WrongProof => None,
+    };
+    (Source::from(rejection.remote), rejection.reason, node)
+}
 
 /// Limits on audit entries: their rate, and one entry per peer within the window.
 #[derive(Debug)]
@@ -76,13 +84,12 @@ pub async fn audit(
     let mut skipped = 0_u64;
     while let Some(Some(rejection)) = stop.run_until_cancelled(refused.recv()).await {
         let group = status.group();
-        let claimed_identity =
-            claimed_identity(&rejection, group.as_ref().map(Group::state).as_deref());
-        let key = (rejection.remote.ip(), claimed_identity.clone(), rejection.reason.to_string());
-        if !limiter.try_acquire(key, time::Instant::now().into_std()) {
+        if !limiter.try_acquire(rejection_key(&rejection), time::Instant::now().into_std()) {
             skipped += 1;
             continue;
         }
+        let claimed_identity =
+            claimed_identity(&rejection, group.as_ref().map(Group::state).as_deref());
         warn!(
             remote = %rejection.remote, claimed_identity, reason = %rejection.reason, skipped,
             "peer rejected"
@@ -94,9 +101,12 @@ pub async fn audit(
         };
         let record = RecordAudit {
             by: group.me(),
-            action: "refuse-stranger".to_owned(),
+            operator: None,
+            action: AuditAction::RefuseStranger.to_string(),
             subject: format!("{} {claimed_identity}", rejection.remote.ip()),
             outcome: format!("refused: {}{also}", rejection.reason),
+            address: None,
+            is_denial: false,
         };
         skipped = 0;
         let proposed = group.propose(Command::RecordAudit(record));
@@ -138,10 +148,9 @@ pub(super) fn should_record(
 ) -> bool {
     let subject = format!("node {}", admit.name);
     let age = |entry: &AuditEntry| now.saturating_duration_since(entry.time);
-    let refused = state.audit().rev().filter(|entry| entry.action == "admit");
-    let recent = refused
-        .take_while(|entry| age(entry) < JOIN_DEDUP_WINDOW)
-        .filter(|entry| entry.outcome != "ok");
+    let refused =
+        state.rejections().rev().filter(|entry| entry.action == AuditAction::Admit.as_str());
+    let recent = refused.take_while(|entry| age(entry) < JOIN_DEDUP_WINDOW);
     let mut within_a_minute = 0;
     for entry in recent {
         if entry.subject == subject && entry.outcome == refusal.message {
@@ -154,7 +163,22 @@ pub(super) fn should_record(
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, SocketAddr};
+
+    use muster_pki::token::Token;
+    use muster_types::PublicKey;
+
     use super::*;
+
+    /// A peer at an address that claims a token of its own invention.
+    fn stranger(ip: impl Into<IpAddr>) -> RejectionKey {
+        rejection_key(&Rejection {
+            remote: SocketAddr::new(ip.into(), rand::random()),
+            public_key: PublicKey::from_bytes(rand::random()),
+            token: Some(Token::generate().id().clone()),
+            reason: RejectReason::UnknownToken,
+        })
+    }
 
     #[test]
     fn a_flood_is_recorded_at_a_limited_rate() {
@@ -165,8 +189,8 @@ mod tests {
             let mut count = 0;
             for _ in 0..1000 {
                 number += 1;
-                let key = (IpAddr::from(number.to_be_bytes()), String::new(), String::new());
-                count += usize::from(limiter.try_acquire(key, start + at));
+                count +=
+                    usize::from(limiter.try_acquire(stranger(number.to_be_bytes()), start + at));
             }
             count
         };
@@ -177,12 +201,14 @@ mod tests {
         assert_eq!(recorded(&mut limiter, REFILL_INTERVAL * 1000), 10);
     }
 
+    /// The bug: the claimed token counted as a difference. One machine with invented tokens caused ten
+    /// entries per minute and node.
     #[test]
-    fn one_machine_that_retries_for_days_is_recorded_once_an_hour() {
+    fn one_machine_that_retries_for_days_is_recorded_once_an_hour_whatever_it_claims() {
         let start = Instant::now();
         let mut limiter = AuditLimiter::new();
-        let key = || (IpAddr::from([10, 0, 0, 7]), "abc".to_owned(), "unknown".to_owned());
         let tries = (0..7200).map(|second| start + Duration::from_secs(second));
-        assert_eq!(tries.filter(|at| limiter.try_acquire(key(), *at)).count(), 2);
+        let recorded = tries.filter(|at| limiter.try_acquire(stranger([10, 0, 0, 7]), *at));
+        assert_eq!(recorded.count(), 2);
     }
 }

@@ -1,18 +1,26 @@
 //! Fuzz target for requests and replies of the node API, and the values encoded inside them. See
 //! `muster_fuzz`.
 
+use std::path::Path;
+
+use futures::FutureExt as _;
 use muster_fuzz::{Verdict, refused, target};
 use muster_messages::node::{
-    ForwardRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReportRequest,
-    SnapshotChunk,
+    CheckProofRequest, DisruptRequest, ForwardRequest, ProposeReply, ProposeRequest, RaftMessage,
+    ReadIndexReply, ReportRequest, SnapshotChunk,
 };
-use muster_types::NodeId;
+use muster_transport::endpoint::Trust;
+use muster_types::{NodeId, OperatorKey, PublicKey};
 use openraft::Vote;
 use prost::Message as _;
 
-use crate::raft::SnapshotHeader;
-use crate::raft::codec::{decode, encode};
-use muster_state::{Command, EtcdReport, Outcome};
+use crate::api::hello::redirect_for;
+use crate::disruptions::Disruptions;
+use crate::raft::codec::{SnapshotHeader, decode, encode};
+use crate::releases::Releases;
+use crate::status::StatusWriter;
+use crate::unit_orders::UnitOrders;
+use muster_state::{ClusterState, Command, EtcdReport, Outcome};
 
 /// Memory bound. serde reserves 1 MiB for a declared length, once for each level of nesting.
 const RESERVED: usize = 4 << 20;
@@ -25,17 +33,25 @@ fn kind(number: u8, body: Vec<u8>) -> Vec<u8> {
 #[test]
 fn node_request() {
     let forward = ForwardRequest {
-        method: "/muster.operator.v1.Operator/EtcdDefrag".to_owned(),
+        method: "NodeStatus".to_owned(),
         request: vec![8, 1],
         operator: vec![1; 32],
     };
+    let check = CheckProofRequest {
+        token_id: "abcdefghij".to_owned(),
+        proof: vec![1; 32],
+        exporter: vec![2; 32],
+        dialer: vec![3; 32],
+    };
     let seeds = [
-        kind(0, RaftMessage { body: vec![1, 2] }.encode_to_vec()),
+        kind(0, RaftMessage { body: vec![1, 2], ..RaftMessage::default() }.encode_to_vec()),
         kind(1, SnapshotChunk { header: vec![1], body: vec![2] }.encode_to_vec()),
         kind(2, ProposeRequest { command: encode(&Outcome::Done) }.encode_to_vec()),
-        kind(3, ReportRequest::default().encode_to_vec()),
+        kind(3, ReportRequest { instance: 7, received: 8, ..Default::default() }.encode_to_vec()),
         kind(4, forward.encode_to_vec()),
         kind(5, ProposeReply::default().encode_to_vec()),
+        kind(7, check.encode_to_vec()),
+        kind(8, DisruptRequest { rollout: 1, instance: 7, ..Default::default() }.encode_to_vec()),
     ];
     target("node_request").seeds(seeds).memory(RESERVED, 64).run(|bytes| {
         let Some((kind, body)) = bytes.split_first() else { return refused("empty input") };
@@ -54,7 +70,7 @@ fn node_request() {
                 }
             };
         }
-        match kind % 7 {
+        match kind % 9 {
             0 => read!(RaftMessage, |message| drop(decode::<Vote<NodeId>>(&message.body, "vote"))),
             1 => read!(SnapshotChunk, |piece| {
                 drop(decode::<SnapshotHeader>(&piece.header, "header"));
@@ -68,13 +84,27 @@ fn node_request() {
                 assert!(muster_types::address::parse_addresses(&report.addresses).len() <= 16);
             }),
             4 => read!(ForwardRequest, |forward| {
-                let known = muster_messages::OperatorMethod::ALL
-                    .iter()
-                    .any(|call| call.as_str() == forward.method);
-                assert!(!known || forward.method.starts_with("/muster.operator.v1.Operator/"));
+                drop(OperatorKey::try_from(forward.operator.as_slice()));
             }),
             5 => read!(ProposeReply, |_reply| ()),
-            _ => read!(ReadIndexReply, |_reply| ()),
+            6 => read!(ReadIndexReply, |_reply| ()),
+            7 => read!(CheckProofRequest, |check| {
+                let (state, trust) = (ClusterState::default(), Trust::default());
+                let worker = PublicKey::from_bytes([1; 32]);
+                assert_eq!(redirect_for(&state, &trust, worker, &check), None);
+            }),
+            _ => read!(DisruptRequest, |disrupt| disrupted(disrupt)),
         }
     });
+}
+
+/// Carries out an order of a rollout, and checks that it restarts only the instance that it names.
+fn disrupted(disrupt: DisruptRequest) {
+    let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
+    let (disruptions, restart) = Disruptions::new(path, Releases::new(path));
+    // An upgrade needs a runtime.
+    let order = DisruptRequest { release: Vec::new(), ..disrupt };
+    let is_own = order.instance == disruptions.instance;
+    disruptions.disrupt(&order, &status, &UnitOrders::default()).now_or_never();
+    assert!(!*restart.borrow() || is_own, "another instance was restarted");
 }

@@ -4,6 +4,8 @@
 
 #[cfg(test)]
 mod fuzz;
+mod kubernetes;
+mod releases;
 mod view_stream;
 
 use std::pin::Pin;
@@ -12,27 +14,37 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::{Stream, StreamExt as _, stream};
+use muster_messages::hello::ProveReply;
 use muster_messages::node::{
-    ClusterView, ForwardReply, ForwardRequest, NotLeader, ProposeReply, ProposeRequest,
-    RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply, ReportRequest, SnapshotChunk,
-    WatchRequest, propose_reply, read_index_reply,
+    CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
+    ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
+    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
+    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, NotLeader,
+    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply,
+    ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    check_quorum_reply, propose_reply, read_index_reply,
 };
+use muster_release::Digest;
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
 use muster_transport::limits::{ConcurrencyLimiter, RateLimiter};
-use muster_types::{NodeId, PublicKey, Role};
+use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, Role};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use view_stream::{ViewCache, Watcher};
 
+use super::hello::redirect_for;
+use super::node_calls::NodeCalls;
 use super::node_status::NodeStatusProvider;
+use super::slot_request;
 use crate::api::status::unavailable;
+use crate::clock;
 use crate::raft::codec::{decode, encode};
-use crate::raft::{AppliedCommand, Group, LocalRaftError, SnapshotHeader};
+use crate::raft::{AppliedCommand, Group, LocalRaftError, encode_evidence};
 use muster_state::command::Report;
-use muster_state::{Command, EtcdReport};
+use muster_state::{Command, EtcdReport, view};
 use muster_storage::MAX_SNAPSHOT;
 
 /// Maximum burst of reports of one member, and the interval after which one more is allowed. A
@@ -51,6 +63,15 @@ const RAFT_START_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for the next piece of a snapshot: a stalled sender must not block other senders.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Calls that are limited like reports. Each has its own: an updater that asks often must not keep its node from starting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum LimitedCall {
+    Report,
+    FetchConfig,
+    RequestSlot,
+    JoinKubernetes,
+}
+
 /// A stream of replies.
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -58,23 +79,25 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[derive(Debug, Clone)]
 pub struct NodeService {
     node_status: Arc<NodeStatusProvider>,
+    node_calls: Arc<NodeCalls>,
     /// Allows one incoming snapshot at a time: each may have [`MAX_SNAPSHOT`] bytes.
     snapshot_slot: Arc<Semaphore>,
-    report_limiter: Arc<Mutex<RateLimiter<NodeId>>>,
+    rate_limiter: Arc<Mutex<RateLimiter<(NodeId, LimitedCall)>>>,
     stream_limiter: ConcurrencyLimiter<NodeId>,
     view_cache: Arc<ViewCache>,
 }
 
 impl NodeService {
     /// Creates the service.
-    pub fn new(node_status: Arc<NodeStatusProvider>) -> Self {
+    pub fn new(node_calls: Arc<NodeCalls>) -> Self {
         Self {
-            node_status,
+            node_status: Arc::clone(&node_calls.status),
+            node_calls,
             snapshot_slot: Arc::new(Semaphore::new(1)),
-            report_limiter: Arc::new(Mutex::new(RateLimiter::new(
+            rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                muster_state::limits::MAX_MEMBERS,
+                4 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -95,14 +118,23 @@ impl NodeService {
 
     /// Rejects an operator whose role may not make the call. A worker has no list of operators: there
     /// the control-plane node that forwards has checked it.
-    fn check_role(&self, operator: &PublicKey, method: &str) -> Result<(), Status> {
+    fn check_role(&self, operator: &OperatorKey, method: &str) -> Result<(), Status> {
         match (self.node_status.status.group(), self.node_status.role) {
-            (Some(group), _) => super::operator::check_role(&group.state(), operator, method),
+            (Some(group), _) => super::operator::check_forwarded(&group, operator, method),
             (None, Role::Worker) => Ok(()),
             (None, Role::ControlPlane) => {
                 Err(Status::unavailable("this node's Raft has not started; retry later"))
             }
         }
+    }
+
+    /// Rejects a call of a member that sends too many.
+    fn limit_rate(&self, node: NodeId, call: LimitedCall) -> Result<(), Status> {
+        let mut limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        if limiter.try_acquire((node, call), Instant::now().into_std()) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted("too many requests from this member; retry later"))
     }
 
     /// Returns the group if the caller is a control-plane node.
@@ -121,8 +153,8 @@ impl Node for NodeService {
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
         let group = self.raft(&request).await?;
-        let body = group.receive_append(&request.into_inner().body).await?;
-        Ok(Response::new(RaftMessage { body }))
+        let body = group.receive_append(&request.into_inner()).await?;
+        Ok(reply(body))
     }
 
     async fn request_vote(
@@ -131,7 +163,7 @@ impl Node for NodeService {
     ) -> Result<Response<RaftMessage>, Status> {
         let group = self.raft(&request).await?;
         let body = group.receive_vote_request(&request.into_inner().body).await?;
-        Ok(Response::new(RaftMessage { body }))
+        Ok(reply(body))
     }
 
     async fn install_snapshot(
@@ -143,9 +175,9 @@ impl Node for NodeService {
         let first = next(&mut pieces)
             .await?
             .ok_or_else(|| Status::invalid_argument("empty snapshot stream"))?;
-        let header: SnapshotHeader = decode(&first.header, "snapshot header")?;
-        if let Some(body) = group.reject_snapshot(&header) {
-            return Ok(Response::new(RaftMessage { body }));
+        let header = group.receive_snapshot_header(&first.header)?;
+        if let Some(body) = group.reject_snapshot(&header)? {
+            return Ok(reply(body));
         }
         let _permit = self
             .snapshot_slot
@@ -158,8 +190,7 @@ impl Node for NodeService {
             }
             body.extend_from_slice(&piece.body);
         }
-        let body = group.receive_snapshot(header, body.freeze()).await;
-        Ok(Response::new(RaftMessage { body }))
+        Ok(reply(group.receive_snapshot(header, body.freeze()).await))
     }
 
     async fn propose(
@@ -188,29 +219,52 @@ impl Node for NodeService {
         Ok(Response::new(ReadIndexReply { outcome: Some(outcome) }))
     }
 
+    async fn check_quorum(
+        &self,
+        request: Request<CheckQuorumRequest>,
+    ) -> Result<Response<CheckQuorumReply>, Status> {
+        let outcome = match self.raft(&request).await?.collect_evidence(|_| false).await {
+            Ok(evidence) => check_quorum_reply::Outcome::Evidence(encode_evidence(&evidence)),
+            Err(error) => check_quorum_reply::Outcome::NotLeader(not_leader(error)?),
+        };
+        Ok(Response::new(CheckQuorumReply { outcome: Some(outcome) }))
+    }
+
     async fn report(
         &self,
         request: Request<ReportRequest>,
     ) -> Result<Response<ReportReply>, Status> {
-        let node = Caller::of(&request)?.node_id;
-        let now = Instant::now().into_std();
-        if !self
-            .report_limiter
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .try_acquire(node, now)
-        {
-            return Err(Status::resource_exhausted(
-                "too many reports from this member; retry later",
-            ));
-        }
+        let Caller { node_id: node, remote, .. } = *Caller::of(&request)?;
+        self.limit_rate(node, LimitedCall::Report)?;
         let group = self.group().await?;
-        let ReportRequest { addresses, version, etcd } = request.into_inner();
+        let ReportRequest { addresses, version, etcd, instance, received, releases } =
+            request.into_inner();
+        if instance != 0 {
+            let number = self.node_status.instances.record(
+                node,
+                (instance, received),
+                remote,
+                Instant::now().into_std(),
+            );
+            return Ok(Response::new(ReportReply { number }));
+        }
         let etcd: Option<EtcdReport> =
             if etcd.is_empty() { None } else { Some(decode(&etcd, "etcd report")?) };
         let addresses = muster_types::address::parse_addresses(&addresses);
         let config_version = group.state().config_version();
-        let report = Report { node, addresses, version, config_version, etcd };
+        // A control-plane node proposes its own reports.
+        let (feature_level, checkpoint) = (None, None);
+        let releases = releases.iter().filter_map(|release| Digest::from_slice(release)).collect();
+        let report = Report {
+            node,
+            addresses,
+            version,
+            feature_level,
+            config_version,
+            etcd,
+            checkpoint,
+            releases,
+        };
         // A lagging state may not know this member yet, or hold its old entry. Such a state must
         // not decide that a report changes nothing.
         let is_news = group.state().would_change(&report)
@@ -222,7 +276,7 @@ impl Node for NodeService {
                 .into_result()
                 .map_err(|refusal| Status::failed_precondition(refusal.message))?;
         }
-        Ok(Response::new(ReportReply {}))
+        Ok(Response::new(ReportReply::default()))
     }
 
     type WatchStream = ReplyStream<ClusterView>;
@@ -252,13 +306,105 @@ impl Node for NodeService {
     ) -> Result<Response<Self::ForwardStream>, Status> {
         Caller::of(&request)?.require_control_plane()?;
         let ForwardRequest { method, request, operator } = request.into_inner();
-        let operator = PublicKey::try_from(operator.as_slice())
+        let operator = OperatorKey::try_from(operator.as_slice())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.check_role(&operator, &method)?;
-        let answers = self.node_status.call(&method, &request)?;
+        let answers = self.node_calls.call(&method, &request).await?;
         let replies = answers.map(|answer| answer.map(|response| ForwardReply { response }));
         Ok(Response::new(Box::pin(replies)))
     }
+
+    async fn fetch_config(
+        &self,
+        request: Request<FetchConfigRequest>,
+    ) -> Result<Response<FetchConfigReply>, Status> {
+        self.limit_rate(Caller::of(&request)?.node_id, LimitedCall::FetchConfig)?;
+        let state = self.group().await?.state();
+        if state.birth().is_none() {
+            return Err(Status::unavailable("the cluster's founding is not committed yet"));
+        }
+        Ok(Response::new(view::current_config(&state, clock::cluster_now(&state))))
+    }
+
+    async fn check_health(
+        &self,
+        request: Request<CheckHealthRequest>,
+    ) -> Result<Response<CheckHealthReply>, Status> {
+        Caller::of(&request)?.require_control_plane()?;
+        Ok(Response::new(self.node_calls.stable_health().await))
+    }
+
+    async fn disrupt(
+        &self,
+        request: Request<DisruptRequest>,
+    ) -> Result<Response<DisruptReply>, Status> {
+        Caller::of(&request)?.require_control_plane()?;
+        let request = request.into_inner();
+        if let Some(group) = self.node_status.status.group() {
+            // A leader that was replaced may not know that the slot is free.
+            let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
+            if !state.holds_slot(&group.me(), LogIndex(request.rollout)) {
+                return Err(Status::failed_precondition(
+                    "this node does not hold the disruption slot",
+                ));
+            }
+        }
+        Ok(Response::new(self.node_calls.disrupt(&request).await))
+    }
+
+    async fn request_slot(
+        &self,
+        request: Request<RequestSlotRequest>,
+    ) -> Result<Response<RequestSlotReply>, Status> {
+        let node = Caller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::RequestSlot)?;
+        let group = self.group().await?;
+        let is_done = request.into_inner().is_done;
+        slot_request::request_slot(&group, &self.node_status.status, node, is_done)
+            .await
+            .map(Response::new)
+    }
+
+    async fn join_kubernetes(
+        &self,
+        request: Request<JoinKubernetesRequest>,
+    ) -> Result<Response<JoinKubernetesReply>, Status> {
+        let node = Caller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::JoinKubernetes)?;
+        kubernetes::join(&self.group().await?, node, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn check_proof(
+        &self,
+        request: Request<CheckProofRequest>,
+    ) -> Result<Response<ProveReply>, Status> {
+        let worker = Caller::of(&request)?.public_key;
+        let state = self.group().await?.state();
+        let trust = Arc::clone(&self.node_status.trust.borrow());
+        let answer = redirect_for(&state, &trust, worker, &request.into_inner());
+        answer.map(Response::new).ok_or_else(|| Status::not_found(""))
+    }
+
+    async fn describe_release(
+        &self,
+        request: Request<DescribeReleaseRequest>,
+    ) -> Result<Response<DescribeReleaseReply>, Status> {
+        releases::describe(&self.node_calls.releases, &request.into_inner()).map(Response::new)
+    }
+
+    async fn fetch_release_chunk(
+        &self,
+        request: Request<FetchReleaseChunkRequest>,
+    ) -> Result<Response<FetchReleaseChunkReply>, Status> {
+        releases::fetch(&self.node_calls.releases, request.into_inner()).await.map(Response::new)
+    }
+}
+
+/// Wraps an answer of Raft, which every version can read.
+fn reply(body: Vec<u8>) -> Response<RaftMessage> {
+    let clock_ms = clock::now_millis().as_millis();
+    let feature_level = FeatureLevel::FIRST.into();
+    Response::new(RaftMessage { body, feature_level, clock_ms, ..RaftMessage::default() })
 }
 
 /// Reads the next piece of a snapshot.
@@ -272,6 +418,7 @@ async fn next(pieces: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotCh
 fn not_leader(error: LocalRaftError) -> Result<NotLeader, Status> {
     match error {
         LocalRaftError::NotLeader => Ok(NotLeader {}),
+        LocalRaftError::Rejected(why) => Err(Status::invalid_argument(why)),
         LocalRaftError::Stopped(why) => {
             Err(Status::unavailable(format!("Raft has stopped: {why}")))
         }

@@ -114,9 +114,12 @@ mod tests {
     fn audit() -> Command {
         Command::RecordAudit(RecordAudit {
             by: id(1),
+            operator: None,
             action: "look".to_owned(),
             subject: "it".to_owned(),
             outcome: "ok".to_owned(),
+            address: None,
+            is_denial: false,
         })
     }
 

@@ -1,21 +1,35 @@
 //! Operator calls about the audit log, and its entries for actions that are no command of the
 //! group.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream;
 use muster_messages::operator as wire;
+use muster_services::BoxStream;
+use muster_types::LogIndex;
+use tokio::sync::watch;
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, not_begun, refusal_status};
 use crate::api::status::unavailable;
-use crate::raft::GroupError;
+use crate::clock::cluster_now;
+use crate::raft::{Group, GroupError};
 use muster_state::command::RecordAudit;
-use muster_state::{Command, view};
+use muster_state::{AuditAction, ClusterState, Command, view};
 
 /// Time limit for an audit entry to be committed: longer than an election, shorter than an operator
 /// waits.
 const AUDIT_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Maximum number of entries in one message of a stream.
+const ENTRIES_PER_MESSAGE: usize = 256;
+
+/// Time without a leader after which a stream ends, and the interval of the check.
+const MAX_LEADERLESS: Duration = Duration::from_secs(5);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl OperatorContext {
     pub(super) async fn list_audit(
@@ -23,7 +37,28 @@ impl OperatorContext {
         _: &CallContext,
         request: wire::ListAuditRequest,
     ) -> Result<wire::ListAuditReply, Status> {
-        Ok(view::audit(&*self.current().await?, request.limit))
+        let state = self.current().await?;
+        Ok(view::audit(&state, request.limit, cluster_now(&state)))
+    }
+
+    /// Follows the audit log. Ends when this node has no leader, because another one may have newer
+    /// entries.
+    pub(super) async fn watch_audit(
+        &self,
+        _: &CallContext,
+        request: wire::WatchAuditRequest,
+    ) -> Result<BoxStream<wire::WatchAuditReply>, Status> {
+        // The caller may have read newer entries from another node.
+        self.current().await?;
+        let group = self.group.clone();
+        let follower = AuditFollower { changes: group.watch_state(), group, read: request.after };
+        Ok(Box::pin(stream::unfold(Some(follower), async |follower| {
+            let mut follower = follower?;
+            match follower.next().await {
+                Ok(reply) => Some((Ok(reply), Some(follower))),
+                Err(end) => Some((Err(end), None)),
+            }
+        })))
     }
 
     /// Records an operator's action that is no command of the group in the audit log, before it takes
@@ -33,16 +68,18 @@ impl OperatorContext {
     pub(super) async fn record_audit(
         &self,
         caller: &CallContext,
-        action: &str,
+        action: AuditAction,
         subject: &str,
     ) -> Result<(), Status> {
-        let state = self.group.state();
-        let operator = state.operator(&caller.key).map_or("?", |operator| &operator.name);
+        let has_address = caller.actor.origin().is_some();
         let record = RecordAudit {
             by: self.group.me(),
-            action: format!("{action}, for operator {operator}"),
+            operator: Some(caller.key),
+            action: action.to_string(),
             subject: subject.to_owned(),
             outcome: "begun".to_owned(),
+            address: has_address.then_some(caller.address),
+            is_denial: false,
         };
         let recorded = self.propose_audit(Command::RecordAudit(record)).await;
         recorded.map_err(|error| not_begun(not_recorded(&error)))
@@ -57,6 +94,38 @@ impl OperatorContext {
         let outcome = self.group.propose_within(record, AUDIT_TIMEOUT).await;
         let outcome = outcome.map_err(|error| unavailable(&error))?;
         outcome.into_result().map(drop).map_err(refusal_status)
+    }
+}
+
+/// Reads the entries of the audit log as they are applied.
+struct AuditFollower {
+    group: Group,
+    changes: watch::Receiver<Arc<ClusterState>>,
+    /// Log index up to which the entries were read.
+    read: u64,
+}
+
+impl AuditFollower {
+    /// Waits for new entries.
+    async fn next(&mut self) -> Result<wire::WatchAuditReply, Status> {
+        loop {
+            let state = Arc::clone(&self.changes.borrow_and_update());
+            if let Some(reply) = view::audit_after(&state, LogIndex(self.read), ENTRIES_PER_MESSAGE)
+            {
+                self.read = reply.index;
+                return Ok(reply);
+            }
+            match timeout(LEADER_CHECK_INTERVAL, self.changes.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return Err(Status::unavailable("this node's Raft has stopped")),
+                Err(_) => {
+                    let waited = self.group.leaderless_for();
+                    if waited > MAX_LEADERLESS {
+                        return Err(unavailable(&GroupError::NoLeader { waited }));
+                    }
+                }
+            }
+        }
     }
 }
 

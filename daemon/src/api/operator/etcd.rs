@@ -5,19 +5,22 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use muster_init::units::etcd::client::{CallError, EtcdClient, EtcdMember, MemberClient, snapshot};
+use muster_init::units::etcd::client::{
+    CallError, CallErrorKind, EtcdClient, EtcdMember, MemberClient, snapshot,
+};
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, Profile};
 use muster_services::BoxStream;
 use muster_types::etcd::{EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::context::{CallContext, not_begun};
 use super::{OperatorContext, alarms};
 use crate::clock;
 use crate::etcd_clients;
-use muster_state::ClusterState;
+use muster_state::{AuditAction, ClusterState};
 use muster_types::error::chain;
 
 /// Maximum lifetime of a client certificate that an operator may request.
@@ -76,6 +79,19 @@ impl OperatorContext {
         }
     }
 
+    /// Returns the nodes whose etcd does not answer in time.
+    pub(super) async fn silent_etcd_members(
+        &self,
+        state: &ClusterState,
+        limit: Duration,
+    ) -> Vec<NodeId> {
+        let asked = etcd_clients::members(state).map(async |(node, _)| {
+            let answer = timeout(limit, self.one_status(state, &node)).await;
+            (!matches!(answer, Ok(Ok(_)))).then_some(node)
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
     async fn one_status(
         &self,
         state: &ClusterState,
@@ -107,7 +123,7 @@ impl OperatorContext {
         let state = self.group.state();
         let member = self.etcd_of(&state, &node)?;
         let pieces = snapshot::stream(&member).await.map_err(|e| call_status(&e))?;
-        self.record_audit(caller, "etcd snapshot", &self.name(&node)).await?;
+        self.record_audit(caller, AuditAction::EtcdSnapshot, &self.name(&node)).await?;
         Ok(Box::pin(pieces.map(|piece| match piece {
             Ok(body) => Ok(wire::EtcdSnapshotChunk { body }),
             Err(error) => Err(call_status(&error)),
@@ -135,7 +151,7 @@ impl OperatorContext {
         for alarm in &selected {
             let subject =
                 format!("{} of {}", alarm.kind, alarms::member_name(&names, alarm.member));
-            self.record_audit(caller, "disarm etcd alarm", &subject).await?;
+            self.record_audit(caller, AuditAction::EtcdDisarmAlarm, &subject).await?;
             client.disarm(*alarm).await.map_err(|e| call_status(&e))?;
         }
         Ok(alarms::reply(&names, &alarms, &selected))
@@ -155,8 +171,8 @@ impl OperatorContext {
         _: wire::EtcdDefragRequest,
     ) -> Result<wire::EtcdDefragReply, Status> {
         let (node, member, before) = self.defrag_target(caller).await.map_err(not_begun)?;
-        self.record_audit(caller, "defragment etcd", &self.name(&node)).await?;
-        member.defragment().await.map_err(|e| call_status(&e))?;
+        self.record_audit(caller, AuditAction::EtcdDefragment, &self.name(&node)).await?;
+        member.defragment().await.map_err(|e| defrag_status(e.kind, call_status(&e)))?;
         let after = member.status().await.map_err(|e| call_status(&e))?.db_size;
         Ok(wire::EtcdDefragReply { size_before: before, size_after: after })
     }
@@ -192,8 +208,8 @@ impl OperatorContext {
         );
         let followers = self.followers(&state, &listed, status.id).await;
         if !followers.is_empty() {
-            let from = format!("away from {}", self.name(&node));
-            self.record_audit(caller, "move etcd's leadership", &from).await?;
+            let node = self.name(&node);
+            self.record_audit(caller, AuditAction::EtcdForfeitLeadership, &node).await?;
         }
         for to in followers {
             match member.move_leader(to.id).await {
@@ -237,14 +253,15 @@ impl OperatorContext {
             .etcd;
         let key = leaf::public_key_of_request(&request.certificate_request)
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
-        let lifetime = lifetime(&request)?;
+        let lifetime = self.within_access(caller, lifetime(request.ttl_ms)?);
         let name = state.operator(&caller.key).map_or("operator", |operator| &operator.name);
         let profile =
             Profile::EtcdClient { common_name: etcd_clients::common_name(name), lifetime };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
         let endpoints = etcd_clients::members(&state).map(|(_, address)| url(address)).collect();
-        self.record_audit(caller, "issue etcd client certificate", name).await?;
+        let subject = format!("operator {name}");
+        self.record_audit(caller, AuditAction::EtcdClientCertificate, &subject).await?;
         Ok(wire::EtcdClientConfigReply {
             certificate_pem: leaf.to_pem(),
             authority_pem: authority.certificate_pem(),
@@ -255,8 +272,8 @@ impl OperatorContext {
 }
 
 /// Returns the requested lifetime of a client certificate.
-pub(super) fn lifetime(request: &wire::EtcdClientConfigRequest) -> Result<Duration, Status> {
-    let lifetime = match request.ttl_ms {
+pub(super) fn lifetime(ttl_ms: u64) -> Result<Duration, Status> {
+    let lifetime = match ttl_ms {
         0 => DEFAULT_TTL,
         ms => Duration::from_millis(ms),
     };
@@ -307,11 +324,19 @@ fn call_status(error: &CallError) -> Status {
     }
 }
 
+/// Returns the status of a failed defragmentation. A learner rejects the call, so nothing has begun.
+fn defrag_status(kind: CallErrorKind, status: Status) -> Status {
+    match kind {
+        CallErrorKind::NotSupportedByLearner => not_begun(status),
+        _ => status,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use muster_pki::identity::node_id;
     use muster_pki::token::Verifier;
-    use muster_types::{ClusterId, LogIndex};
+    use muster_types::{ClusterId, FeatureLevel, LogIndex};
     use tonic::Code;
 
     use super::*;
@@ -337,9 +362,22 @@ mod tests {
             role,
             addresses: vec![([192, 0, 2, number], 50_000).into()],
             version: "0.1.0".to_owned(),
+            feature_level: FeatureLevel::FIRST,
             token: "foundingaa".parse().unwrap(),
             verified_by: node_id(&key(1)),
         })
+    }
+
+    /// Regression: `musterctl` said that a learner may have been defragmented.
+    #[test]
+    fn a_defragmentation_that_a_learner_rejects_has_certainly_not_begun() {
+        let is_certain = |kind| {
+            let status = defrag_status(kind, Status::unavailable("etcd"));
+            status.metadata().contains_key(muster_types::wire::NOT_BEGUN_METADATA)
+        };
+        assert!(is_certain(CallErrorKind::NotSupportedByLearner));
+        assert!(!is_certain(CallErrorKind::Unreachable), "the connection may have broken later");
+        assert!(!is_certain(CallErrorKind::Deadline));
     }
 
     #[test]

@@ -8,12 +8,18 @@ use muster_messages::operator as wire;
 use muster_types::{ClusterId, LogIndex, OperatorRole, PublicKey, UnixMillis};
 use prost::Message as _;
 
-use super::{etcd, tokens};
-use muster_state::command::{FoundCluster, Founder, Operator};
-use muster_state::{ClusterState, Command, Outcome, TimestampedCommand, limits, view};
+use super::{etcd, operators, rollouts, tokens};
+use muster_state::command::{FoundCluster, Founder, PutOperator};
+use muster_state::{
+    Actor, ClusterState, Command, Operator, Outcome, TimestampedCommand, limits, view,
+};
 
 fn key(number: u8) -> PublicKey {
     PublicKey::from_bytes([number; 32])
+}
+
+fn alice() -> Actor {
+    Actor::Operator(key(2).into())
 }
 
 fn founded() -> ClusterState {
@@ -28,7 +34,7 @@ fn founded() -> ClusterState {
             name: "cp-1".parse().expect("a node name"),
             addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
         }],
-        operators: vec![Operator { public_key: key(2), name: "alice".to_owned(), role: admin }],
+        operators: vec![Operator::of_founding(key(2).into(), "alice".to_owned(), admin)],
         token: "foundingaa".parse().expect("a token id"),
         verifier: muster_pki::token::Verifier::from_bytes(&[1; 64]).expect("64 bytes"),
         config_digest: [5; 32],
@@ -45,8 +51,8 @@ fn kind(number: u8, message: &impl prost::Message) -> Vec<u8> {
     [vec![number], message.encode_to_vec()].concat()
 }
 
-#[test]
-fn operator_request() {
+/// Requests of each kind.
+fn seeds() -> [Vec<u8>; 9] {
     let create = wire::CreateTokenRequest {
         id: "abcdefgh27".to_owned(),
         verifier: vec![2; 64],
@@ -56,18 +62,45 @@ fn operator_request() {
         node_name: "worker-1".to_owned(),
         description: "for a worker".to_owned(),
     };
-    let seeds = [
+    let add = wire::AddOperatorRequest {
+        name: "bob".to_owned(),
+        public_key: muster_types::OperatorKey::from(key(3)).to_string(),
+        role: wire::access::Role::Reader.into(),
+        nodes: vec!["role=worker".to_owned()],
+        ttl_ms: 60_000,
+    };
+    let change = wire::ChangeOperatorRequest {
+        name: "alice".to_owned(),
+        role: wire::access::Role::Admin.into(),
+        limit: Some(wire::change_operator_request::NodeLimit::default()),
+        ttl_ms: Some(0),
+    };
+    let rollout = wire::StartRolloutRequest {
+        disruption: Some(wire::Disruption {
+            kind: Some(wire::disruption::Kind::RestartNode(wire::disruption::RestartNode {})),
+        }),
+        nodes: vec!["role=control-plane".to_owned()],
+        ..wire::StartRolloutRequest::default()
+    };
+    [
         kind(0, &create),
         kind(1, &wire::RevokeTokenRequest { id: "foundingaa".to_owned() }),
         kind(2, &wire::RemoveNodeRequest { node: "cp-1".to_owned(), force: true }),
         kind(3, &wire::EtcdClientConfigRequest { ttl_ms: 1000, ..Default::default() }),
         kind(4, &wire::ListAuditRequest { limit: 10 }),
         kind(5, &wire::EtcdDisarmRequest { corrupt_member: "cp-1".to_owned() }),
-    ];
+        kind(6, &add),
+        kind(7, &change),
+        kind(8, &rollout),
+    ]
+}
+
+#[test]
+fn operator_request() {
     let founded = founded();
-    target("operator_request").seeds(seeds).memory(1 << 20, 128).run(move |bytes| {
+    target("operator_request").seeds(seeds()).memory(1 << 20, 128).run(move |bytes| {
         let Some((kind, body)) = bytes.split_first() else { return refused("empty input") };
-        match kind % 6 {
+        match kind % 9 {
             0 => created(&founded, body),
             1 => read(wire::RevokeTokenRequest::decode(body), |request| {
                 tokens::parse_revoke_token(&request)
@@ -78,17 +111,35 @@ fn operator_request() {
                 founded.find(&request.node).map(drop).map_err(|refusal| refusal.message)
             }),
             3 => read(wire::EtcdClientConfigRequest::decode(body), |request| {
-                let lifetime = etcd::lifetime(&request).map_err(|s| s.message().to_owned())?;
+                let lifetime =
+                    etcd::lifetime(request.ttl_ms).map_err(|s| s.message().to_owned())?;
                 assert!(lifetime <= Duration::from_hours(24 * 30) && !lifetime.is_zero());
                 Ok(())
             }),
             4 => read(wire::ListAuditRequest::decode(body), |request| {
                 assert!(
-                    view::audit(&founded, request.limit).entries.len() <= limits::MAX_AUDIT_ENTRIES
+                    view::audit(&founded, request.limit, founded.now()).entries.len()
+                        <= limits::MAX_AUDIT_ENTRIES
                 );
                 Ok(())
             }),
-            _ => read(wire::EtcdDisarmRequest::decode(body), |_| Ok(())),
+            5 => read(wire::EtcdDisarmRequest::decode(body), |_| Ok(())),
+            6 => read(wire::AddOperatorRequest::decode(body), |request| {
+                let put = operators::parse_add_operator(alice(), request);
+                put_operator(&founded, put.map_err(|status| status.message().to_owned())?)
+            }),
+            7 => read(wire::ChangeOperatorRequest::decode(body), |request| {
+                let known = founded.operator_by_name(&request.name).ok_or("unknown")?;
+                let put = operators::parse_change_operator(alice(), known, request, founded.now());
+                put_operator(&founded, put.map_err(|status| status.message().to_owned())?)
+            }),
+            _ => read(wire::StartRolloutRequest::decode(body), |request| {
+                let start = rollouts::parse_start(&founded, alice(), request);
+                let planned = start.and_then(|start| founded.planned_rollout(&start));
+                let planned = planned.map_err(|refusal| refusal.message)?;
+                assert!(planned.nodes.len() <= founded.members().len());
+                Ok(())
+            }),
         }
     });
 }
@@ -106,12 +157,40 @@ fn read<T>(
     }
 }
 
+/// Applies a change of an operator at the level at which the state accepts it.
+fn put_operator(founded: &ClusterState, put: PutOperator) -> Result<(), String> {
+    let mut state = founded.clone();
+    let by = muster_pki::identity::node_id(&key(1));
+    let report = muster_state::Report {
+        node: by,
+        addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
+        version: String::new(),
+        feature_level: Some(muster_state::OPERATOR_CHANGES),
+        config_version: muster_types::ConfigVersion::FIRST,
+        etcd: None,
+        checkpoint: None,
+        releases: std::collections::BTreeSet::new(),
+    };
+    let now = state.now();
+    let mut apply = |index, command| {
+        state.apply(LogIndex(index), &TimestampedCommand { now, command }).into_result()
+    };
+    apply(2, Command::Report(report)).map_err(|refusal| refusal.message)?;
+    let name = put.name.clone();
+    apply(3, Command::PutOperator(put)).map_err(|refusal| refusal.message)?;
+    let shown = view::operator(state.operator_by_name(&name).expect("just put"), now);
+    assert!(
+        shown.name.len() <= limits::MAX_NAME && shown.nodes.len() <= limits::MAX_OPERATOR_NODES
+    );
+    Ok(())
+}
+
 /// Checks that the state bounds each token that the call accepts, or refuses it with a reason.
 fn created(founded: &ClusterState, body: &[u8]) -> Verdict {
     read(wire::CreateTokenRequest::decode(body), |request| {
         let verifier = request.verifier.clone();
         let create =
-            tokens::parse_create_token(key(2), request).map_err(|s| s.message().to_owned())?;
+            tokens::parse_create_token(alice(), request).map_err(|s| s.message().to_owned())?;
         assert_eq!(verifier, *create.verifier.to_bytes());
         let mut state = founded.clone();
         let id = create.token.clone();

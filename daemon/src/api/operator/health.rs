@@ -1,15 +1,19 @@
 //! The checks of `musterctl health`: each is one condition, with the findings that violate it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_messages::operator as wire;
+use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::blocked_ports::{blocked_ports, mtu_holes};
 use super::context::CallContext;
 use super::{OperatorContext, alarms};
+use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
-use muster_state::{ClusterState, failure_tolerance};
+use muster_state::{ClusterState, PendingReset, failure_tolerance};
 
 /// Maximum clock offset between two nodes, in milliseconds. Certificates are backdated by more;
 /// beyond this offset, logs and leases become confusing.
@@ -35,23 +39,32 @@ impl OperatorContext {
             None => Ok(findings),
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
-        let (nodes, silent, alarms) = tokio::join!(
+        let (nodes, ports, silent, alarms, evidence) = tokio::join!(
             self.status_of_all(&caller.key),
+            self.port_probes(&caller.key),
             self.etcd_unreachable(),
-            self.etcd_alarms_of_all()
+            self.etcd_alarms_of_all(),
+            self.group.quorum_evidence_within(READ_TIMEOUT)
         );
         let checks = vec![
             check("raft has a leader and a majority", Ok(leaderless.clone())),
             check("every control-plane node votes in raft", confirmed(self.without_vote(&state))),
             check("every member is reachable", Ok(unreachable(&nodes))),
+            check("control-plane nodes reach each other's ports", Ok(blocked_ports(&ports))),
+            check("large packets reach every control-plane node", Ok(mtu_holes(&ports))),
+            check("every member is one machine", Ok(copied_identities(&state, &nodes))),
             check("every member is ready", Ok(waiting(&nodes))),
             check("every control-plane node votes in etcd", confirmed(outside_etcd(&state))),
             check("etcd answers on every member", silent),
             check("etcd has no alarm", alarms),
             check("clocks agree", Ok(clocks(&nodes))),
+            check("the token has one cluster", Ok(other_clusters(&state, &nodes))),
+            check("the control plane agrees on its state", confirmed(diverged(&state))),
+            check("no reset of the operators is pending", Ok(resets(&state))),
         ];
-        let tolerance = failure_tolerance(&state, &self.removal_context(), None);
-        Ok(wire::HealthReply { checks, failure_tolerance: Some(tolerance) })
+        // Without a leader there is no evidence, and a check has failed.
+        let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
+        Ok(wire::HealthReply { checks, failure_tolerance: tolerance })
     }
 
     fn without_vote(&self, state: &ClusterState) -> Vec<String> {
@@ -129,6 +142,33 @@ fn outside_etcd(state: &ClusterState) -> Vec<String> {
     findings
 }
 
+fn diverged(state: &ClusterState) -> Vec<String> {
+    let diverged = state.diverged().map(|(node, index)| {
+        format!("{} differed from the others at log entry {index}", state.name_or_id(node))
+    });
+    let disagreeing = state.disagreeing();
+    let names: Vec<_> = disagreeing.iter().map(|node| state.name_or_id(node)).collect();
+    let split = (!names.is_empty()).then(|| format!("{} differ", names.join(" and ")));
+    diverged.chain(split).collect()
+}
+
+/// Resets of the operators that wait for more consents: root on some control-plane machines wants one.
+fn resets(state: &ClusterState) -> Vec<String> {
+    let pending = state.pending_resets(cluster_now(state)).into_iter();
+    let finding = |reset: PendingReset| {
+        let nodes: Vec<_> = reset.nodes.iter().map(|node| state.name_or_id(node)).collect();
+        format!(
+            "root on {} wants {} to be an admin with the key {}, and {} machines must consent; if you do \
+             not expect this, somebody else has root there",
+            nodes.join(" and "),
+            reset.name,
+            reset.public_key,
+            reset.needed
+        )
+    };
+    pending.map(finding).collect()
+}
+
 fn clocks(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
     let off = nodes.iter().filter(|node| {
         node.unreachable.is_empty() && node.clock_offset_ms.unsigned_abs() > MAX_CLOCK_OFFSET
@@ -139,6 +179,44 @@ fn clocks(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
         format!("the clock of {} is {seconds} s {side} this node's", node.name)
     })
     .collect()
+}
+
+/// Members that run on two machines, as any node has seen them.
+fn copied_identities(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<String> {
+    let mut findings = BTreeMap::new();
+    for copied in nodes.iter().flat_map(|node| &node.copied_identities) {
+        let Ok(id) = NodeId::try_from(copied.node.as_slice()) else { continue };
+        findings.entry(id).or_insert_with(|| {
+            format!(
+                "two machines have the identity of {}: {}; on the copy, stop musterd, move the state \
+                 directory away and start musterd again",
+                state.name_or_id(&id),
+                copied.addresses.join(" and ")
+            )
+        });
+    }
+    findings.into_values().collect()
+}
+
+/// Clusters founded with this cluster's token, each with the first node that has met it.
+fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<String> {
+    let mut findings = BTreeMap::new();
+    for (node, other) in nodes.iter().flat_map(|n| n.other_clusters.iter().map(move |o| (n, o))) {
+        let Ok(cluster) = ClusterId::try_from(other.cluster_id.as_slice()) else { continue };
+        findings.entry(cluster).or_insert_with(|| {
+            format!(
+                "{} ({}) belongs to cluster {}, {} to cluster {}, both founded with one token; keep one \
+                 cluster: on each machine of the other, stop musterd, move the state directory away and \
+                 start musterd again",
+                other.node,
+                other.address,
+                cluster.short(),
+                node.name,
+                state.birth().map(|birth| birth.cluster_id.short()).unwrap_or_default(),
+            )
+        });
+    }
+    findings.into_values().collect()
 }
 
 #[cfg(test)]

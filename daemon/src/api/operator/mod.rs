@@ -1,27 +1,40 @@
 //! The operator API. Every call first looks up the caller's key and role. A call about one node is
 //! answered here or forwarded to that node.
 
+mod access;
 mod alarms;
 mod audit;
+mod blocked_ports;
+mod config;
 mod context;
 mod etcd;
+mod files;
+mod forward;
 #[cfg(test)]
 mod fuzz;
 mod health;
+mod kubernetes;
+mod machine;
 mod members;
 mod nodes;
+mod operators;
+mod releases;
+mod removal;
+mod rollouts;
 mod server;
+mod standard;
 mod tokens;
+mod units;
 
 use std::sync::Arc;
 
-use muster_messages::OperatorMethod;
 use muster_services::operator::operator_server::Operator;
 use muster_types::wire::NODE_METADATA;
 use tonic::{Request, Response, Status};
 
+pub use access::check_forwarded;
 use context::CallContext;
-pub use context::{OperatorContext, check_role};
+pub use context::OperatorContext;
 pub use server::serve;
 
 use super::listen::OperatorPeer;
@@ -36,20 +49,16 @@ impl OperatorService {
     pub fn new(context: Arc<OperatorContext>) -> Self {
         Self { context }
     }
+}
 
-    /// Returns the caller if its role allows the call.
-    fn authorize<T>(
-        &self,
-        request: &Request<T>,
-        call: OperatorMethod,
-    ) -> Result<CallContext, Status> {
-        let peer = request
-            .extensions()
-            .get::<OperatorPeer>()
-            .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
-        self.context.authorize(&peer.key, call)?;
-        Ok(CallContext { key: peer.key, node: target(request)? })
-    }
+/// Returns the caller, and the node that a call names. [`access`] has checked the call.
+fn caller<T>(context: &OperatorContext, request: &Request<T>) -> Result<CallContext, Status> {
+    let peer = request
+        .extensions()
+        .get::<OperatorPeer>()
+        .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
+    let actor = context.actor(peer.origin());
+    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node: target(request)? })
 }
 
 /// Returns the node that a call names in its metadata.
@@ -59,8 +68,8 @@ fn target<T>(request: &Request<T>) -> Result<Option<String>, Status> {
     Ok(Some(text.to_owned()))
 }
 
-/// Implements the service: each call checks the caller's role and is answered by the method of
-/// [`OperatorContext`] that has its name. A call without such a method does not compile.
+/// Implements the service: each call is answered by the method of [`OperatorContext`] that has its name. A call
+/// without such a method does not compile.
 macro_rules! answer_calls {
     ($($call:ident $method:ident $request:ty, $reply:ty;)+) => {
         #[tonic::async_trait]
@@ -70,7 +79,7 @@ macro_rules! answer_calls {
                     &self,
                     request: Request<$request>,
                 ) -> Result<Response<$reply>, Status> {
-                    let caller = self.authorize(&request, OperatorMethod::$call)?;
+                    let caller = caller(&self.context, &request)?;
                     self.context.$method(&caller, request.into_inner()).await.map(Response::new)
                 }
             )+

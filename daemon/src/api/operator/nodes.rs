@@ -1,31 +1,16 @@
-//! Operator calls about nodes: version, status, removal, certificates.
-
-use std::time::Duration;
+//! Operator calls about nodes: version, status, certificates.
 
 use futures::future::join_all;
-use muster_gossip::{Liveness, LivenessState};
-use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_types::etcd::EtcdMemberId;
-use muster_types::{NodeId, PublicKey, VERSION};
-use tokio::time::{Instant, sleep, timeout};
+use muster_types::{NodeId, OperatorKey, VERSION};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::context::{CallContext, operator_actor, refusal_status};
+use super::context::CallContext;
 use crate::clock;
-use muster_state::command::Remove;
-use muster_state::{
-    ClusterState, Command, RemovalContext, RemovalStep, decide_removal, failure_tolerance,
-};
-
-/// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
-/// members must also have been connected for 5 s (etcd's `HealthInterval`).
-const ETCD_REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
-const ETCD_RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// Time limit for one request to etcd: an operator waits 10 s for the whole removal.
-const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
+use muster_state::Command;
+use muster_state::command::RaiseFeatureLevel;
+use muster_state::view::feature_levels;
 
 impl OperatorContext {
     #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
@@ -35,7 +20,23 @@ impl OperatorContext {
         _: wire::VersionRequest,
     ) -> Result<wire::VersionReply, Status> {
         let node = self.name(&self.group.me());
-        Ok(wire::VersionReply { version: VERSION.to_owned(), node })
+        let feature_levels = Some(feature_levels(&self.group.state()));
+        Ok(wire::VersionReply { version: VERSION.to_owned(), node, feature_levels })
+    }
+
+    pub(super) async fn finish_upgrade(
+        &self,
+        caller: &CallContext,
+        _: wire::FinishUpgradeRequest,
+    ) -> Result<wire::FinishUpgradeReply, Status> {
+        let state = self.current().await?;
+        let level = state.newest_feature_level();
+        if level > state.feature_level() {
+            let raise = RaiseFeatureLevel { level, by: caller.actor };
+            self.propose(Command::RaiseFeatureLevel(raise)).await?;
+        }
+        let feature_levels = Some(feature_levels(&*self.current().await?));
+        Ok(wire::FinishUpgradeReply { feature_levels })
     }
 
     pub(super) async fn status(
@@ -47,7 +48,7 @@ impl OperatorContext {
     }
 
     /// Asks all members in parallel. Reports a member that does not answer as unreachable.
-    pub(super) async fn status_of_all(&self, caller: &PublicKey) -> Vec<wire::NodeStatusReply> {
+    pub(super) async fn status_of_all(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
         let state = self.group.state();
         let mut asked = Vec::new();
         for member in state.members() {
@@ -60,7 +61,7 @@ impl OperatorContext {
 
     async fn status_or_unreachable(
         &self,
-        caller: &PublicKey,
+        caller: &OperatorKey,
         node: NodeId,
         name: String,
     ) -> wire::NodeStatusReply {
@@ -83,12 +84,12 @@ impl OperatorContext {
     }
 
     /// Returns the status of one node, with its clock offset to this node.
-    async fn status_of(
+    pub(super) async fn status_of(
         &self,
-        caller: &PublicKey,
+        caller: &OperatorKey,
         node: NodeId,
     ) -> Result<wire::NodeStatusReply, Status> {
-        let request = wire::NodeStatusRequest {};
+        let request = wire::NodeStatusRequest::default();
         let before = clock::now_millis().as_millis();
         let mut status: wire::NodeStatusReply =
             self.call_node(caller, node, OperatorMethod::NodeStatus, &request).await?;
@@ -98,114 +99,15 @@ impl OperatorContext {
         Ok(status)
     }
 
-    pub(super) async fn remove_node(
-        &self,
-        caller: &CallContext,
-        request: wire::RemoveNodeRequest,
-    ) -> Result<wire::RemoveNodeReply, Status> {
-        let state = self.current().await?;
-        let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = Remove { node, by: operator_actor(caller.key), force: request.force };
-        // The decision comes before the first change.
-        let plan = decide_removal(&state, &self.removal_context(), &remove);
-        let plan = plan.map_err(refusal_status)?;
-        for step in plan.steps {
-            match step {
-                RemovalStep::RemoveEtcdMember { member_id } => {
-                    self.remove_etcd_member(&state, node, member_id, request.force).await?;
-                }
-                // Raft's leader performs these when it gets the command.
-                RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
-                RemovalStep::Commit => {
-                    self.propose(Command::Remove(remove.clone())).await?;
-                }
-            }
-        }
-        Ok(wire::RemoveNodeReply { name: plan.name.to_string(), id: node.to_string() })
-    }
-
-    pub(super) async fn plan_removal(
-        &self,
-        caller: &CallContext,
-        request: wire::PlanRemovalRequest,
-    ) -> Result<wire::PlanRemovalReply, Status> {
-        let state = self.current().await?;
-        let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = Remove { node, by: operator_actor(caller.key), force: request.force };
-        let context = self.removal_context();
-        let plan = decide_removal(&state, &context, &remove).map_err(refusal_status)?;
-        let members = muster_state::view::members(&state, &self.seen(None)).members;
-        let member = members.into_iter().find(|member| member.id == node.to_string());
-        let (role, seen) = member.map_or((0, 0), |member| (member.role, member.state));
-        Ok(wire::PlanRemovalReply {
-            name: plan.name.to_string(),
-            id: node.to_string(),
-            role,
-            state: seen,
-            before: Some(failure_tolerance(&state, &context, None)),
-            after: Some(failure_tolerance(&state, &context, Some(&node))),
-        })
-    }
-
-    pub(super) fn removal_context(&self) -> RemovalContext {
-        let me = self.group.me();
-        let liveness = self.liveness.borrow();
-        let down = liveness.iter().filter(|(id, seen)| **id != me && is_down(seen));
-        RemovalContext {
-            raft_voters: self.group.voters(),
-            leader: self.group.leader(),
-            down: down.map(|(id, _)| *id).collect(),
-        }
-    }
-
-    /// Returns true if gossip reports the node as down. Never true for this node.
-    fn is_down(&self, node: &NodeId) -> bool {
-        *node != self.group.me() && self.liveness.borrow().get(node).is_some_and(is_down)
-    }
-
-    /// Removes the node's member from etcd. Succeeds if the node dies meanwhile: then the etcd plan
-    /// removes it later.
-    async fn remove_etcd_member(
-        &self,
-        state: &ClusterState,
-        node: NodeId,
-        member_id: EtcdMemberId,
-        force: bool,
-    ) -> Result<(), Status> {
-        let client = self.with_etcd(|clients| clients.client(state, clock::now()))?;
-        let deadline = Instant::now() + ETCD_REMOVAL_TIMEOUT;
-        loop {
-            let attempt = timeout(ETCD_TIMEOUT, client.remove(member_id)).await;
-            let Ok(outcome) = attempt else {
-                if force || self.is_down(&node) {
-                    return Ok(());
-                }
-                if Instant::now() < deadline {
-                    continue;
-                }
-                return Err(Status::unavailable(format!(
-                    "cannot remove the etcd member of {}: etcd does not answer; check `musterctl \
-                     etcd status`, then try again, or use --force",
-                    self.name(&node)
-                )));
-            };
-            match outcome {
-                Ok(_) => return Ok(()),
-                Err(error) if error.kind == CallErrorKind::MemberNotFound || force => return Ok(()),
-                // If the node has died just now, the plan removes its member later.
-                Err(_) if self.is_down(&node) => return Ok(()),
-                Err(error) if error.is_transient() && Instant::now() < deadline => {
-                    sleep(ETCD_RETRY_DELAY).await;
-                }
-                Err(error) => {
-                    return Err(Status::failed_precondition(format!(
-                        "cannot remove the etcd member of {}: {error}; try again when `musterctl \
-                         etcd status` shows all members, or use --force",
-                        self.name(&node)
-                    )));
-                }
-            }
-        }
+    /// Returns the statuses of the control-plane nodes that answer, each with its probes of the
+    /// others' ports.
+    pub(super) async fn port_probes(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
+        let request = wire::NodeStatusRequest { probe_ports: true };
+        let nodes = self.group.state().control_plane_ids();
+        let asked = nodes
+            .into_iter()
+            .map(|node| self.call_node(caller, node, OperatorMethod::NodeStatus, &request));
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Returns the authorities, and the certificates of every node that answers.
@@ -223,8 +125,4 @@ impl OperatorContext {
         });
         Ok(wire::ShowPkiReply { nodes: nodes.collect(), ..muster_state::view::authorities(&state) })
     }
-}
-
-fn is_down(seen: &Liveness) -> bool {
-    seen.state == LivenessState::Down
 }

@@ -3,14 +3,14 @@
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
 use muster_pki::token::{TokenId, Verifier};
-use muster_types::{DurationMillis, NodeName, PublicKey, UnixMillis};
+use muster_types::{DurationMillis, NodeName, UnixMillis};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::context::{CallContext, operator_actor};
+use super::context::CallContext;
 use crate::clock::cluster_now;
 use muster_state::command::{CreateToken, Grant, RevokeToken};
-use muster_state::{Command, Token, TokenStatus, view};
+use muster_state::{Actor, Command, Token, TokenStatus, view};
 
 impl OperatorContext {
     pub(super) async fn create_token(
@@ -18,7 +18,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::CreateTokenRequest,
     ) -> Result<wire::CreateTokenReply, Status> {
-        let create = parse_create_token(caller.key, request)?;
+        let create = parse_create_token(caller.actor, request)?;
         let token = create.token.clone();
         self.propose(Command::CreateToken(create)).await?;
         let token = self.updated_token(&token, |_, _| true).await?;
@@ -31,11 +31,31 @@ impl OperatorContext {
         request: wire::RevokeTokenRequest,
     ) -> Result<wire::RevokeTokenReply, Status> {
         let token = parse_revoke_token(&request)?;
-        let revoke = RevokeToken { token: token.clone(), by: operator_actor(caller.key) };
+        #[cfg(feature = "next")]
+        if let Some(deleted) = self.delete_revoked_token(caller, &token).await? {
+            return Ok(wire::RevokeTokenReply { token: Some(deleted) });
+        }
+        let revoke = RevokeToken { token: token.clone(), by: caller.actor };
         self.propose(Command::RevokeToken(revoke)).await?;
         let revoked = |token: &Token, now| token.status(now) == TokenStatus::Revoked;
         let token = self.updated_token(&token, revoked).await?;
         Ok(wire::RevokeTokenReply { token: Some(token) })
+    }
+
+    /// Deletes a token that was revoked before, and returns what it was.
+    #[cfg(feature = "next")]
+    async fn delete_revoked_token(
+        &self,
+        caller: &CallContext,
+        id: &TokenId,
+    ) -> Result<Option<wire::Token>, Status> {
+        let state = self.current().await?;
+        let Some(token) = state.token(id).filter(|token| token.revoked_at.is_some()) else {
+            return Ok(None);
+        };
+        let delete = RevokeToken { token: id.clone(), by: caller.actor };
+        self.propose(Command::DeleteToken(delete)).await?;
+        Ok(Some(view::token(id, token, cluster_now(&state))))
     }
 
     /// Returns a token that a command has just changed. If this node has already applied the
@@ -65,7 +85,7 @@ impl OperatorContext {
 
 /// Converts a request to the command that creates a token. The state checks its bounds.
 pub(super) fn parse_create_token(
-    caller: PublicKey,
+    by: Actor,
     request: wire::CreateTokenRequest,
 ) -> Result<CreateToken, Status> {
     let invalid = |error: &dyn std::error::Error| {
@@ -88,7 +108,7 @@ pub(super) fn parse_create_token(
         },
         description: request.description,
     };
-    Ok(CreateToken { token, verifier, grant, by: operator_actor(caller) })
+    Ok(CreateToken { token, verifier, grant, by })
 }
 
 /// Returns the id of the token to revoke.

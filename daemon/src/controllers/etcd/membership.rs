@@ -1,18 +1,16 @@
 //! Reconciles etcd's membership with the plan, on the leader, one step at a time. [`next_step`]
 //! decides. This module observes etcd, performs the step and records it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use muster_gossip::{Liveness, LivenessState, LivenessView};
 use muster_init::units::etcd::client::{CallError, CallErrorKind, EtcdClient};
-use muster_types::NodeId;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use super::learner::LearnerWatch;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::raft::Group;
@@ -29,15 +27,9 @@ const CONVERGED_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which another node checks if it leads.
 const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time that gossip must have reported a node as down before its etcd counts as lost.
-const LOST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Receiver of every member's liveness from gossip.
-pub type LivenessWatch = watch::Receiver<LivenessView>;
-
 /// Runs until `stop`; acts only while this node leads.
-pub async fn run(group: Group, liveness: LivenessWatch, stop: CancellationToken) {
-    let mut clients = EtcdClients::default();
+pub async fn run(group: Group, stop: CancellationToken) {
+    let (mut clients, mut learner) = (EtcdClients::default(), LearnerWatch::default());
     let mut states = group.watch_state();
     while stop.run_until_cancelled(sleep(CONVERGING_INTERVAL)).await.is_some() {
         let is_idle = |state: &ClusterState| is_converged(state) || !group.is_leader();
@@ -49,34 +41,35 @@ pub async fn run(group: Group, liveness: LivenessWatch, stop: CancellationToken)
         }
         let state = group.state();
         if !group.is_leader() || state.authorities().is_none() {
+            learner = LearnerWatch::default();
             continue;
         }
-        let attempt = Box::pin(reconcile(&group, &mut clients, &liveness));
+        let attempt = Box::pin(reconcile(&group, &mut clients, &mut learner));
         if let Some(Err(error)) = stop.run_until_cancelled(attempt).await {
             debug!(error, "cannot read etcd's membership");
+            learner = LearnerWatch::default();
         }
     }
 }
 
-/// Returns true if every control-plane node votes in etcd, at its planned peer URL.
+/// Returns true if every control-plane node votes in etcd.
 fn is_converged(state: &ClusterState) -> bool {
     let plan = state.etcd();
     plan.leftover_members().len() == 0
-        && plan.nodes().all(|(node, record)| {
-            matches!(record.phase, EtcdMemberPhase::Voter { .. })
-                && state.etcd_peer_url(node).as_ref() == Some(&record.peer.url)
-        })
+        && plan.nodes().all(|(_, record)| matches!(record.phase, EtcdMemberPhase::Voter { .. }))
 }
 
 async fn reconcile(
     group: &Group,
     clients: &mut EtcdClients,
-    liveness: &LivenessWatch,
+    learner: &mut LearnerWatch,
 ) -> Result<(), String> {
     let state = group.catch_up().await.map_err(|error| chain(&error))?;
     let client = clients.client(&state, clock::now()).map_err(|error| chain(&error))?;
-    let down = down_for_long(&liveness.borrow());
-    let observed = observe(&client, down).await.map_err(|error| chain(&error))?;
+    let members = observe(&client).await.map_err(|error| chain(&error))?;
+    let is_learner_stalled = learner.is_stalled(state.etcd(), &members, Instant::now());
+    let answering = group.recent_evidence().answering();
+    let observed = EtcdObservation { members, answering, is_learner_stalled };
     let Some(step) = next_step(&state, &observed) else { return Ok(()) };
     // The observation is valid only if the plan was the same before and after it. Another leader
     // may have performed and recorded steps while this one was not running.
@@ -103,27 +96,15 @@ async fn reconcile(
     Ok(())
 }
 
-fn down_for_long(liveness: &BTreeMap<NodeId, Liveness>) -> BTreeSet<NodeId> {
-    let now = Instant::now();
-    let silent = |seen: &Liveness| {
-        seen.state == LivenessState::Down
-            && seen.last_heard.is_none_or(|heard| now.duration_since(heard) > LOST_TIMEOUT)
-    };
-    liveness.iter().filter(|(_, seen)| silent(seen)).map(|(node, _)| *node).collect()
-}
-
 /// Reads etcd's member list from an up-to-date member, and probes which members answer.
-async fn observe(
-    client: &EtcdClient,
-    down: BTreeSet<NodeId>,
-) -> Result<EtcdObservation, CallError> {
+async fn observe(client: &EtcdClient) -> Result<Vec<ObservedMember>, CallError> {
     let listed = client.current_members().await?;
     let healths = client.member_clients().iter().map(async |member| {
         let answered = member.health().await.is_ok();
         answered.then(|| muster_types::etcd::url(member.endpoint()))
     });
     let answered: BTreeSet<String> = join_all(healths).await.into_iter().flatten().collect();
-    let members = listed
+    Ok(listed
         .into_iter()
         .map(|member| ObservedMember {
             member_id: member.id,
@@ -132,17 +113,16 @@ async fn observe(
             peer_urls: member.peer_urls,
             learner: member.learner,
         })
-        .collect();
-    Ok(EtcdObservation { members, down })
+        .collect())
 }
 
 /// Performs a step and returns the change to record. A step that etcd has already done succeeds.
 async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, CallError> {
     Ok(match step {
         Step::Record(change) => Some(change),
-        Step::Update { node, generation, member_id, peer_url } => {
+        Step::Update { member_id, peer_url } => {
             client.update(member_id, &peer_url).await?;
-            Some(EtcdChange::PeerUrlChanged { node, generation, peer_url })
+            None
         }
         Step::Remove { member_id, of } => {
             match client.remove(member_id).await {
@@ -160,10 +140,9 @@ async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, 
             }
             Some(EtcdChange::Promoted { node, generation, member_id })
         }
-        Step::Add { node, generation, peer } => {
-            let (added, _) = client.add_learner(&peer.url).await?;
-            let (member_id, peer_url) = (added.id, peer.url);
-            Some(EtcdChange::Added { node, generation, member_id, peer_url })
+        Step::Add { node, generation, peer_url } => {
+            let (added, _) = client.add_learner(&peer_url).await?;
+            Some(EtcdChange::Added { node, generation, member_id: added.id })
         }
     })
 }

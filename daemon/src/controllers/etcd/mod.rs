@@ -1,4 +1,6 @@
 //! Controllers of etcd, on this node and in the cluster.
 
+mod learner;
 pub mod membership;
+pub mod peers;
 pub mod unit;

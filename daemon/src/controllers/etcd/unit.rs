@@ -8,11 +8,12 @@ use std::time::{Duration, Instant, SystemTime};
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
     Authorities, Binary, Credential, Credentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster,
-    Tuning,
+    Tuning, Version,
 };
 use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
 use muster_types::etcd::{DataState, EtcdGeneration, EtcdPeer, InitialClusterState};
+use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -23,15 +24,20 @@ use crate::etcd_clients;
 use crate::raft::Group;
 use crate::restore::Restore;
 use crate::status::{PublishedUnit, StatusWriter, UnitLeaf, UnitWriter};
-use muster_state::etcd::Assignment;
+use crate::unit_orders::{UnitOrder, UnitOrderWatcher};
+use muster_state::etcd::{Assignment, EtcdMemberPhase};
 use muster_state::{ClusterState, EtcdReport, Member};
 use muster_types::error::chain;
 
-/// Interval of a check without events: certificates expire without one.
+/// Interval of a check without events: certificates expire and clocks are set without one.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
+
+/// Condition that a stopped etcd waits for, after "its etcd: ".
+const STOPPED_BY_OPERATOR: &str =
+    "an operator has stopped it; `musterctl service start etcd -n NODE` starts it";
 
 /// The last spec that was submitted, and when.
 type LastSpec = Option<(EtcdSpec, Instant)>;
@@ -51,6 +57,8 @@ pub struct EtcdUnitController {
     pub restore: Option<Restore>,
     /// Publishes the unit.
     pub unit: UnitWriter,
+    /// Operators' orders about the unit.
+    pub orders: UnitOrderWatcher,
     /// Publishes the report for the etcd plan.
     pub status: StatusWriter,
 }
@@ -80,15 +88,25 @@ impl EtcdUnitController {
         let mut states = self.group.watch_state();
         let mut unit = self.handle.status();
         let (mut leaves, mut last_spec) = (None, None);
+        let mut restarts = self.orders.get().restarts;
         loop {
+            let order = self.orders.get();
             let state = Arc::clone(&states.borrow_and_update());
             let assignment = state.etcd().assignment(&self.group.me());
             // Before the unit follows: it must not count as ready for a former assignment.
             if let Some(blocked) = blocked(&assignment, None) {
                 self.publish(unit.borrow().clone(), Some(blocked), leaves.as_ref());
             }
-            let problem = match self.reconcile(&state, &mut leaves, &mut last_spec).await {
-                Ok(()) => None,
+            let reconciled = if order.is_stopped {
+                last_spec = None;
+                self.handle.stop().await.map_err(|error| chain(&error))
+            } else {
+                let reconciled = self.reconcile(&state, &mut leaves, &mut last_spec).await;
+                self.restart(&mut restarts, order).await;
+                reconciled
+            };
+            let problem = match reconciled {
+                Ok(()) => order.is_stopped.then(|| STOPPED_BY_OPERATOR.to_owned()),
                 Err(problem) => {
                     warn!(reason = problem, "etcd does not match its assignment");
                     Some(problem)
@@ -102,8 +120,20 @@ impl EtcdUnitController {
                 () = stop.cancelled() => return,
                 changed = states.changed() => if changed.is_err() { return },
                 changed = unit.changed() => if changed.is_err() { return },
+                () = self.orders.changed() => {}
                 () = tokio::time::sleep(RESYNC_INTERVAL) => {}
             }
+        }
+    }
+
+    /// Restarts etcd if an operator has ordered it since the last time.
+    async fn restart(&self, restarts: &mut u64, order: UnitOrder) {
+        if *restarts == order.restarts {
+            return;
+        }
+        *restarts = order.restarts;
+        if let Err(error) = self.handle.restart().await {
+            warn!(error = chain(&error), "cannot restart etcd");
         }
     }
 
@@ -122,18 +152,22 @@ impl EtcdUnitController {
             return self.handle.stop().await.map_err(|error| chain(&error));
         };
         let now = clock::now();
-        if leaves.as_ref().is_none_or(|leaves| leaves.are_due(member, now)) {
+        let local = self.status.reader().get(|node| node.local_address);
+        let addresses = certified_addresses(state, member, local);
+        if leaves.as_ref().is_none_or(|leaves| leaves.are_due(member, &addresses, now)) {
             let Some(authorities) = state.authorities() else { return Ok(()) };
-            *leaves = Some(Leaves::issue(&authorities.etcd, member, now)?);
+            *leaves = Some(Leaves::issue(&authorities.etcd, member, addresses, now)?);
             info!("issued etcd's certificates");
         }
         let (Some(leaves), Some(authorities)) = (leaves.as_ref(), state.authorities()) else {
             return Ok(());
         };
-        let address = member.addresses.first().ok_or("this node has no address")?.ip();
+        let registered = || member.addresses.first().map(SocketAddr::ip);
+        let address = local.or_else(registered).ok_or("this node has no address")?;
         let token = state.birth().map(|birth| birth.cluster_id.to_string()).unwrap_or_default();
         let spec = EtcdSpec {
             binary: self.binary.clone(),
+            agreed_version: agreed_version(state),
             generation: desired.generation,
             name: member.name.clone(),
             initial: InitialCluster { state: desired.state, token, members: desired.members },
@@ -160,17 +194,18 @@ impl EtcdUnitController {
 
     fn publish_report(&self, state: &ClusterState, status: &EtcdStatus) {
         let Some(record) = state.etcd().node(&self.group.me()) else { return };
+        let generation = record.generation;
+        // A restart of this node makes neither the data absent nor the version another one.
+        let reported = state.member(&self.group.me()).and_then(|member| member.etcd.as_ref());
+        let reported = reported.filter(|reported| reported.generation == generation);
         // The unit reports the generation of its spec, which may differ from the plan's.
-        let data = if status.generation == Some(record.generation) {
-            status.data
-        } else {
-            last_reported_data(state, &self.group, record.generation)
-        };
-        self.status.set_etcd_report(EtcdReport {
-            generation: record.generation,
-            data,
-            version: self.binary.version.to_string(),
-        });
+        let current = Some(status).filter(|status| status.generation == Some(generation));
+        let last_data = || reported.map_or(DataState::Absent, |reported| reported.data);
+        let data = current.map_or_else(last_data, |status| status.data);
+        let version = current.and_then(|status| status.version).map(String::from);
+        let version = version.or_else(|| reported.map(|reported| reported.version.clone()));
+        let version = version.unwrap_or_else(|| self.binary.version.to_string());
+        self.status.set_etcd_report(EtcdReport { generation, data, version });
     }
 
     fn publish(&self, status: EtcdStatus, blocked: Option<String>, leaves: Option<&Leaves>) {
@@ -186,21 +221,23 @@ fn blocked(assignment: &Assignment, problem: Option<String>) -> Option<String> {
     }
     match assignment {
         Assignment::Nothing => Some("its assignment in the etcd plan".to_owned()),
-        Assignment::Wait { reason, .. } => Some((*reason).to_owned()),
+        Assignment::Wait { reason, .. } => Some(reason.clone()),
         Assignment::Run { .. } => None,
     }
 }
 
-/// Returns the data state that this node last reported: a restart does not make the data absent.
-fn last_reported_data(
-    state: &ClusterState,
-    group: &Group,
-    generation: EtcdGeneration,
-) -> DataState {
-    let reported = state.member(&group.me()).and_then(|member| member.etcd.as_ref());
-    reported
-        .filter(|reported| reported.generation == generation)
-        .map_or(DataState::Absent, |reported| reported.data)
+/// Returns the oldest version among etcd's members, without learners. `None` until all have run.
+fn agreed_version(state: &ClusterState) -> Option<Version> {
+    let is_learner =
+        |phase| matches!(phase, EtcdMemberPhase::Waiting | EtcdMemberPhase::Learner { .. });
+    let members = state.etcd().nodes().filter(|(_, node_plan)| !is_learner(node_plan.phase));
+    let versions = members.map(|(node, node_plan)| {
+        let report = state.member(node)?.etcd.as_ref()?;
+        let has_run =
+            report.generation == node_plan.generation && report.data == DataState::Present;
+        has_run.then(|| report.version.parse().ok()).flatten()
+    });
+    versions.collect::<Option<Vec<Version>>>()?.into_iter().min()
 }
 
 /// Returns the desired state. `None` if the plan assigns nothing to run.
@@ -217,10 +254,29 @@ fn desired(state: &ClusterState, member: &Member) -> Option<DesiredMember> {
     Some(DesiredMember { generation, state, members, known_to_cluster })
 }
 
+/// Returns the addresses in the certificates of a node's etcd: the host of its peer URL, by which the
+/// other members know it, the one that it listens at and dials from, and those that the node announces.
+fn certified_addresses(
+    state: &ClusterState,
+    member: &Member,
+    local: Option<IpAddr>,
+) -> Vec<IpAddr> {
+    let host = state.etcd().node(&member.id).and_then(|node_plan| node_plan.peer.host());
+    let own = host.map(|host| host.ip()).into_iter().chain(local).chain(ips(member));
+    let mut addresses: Vec<IpAddr> = Vec::new();
+    for ip in own {
+        if !addresses.contains(&ip) && addresses.len() < MAX_ADDRESSES {
+            addresses.push(ip);
+        }
+    }
+    addresses
+}
+
 impl Leaves {
     fn issue(
         authority: &muster_pki::authority::Authority,
         member: &Member,
+        addresses: Vec<IpAddr>,
         now: SystemTime,
     ) -> Result<Self, String> {
         let issue = |profile: &Profile| {
@@ -228,7 +284,7 @@ impl Leaves {
             let leaf = leaf::issue(authority, profile, &key.public(), now);
             leaf.map(|leaf| (leaf, key)).map_err(|error| chain(&error))
         };
-        let (name, addresses) = (member.name.clone(), ips(member));
+        let name = member.name.clone();
         let common_name = etcd_clients::common_name(&member.id.short());
         Ok(Self {
             server: issue(&Profile::EtcdServer {
@@ -252,13 +308,12 @@ impl Leaves {
         leaves.into_iter().flatten().collect()
     }
 
-    /// Returns true if half of a certificate's lifetime is over, or the member's names have
-    /// changed.
-    fn are_due(&self, member: &Member, now: SystemTime) -> bool {
+    /// Returns true if a certificate must be replaced, or the member's names have changed.
+    fn are_due(&self, member: &Member, addresses: &[IpAddr], now: SystemTime) -> bool {
         let leaves = [&self.server, &self.peer, &self.client];
         self.name != member.name
-            || self.addresses != ips(member)
-            || leaves.iter().any(|(leaf, _)| leaf.renew_at() <= now)
+            || self.addresses != addresses
+            || leaves.iter().any(|(leaf, _)| leaf.is_due(now))
     }
 
     fn credentials(&self, authority: muster_pki::CertificateDer<'static>) -> Credentials {

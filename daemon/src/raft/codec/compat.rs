@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use muster_compat::{check, with_new_fields_msgpack};
 use muster_state::{Command, TimestampedCommand};
-use muster_types::{NodeId, UnixMillis};
+use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
@@ -62,7 +62,9 @@ fn requests_are_read_as_they_were_written() {
         last_membership: StoredMembership::new(Some(last), membership),
         snapshot_id: "9-abc".to_owned(),
     };
-    guarded("snapshot-header", &SnapshotHeader { vote: Vote::new(4, node(2)), meta });
+    let feature_level = FeatureLevel::FIRST;
+    let header = SnapshotHeader { vote: Vote::new(4, node(2)), meta, feature_level };
+    guarded("snapshot-header", &header);
 }
 
 #[test]

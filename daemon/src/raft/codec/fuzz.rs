@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_fuzz::{Verdict, refused, target};
-use muster_types::NodeId;
+use muster_types::{FeatureLevel, NodeId};
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
@@ -57,7 +57,7 @@ fn raft_message() {
     let seeds = [
         kind(0, encode(&append)),
         kind(1, encode(&VoteRequest::new(vote, Some(last)))),
-        kind(2, encode(&SnapshotHeader { vote, meta })),
+        kind(2, encode(&SnapshotHeader { vote, meta, feature_level: FeatureLevel::FIRST })),
         kind(3, encode(&taken)),
         kind(4, encode(&Answer::<VoteResponse<NodeId>>::Ok(VoteResponse::new(vote, None, true)))),
         kind(5, encode(&installed)),

@@ -7,7 +7,7 @@ mod compat;
 #[cfg(test)]
 mod fuzz;
 
-use muster_types::NodeId;
+use muster_types::{FeatureLevel, NodeId};
 use openraft::{EmptyNode, SnapshotMeta, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,8 @@ pub use muster_state::codec::encode;
 pub(crate) struct SnapshotHeader {
     pub(crate) vote: Vote<NodeId>,
     pub(crate) meta: SnapshotMeta<NodeId, EmptyNode>,
+    /// Feature level of the state.
+    pub(crate) feature_level: FeatureLevel,
 }
 
 /// Decodes a member's message; a malformed one is an invalid argument.

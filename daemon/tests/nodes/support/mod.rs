@@ -15,7 +15,7 @@ use muster_pki::token::Token;
 use muster_state::command::{Admit, CreateToken, FoundCluster, Founder, Grant, InstallAuthorities};
 use muster_state::{Actor, ClusterState, Command, Outcome, Report};
 use muster_transport::endpoint::{Directory, Peer, Trust};
-use muster_types::{ClusterId, ConfigVersion, NodeId, NodeName, Role};
+use muster_types::{ClusterId, ConfigVersion, FeatureLevel, NodeId, NodeName, Role};
 use musterd::controllers::founding::generate_authorities;
 use musterd::raft::Group;
 
@@ -30,12 +30,15 @@ pub(crate) struct LabOptions {
     pub(crate) snapshot_every: u64,
     /// True if every node runs the voters controller.
     pub(crate) voters: bool,
+    /// Token and id of the cluster; a new token if `None`.
+    pub(crate) identity: Option<(Token, ClusterId)>,
 }
 
 impl Default for LabOptions {
     fn default() -> Self {
         let snapshot_every = musterd::raft::timing::SNAPSHOT_EVERY;
-        Self { founders: 3, spares: 0, workers: 0, snapshot_every, voters: true }
+        let (founders, identity) = (3, None);
+        Self { founders, spares: 0, workers: 0, snapshot_every, voters: true, identity }
     }
 }
 
@@ -53,9 +56,10 @@ impl Lab {
     /// Starts the founders with Raft and the other nodes with an endpoint only.
     pub(crate) async fn start(options: LabOptions) -> Self {
         log();
-        let LabOptions { founders, spares, workers, snapshot_every, voters } = options;
+        let LabOptions { founders, spares, workers, snapshot_every, voters, identity } = options;
         let dir = tempfile::tempdir().unwrap();
-        let (token, cluster) = (Token::generate(), ClusterId::from_bytes([7; 32]));
+        let new = || (Token::generate(), ClusterId::from_bytes([7; 32]));
+        let (token, cluster) = identity.unwrap_or_else(new);
         let total = founders + spares + workers;
         let block = Block::free(total);
         let mut cables = BTreeMap::new();
@@ -215,7 +219,8 @@ impl Lab {
     }
 
     pub(crate) fn install(&self) -> Command {
-        let authorities = generate_authorities("demo", &self.cluster);
+        let now = musterd::clock::now();
+        let authorities = generate_authorities("demo", &self.cluster, now);
         Command::InstallAuthorities(Box::new(InstallAuthorities { authorities, by: self.id(0) }))
     }
 
@@ -228,6 +233,7 @@ impl Lab {
             role: plan.role,
             addresses: vec![plan.address],
             version: "0.1.0".to_owned(),
+            feature_level: FeatureLevel::FIRST,
             token: self.token.id().clone(),
             verified_by: self.id(0),
         });
@@ -260,8 +266,11 @@ impl Lab {
             node: self.id(0),
             addresses: vec![plan.address],
             version: format!("{number:x<60}"),
+            feature_level: Some(FeatureLevel::FIRST),
             config_version: ConfigVersion::FIRST,
             etcd: None,
+            checkpoint: None,
+            releases: BTreeSet::new(),
         })
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_init::logs::{Log, LogConfig};
 use muster_kit::{bounded, until};
 use muster_pki::identity::Identity;
 use muster_pki::token::Token;
@@ -14,11 +15,15 @@ use muster_transport::endpoint::{self, Bind, Endpoint, NodeChannel, Trust};
 use muster_transport::hello;
 use muster_types::wire::MAX_MESSAGE;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
-use musterd::api::hello::HelloService;
+use musterd::api::hello::{HelloService, JoinLimiter};
+use musterd::api::instances::Instances;
 use musterd::api::node::NodeService;
+use musterd::api::node_calls::NodeCalls;
 use musterd::api::node_status::NodeStatusProvider;
 use musterd::controllers::voters;
+use musterd::disruptions::Disruptions;
 use musterd::raft::{self, Group, StartError};
+use musterd::releases::Releases;
 use musterd::status::StatusWriter;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
@@ -77,21 +82,6 @@ impl Node {
             .enable_all()
             .build()
             .unwrap();
-        let node_status = Arc::new(NodeStatusProvider {
-            name: self.plan.name.clone(),
-            role: self.plan.role,
-            status: self.status.reader(),
-            trust: self.trust.subscribe(),
-        });
-        let (rejections, _) = mpsc::channel(64);
-        let hello_service = Arc::new(HelloService {
-            node_status: Arc::clone(&node_status),
-            token: self.plan.token.clone(),
-            formation: None,
-            trust: self.trust.subscribe(),
-            birth_fields: BTreeMap::new(),
-            rejections,
-        });
         let entered = runtime.enter();
         let (endpoint, listener) = Endpoint::bind(Bind {
             address: self.plan.address,
@@ -99,7 +89,31 @@ impl Node {
             trust: self.trust.subscribe(),
         })
         .unwrap();
-        let node = NodeServer::new(NodeService::new(node_status))
+        let node_status = NodeStatusProvider {
+            name: self.plan.name.clone(),
+            role: self.plan.role,
+            status: self.status.reader(),
+            trust: self.trust.subscribe(),
+            endpoint: endpoint.clone(),
+            instances: Instances::default(),
+        };
+        // No test reads it, so no file is opened.
+        let log = Log::new(LogConfig::new("musterd.log".into()));
+        let releases = Releases::new(Path::new("unused"));
+        let (disruptions, _) = Disruptions::new(Path::new("unused"), releases.clone());
+        let node_calls = Arc::new(NodeCalls::new(node_status, log, disruptions, releases));
+        let (rejections, _) = mpsc::channel(64);
+        let hello_service = Arc::new(HelloService {
+            node_status: Arc::clone(&node_calls.status),
+            status: self.status.clone(),
+            token: self.plan.token.clone(),
+            formation: None,
+            trust: self.trust.subscribe(),
+            birth_fields: BTreeMap::new(),
+            rejections,
+            joins: JoinLimiter::default(),
+        });
+        let node = NodeServer::new(NodeService::new(node_calls))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         let hello = hello::Server::new(Arc::clone(&hello_service) as Arc<dyn hello::HelloHandler>)
@@ -138,7 +152,7 @@ impl Node {
         let group = self.group();
         let running = self.running.as_mut().expect("the node runs");
         let (runtime, stop) = (running.runtime.handle().clone(), running.stop.clone());
-        running.tasks.spawn_on(voters::run(group, |_| true, stop), &runtime);
+        running.tasks.spawn_on(voters::run(group, stop), &runtime);
     }
 
     /// Directory of its Raft store.

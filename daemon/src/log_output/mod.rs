@@ -1,6 +1,6 @@
-//! Standard error of `musterd`: log lines and the last error. A thread of its own writes them, so
-//! that a reader that does not read, a closed pipe or a full disk never stops the node. Lines that
-//! cannot be written are dropped and counted.
+//! Outputs of the log of `musterd` and of its last error: standard error, and a log in the state directory
+//! that operators read. Each has a thread of its own, so that a reader that does not read, a closed pipe or
+//! a full disk never stops the node. Lines that cannot be written are dropped and counted.
 
 mod queue;
 
@@ -10,19 +10,21 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, ThreadId};
 use std::time::{Duration, Instant};
 
+use muster_init::logs::Log;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tracing_subscriber::fmt::MakeWriter;
 
 use queue::Queue;
 
-/// Time limit of [`Stderr::flush`]. A reader on a busy machine needs a moment; one that does not
+/// Time limit of [`LogOutput::flush`]. A reader on a busy machine needs a moment; one that does not
 /// read must not delay the exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Handle to standard error. Cloneable. Writing never blocks and never fails.
-#[derive(Debug, Clone)]
-pub struct Stderr(Arc<Shared>);
+/// Handle to one output. Cloneable. Writing never blocks and never fails. Until the output is started, lines
+/// are queued.
+#[derive(Debug, Clone, Default)]
+pub struct LogOutput(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -41,19 +43,48 @@ struct State {
     writer: Option<ThreadId>,
 }
 
-impl Stderr {
-    /// Starts the thread that writes to this process's standard error.
-    pub fn start() -> io::Result<Self> {
+impl LogOutput {
+    /// Starts the output to this process's standard error.
+    pub fn stderr() -> io::Result<Self> {
         Self::start_with(io::stderr())
     }
 
     fn start_with(file: impl AsFd + Send + 'static) -> io::Result<Self> {
-        let stderr = Self(Arc::default());
-        let writer = stderr.clone();
-        let thread =
-            Builder::new().name("stderr".to_owned()).spawn(move || writer.run(file.as_fd()))?;
-        stderr.lock().writer = Some(thread.thread().id());
-        Ok(stderr)
+        let output = Self::default();
+        // After a line that was written in part, the next one begins on a line of its own.
+        let mut is_torn = false;
+        output.start("stderr", move |line| {
+            let written = if is_torn {
+                write(file.as_fd(), &[b"\n", line].concat())
+            } else {
+                write(file.as_fd(), line)
+            };
+            is_torn = match written {
+                Ok(()) => false,
+                Err(Unwritten { is_torn: torn }) => is_torn || torn,
+            };
+            written.is_ok()
+        })?;
+        Ok(output)
+    }
+
+    /// Starts the output to a log. Lines that were queued before are written too.
+    pub fn start_log(&self, log: &Log) -> io::Result<()> {
+        let mut writer = log.writer()?;
+        self.start("log", move |line| writer.write(line).is_ok())
+    }
+
+    /// Starts the thread that writes the lines, in order. `write` returns false for a line that it has
+    /// dropped.
+    fn start(
+        &self,
+        name: &str,
+        write: impl FnMut(&[u8]) -> bool + Send + 'static,
+    ) -> io::Result<()> {
+        let writer = self.clone();
+        let thread = Builder::new().name(name.to_owned()).spawn(move || writer.run(write))?;
+        self.lock().writer = Some(thread.thread().id());
+        Ok(())
     }
 
     /// Queues a line for an operator, even if the queue is full.
@@ -64,6 +95,9 @@ impl Stderr {
 
     /// Waits until everything is written, but only for a moment.
     pub fn flush(&self) {
+        if self.lock().writer.is_none() {
+            return;
+        }
         let has_more = |state: &mut State| state.is_writing || !state.queue.is_empty();
         let waited = self.0.drained.wait_timeout_while(self.lock(), FLUSH_TIMEOUT, has_more);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
@@ -75,21 +109,10 @@ impl Stderr {
     }
 
     /// Writes the queued lines for as long as the process runs.
-    fn run(&self, file: BorrowedFd<'_>) {
-        // After a line that was written in part, the next one begins on a line of its own.
-        let mut is_torn = false;
+    fn run(&self, mut write: impl FnMut(&[u8]) -> bool) {
         loop {
             let line = self.next();
-            let written = if is_torn {
-                write(file, &[b"\n", &line[..]].concat())
-            } else {
-                write(file, &line)
-            };
-            is_torn = match written {
-                Ok(()) => false,
-                Err(Unwritten { is_torn: torn }) => is_torn || torn,
-            };
-            self.on_written(written.is_ok());
+            self.on_written(write(&line));
         }
     }
 
@@ -114,7 +137,7 @@ impl Stderr {
         };
         drop(state);
         if let Some(lines) = dropped {
-            tracing::warn!(lines, "log lines dropped: standard error was not read or not writable");
+            tracing::warn!(lines, "log lines dropped: an output was not read or not writable");
         }
         let mut state = self.lock();
         state.is_writing = false;
@@ -149,7 +172,7 @@ fn write(file: BorrowedFd<'_>, bytes: &[u8]) -> Result<(), Unwritten> {
 
 /// Queues one line per call, as `tracing_subscriber` writes an event in one piece.
 #[derive(Debug)]
-pub struct LineWriter<'a>(&'a Stderr);
+pub struct LineWriter<'a>(&'a LogOutput);
 
 impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -170,7 +193,7 @@ impl Write for LineWriter<'_> {
     }
 }
 
-impl<'a> MakeWriter<'a> for Stderr {
+impl<'a> MakeWriter<'a> for LogOutput {
     type Writer = LineWriter<'a>;
 
     fn make_writer(&'a self) -> LineWriter<'a> {

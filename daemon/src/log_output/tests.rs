@@ -6,9 +6,9 @@ use tracing::subscriber::with_default;
 
 use super::*;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_mins(1);
 
-fn log(stderr: &Stderr) -> impl tracing::Subscriber + Send + Sync + 'static {
+fn log(stderr: &LogOutput) -> impl tracing::Subscriber + Send + Sync + 'static {
     tracing_subscriber::fmt().with_writer(stderr.clone()).with_ansi(false).finish()
 }
 
@@ -16,7 +16,7 @@ fn log(stderr: &Stderr) -> impl tracing::Subscriber + Send + Sync + 'static {
 #[test]
 fn a_reader_that_does_not_read_stops_nothing_and_gets_the_count_later() {
     let (mut reader, writer) = pipe().unwrap();
-    let stderr = Stderr::start_with(writer).unwrap();
+    let stderr = LogOutput::start_with(writer).unwrap();
     let started = Instant::now();
     let line = "x".repeat(1000);
     with_default(log(&stderr), || {
@@ -52,7 +52,7 @@ fn a_reader_that_does_not_read_stops_nothing_and_gets_the_count_later() {
 /// The same cut in pieces: what the thread does after each line.
 #[test]
 fn the_number_of_dropped_lines_is_reported_once_a_line_is_written() {
-    let stderr = Stderr(Arc::default());
+    let stderr = LogOutput::default();
     with_default(log(&stderr), || {
         tracing::info!("first");
         stderr.next();
@@ -72,7 +72,7 @@ fn a_full_disk_and_a_closed_reader_are_survived() {
     drop(reader);
     let full = File::options().write(true).open("/dev/full").unwrap();
     for file in [full.into(), std::os::fd::OwnedFd::from(closed)] {
-        let stderr = Stderr::start_with(file).unwrap();
+        let stderr = LogOutput::start_with(file).unwrap();
         with_default(log(&stderr), || tracing::info!("lost"));
         stderr.print("musterd: lost too");
         stderr.flush();
@@ -85,11 +85,26 @@ fn a_full_disk_and_a_closed_reader_are_survived() {
 fn a_pipe_that_does_not_block_is_waited_for() {
     let (mut reader, writer) = pipe().unwrap();
     rustix::io::ioctl_fionbio(&writer, true).unwrap();
-    let stderr = Stderr::start_with(writer).unwrap();
+    let stderr = LogOutput::start_with(writer).unwrap();
     let long = "x".repeat(1 << 18);
     stderr.print(&long);
     stderr.print("next");
     let mut text = vec![0; long.len() + 6];
     reader.read_exact(&mut text).unwrap();
     assert!(text.ends_with(b"x\nnext\n"));
+}
+
+/// The lines of a start are logged before the state directory is open.
+#[test]
+fn a_log_in_the_state_directory_begins_with_the_lines_before_it_was_open() {
+    let directory = tempfile::tempdir().unwrap();
+    let output = LogOutput::default();
+    with_default(log(&output), || tracing::info!("starting"));
+    output.flush();
+    let path = directory.path().join("musterd.log");
+    output.start_log(&Log::new(muster_init::logs::LogConfig::new(path.clone()))).unwrap();
+    output.print("musterd: the last error");
+    output.flush();
+    let text = std::fs::read_to_string(path).unwrap();
+    assert!(text.contains("starting") && text.ends_with("\nmusterd: the last error\n"), "{text}");
 }

@@ -1,0 +1,79 @@
+//! This member's side of a greeting with a node that is no member of its cluster.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use muster_formation::{Candidate, CandidateState};
+use muster_messages::hello::{self, GreetRequest};
+use muster_pki::token::{TokenId, Verifier};
+use muster_transport::endpoint::Endpoint;
+use muster_types::PublicKey;
+use tracing::{debug, warn};
+
+use super::{HelloService, HelloStage};
+use crate::{clock, convert};
+use muster_state::TokenStatus;
+
+impl HelloService {
+    /// Addresses of the members that this node knows.
+    pub fn member_addresses(&self) -> BTreeSet<SocketAddr> {
+        let trust = self.trust.borrow();
+        trust.directory.values().flat_map(|peer| &peer.addresses).copied().collect()
+    }
+
+    /// Greets the node at an address, which must hold the founding token. Returns true if it is a
+    /// member of this cluster.
+    pub async fn greet_stranger(&self, endpoint: &Endpoint, address: SocketAddr) -> bool {
+        let Some((token, verifier)) = self.founding_token() else { return false };
+        let session = match endpoint.dial_hello(address).await {
+            Ok(session) => session,
+            Err(error) => {
+                debug!(%address, %error, "cannot dial a neighbour");
+                return false;
+            }
+        };
+        if self.trust.borrow().directory.contains_key(&session.node_id()) {
+            return true;
+        }
+        if let Err(error) = session.prove_with(&token, &verifier).await {
+            debug!(%address, %error, "a neighbour does not hold the founding token");
+            return false;
+        }
+        let peers = convert::control_plane_hints(&self.trust.borrow());
+        let request = GreetRequest { candidate: Some(self.member_candidate()), peers };
+        if let Ok(reply) = session.client().greet(request).await {
+            self.check_cluster(session.peer(), address, reply.into_inner().candidate);
+        }
+        false
+    }
+
+    /// Reports a node that has proved this cluster's token and belongs to another cluster.
+    pub(super) fn check_cluster(
+        &self,
+        key: PublicKey,
+        address: SocketAddr,
+        candidate: Option<hello::Candidate>,
+    ) {
+        let own = self.status().get(|node| node.cluster);
+        let Ok(Candidate { name, state: CandidateState::Member(cluster), .. }) =
+            Candidate::from_wire(key, candidate)
+        else {
+            return;
+        };
+        if own.is_some_and(|own| own != cluster)
+            && self.status.meet_cluster(cluster, name.clone(), address)
+        {
+            warn!(%cluster, node = %name, %address, "another cluster was founded with this token");
+        }
+    }
+
+    /// The founding token, while this cluster accepts it.
+    fn founding_token(&self) -> Option<(TokenId, Verifier)> {
+        let HelloStage::ControlPlane(_, state) = self.stage() else { return None };
+        let now = clock::cluster_now(&state);
+        let is_usable =
+            |token: &muster_state::Token| token.founding && token.status(now) == TokenStatus::Valid;
+        let (id, token) = state.tokens().find(|(_, token)| is_usable(token))?;
+        Some((id.clone(), token.verifier.clone()))
+    }
+}

@@ -1,0 +1,47 @@
+//! Calls of other members about the releases that this node has.
+
+use std::sync::Arc;
+
+use muster_init::releases::StoredRelease;
+use muster_messages::node::{
+    DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
+};
+use muster_release::Digest;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::releases::Releases;
+
+/// Chunks that one request may name.
+const MAX_WANTED: usize = 64;
+
+fn find(releases: &Releases, digest: &[u8]) -> Result<Arc<StoredRelease>, Status> {
+    let digest = Digest::from_slice(digest);
+    let digest = digest.ok_or_else(|| Status::invalid_argument("a release has 32 bytes"))?;
+    releases.store().get(&digest).ok_or_else(|| Status::not_found("this node does not have it"))
+}
+
+pub(super) fn describe(
+    releases: &Releases,
+    request: &DescribeReleaseRequest,
+) -> Result<DescribeReleaseReply, Status> {
+    let release = find(releases, &request.release)?;
+    let head = if request.with_head { release.signed().to_head() } else { Vec::new() };
+    Ok(DescribeReleaseReply { head, held: release.held().to_bytes() })
+}
+
+pub(super) async fn fetch(
+    releases: &Releases,
+    request: FetchReleaseChunkRequest,
+) -> Result<FetchReleaseChunkReply, Status> {
+    let release = find(releases, &request.release)?;
+    let wanted = request.wanted.into_iter().take(MAX_WANTED);
+    let wanted = wanted.filter_map(|number| usize::try_from(number).ok());
+    let chosen = releases.choose(&release, wanted, Instant::now().into_std());
+    let Some(chosen) = chosen else { return Ok(FetchReleaseChunkReply::default()) };
+    let read = tokio::task::spawn_blocking(move || release.read(chosen)).await;
+    let body = read.map_err(|error| Status::internal(error.to_string()))?;
+    // The disk has damaged the chunk. The caller gets it elsewhere.
+    let body = body.map_err(|error| Status::data_loss(muster_types::error::chain(&error)))?;
+    Ok(FetchReleaseChunkReply { number: u32::try_from(chosen).unwrap_or(u32::MAX), body })
+}

@@ -1,0 +1,137 @@
+//! Operators' calls about this node, which it answers itself, whatever its role. They come from the
+//! operator API of this node, or from another one over the node API. The caller's role was checked
+//! before. No call runs a program.
+
+mod disruption;
+mod files;
+#[cfg(test)]
+mod fuzz;
+mod kernel_log;
+mod logs;
+mod probe;
+mod reply;
+mod units;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_init::logs::Log;
+use muster_init::units::UnitName;
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_types::error::chain;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+pub use reply::ReplyStream;
+
+use super::node_status::NodeStatusProvider;
+use crate::disruptions::Disruptions;
+use crate::releases::Releases;
+use crate::unit_orders::UnitOrders;
+use probe::ProbeLimiter;
+use reply::{blocking, streamed, unary};
+
+/// Answers the calls about this node.
+#[derive(Debug)]
+pub struct NodeCalls {
+    /// Status of this node.
+    pub status: Arc<NodeStatusProvider>,
+    /// Operators' orders about the units.
+    pub orders: UnitOrders,
+    pub disruptions: Disruptions,
+    /// Releases on this node's disk.
+    pub releases: Releases,
+    /// Logs by the name of their unit.
+    logs: Mutex<BTreeMap<&'static str, Log>>,
+    /// Permits of open streams.
+    streams: Arc<Semaphore>,
+    probes: ProbeLimiter,
+}
+
+/// Maximum number of streams that operators may have open about this node. Each may hold some hundred
+/// KiB, and keep a deleted log file on the disk.
+const MAX_STREAMS: usize = 64;
+
+impl NodeCalls {
+    /// Creates the service. `log` is the one of `musterd`.
+    pub fn new(
+        status: NodeStatusProvider,
+        log: Log,
+        disruptions: Disruptions,
+        releases: Releases,
+    ) -> Self {
+        Self {
+            status: Arc::new(status),
+            releases,
+            orders: UnitOrders::default(),
+            disruptions,
+            logs: Mutex::new(BTreeMap::from([(units::MUSTERD, log)])),
+            streams: Arc::new(Semaphore::new(MAX_STREAMS)),
+            probes: ProbeLimiter::default(),
+        }
+    }
+
+    /// Adds the log of a unit.
+    pub fn add_log(&self, unit: UnitName, log: Log) {
+        self.logs().insert(unit.as_str(), log);
+    }
+
+    /// A panic leaves the map as it is: each change is one step.
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Log>> {
+        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a permit for one more stream.
+    fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(format!(
+                "operators have {MAX_STREAMS} open streams about this node; close one"
+            ))
+        })
+    }
+
+    /// Answers a call: the bare name of its method, and the encoded request. The replies are encoded
+    /// too, and produced only as fast as they are read.
+    pub async fn call(
+        self: &Arc<Self>,
+        method: &str,
+        request: &[u8],
+    ) -> Result<ReplyStream, Status> {
+        let known = OperatorMethod::ALL.iter().find(|call| call.as_str() == method);
+        match known {
+            Some(OperatorMethod::NodeStatus) => {
+                unary(request, async |request| Ok(self.status.answer(request).await)).await
+            }
+            Some(OperatorMethod::ListUnits) => {
+                unary(request, async |request| Ok(self.list_units(request))).await
+            }
+            Some(OperatorMethod::ControlUnit) => {
+                unary(request, async |request| self.control_unit(request).await).await
+            }
+            Some(OperatorMethod::DescribeMachine) => unary(request, describe_machine).await,
+            Some(OperatorMethod::ListFiles) => unary(request, files::list_files).await,
+            Some(OperatorMethod::ReadFile) => {
+                streamed(request, async |request| self.read_file(request).await).await
+            }
+            Some(OperatorMethod::Probe) => {
+                streamed(request, async |request| self.probes.run(request).await).await
+            }
+            Some(OperatorMethod::KernelLog) => {
+                streamed(request, async |request| self.read_kernel_log(&request)).await
+            }
+            Some(OperatorMethod::Logs) => {
+                streamed(request, async |request| self.read_log(&request).await).await
+            }
+            _ => Err(Status::unimplemented(format!(
+                "this node's musterd does not answer {method}; it may be older than the one that asks"
+            ))),
+        }
+    }
+}
+
+async fn describe_machine(
+    request: wire::DescribeMachineRequest,
+) -> Result<wire::DescribeMachineReply, Status> {
+    let described = blocking(move || muster_machine::describe(&request)).await?;
+    described.map_err(|error| Status::failed_precondition(chain(&error)))
+}

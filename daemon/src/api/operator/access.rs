@@ -1,0 +1,271 @@
+//! Access to the operator API. Every call is checked before it begins. The reply of a call with a stream is
+//! checked for as long as it is open: it ends when the caller may not make the call any more. So an
+//! operator that is removed, reduced or limited, or whose access expires, reads nothing further, through
+//! the relay of a worker too.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body as HttpBody, Frame};
+use muster_messages::OperatorMethod;
+use muster_state::permissions::AuthorizationError;
+use muster_state::{Operator, OperatorOrigin};
+use muster_types::wire::NODE_METADATA;
+use muster_types::{OperatorKey, UnixMillis};
+use tokio::time::sleep;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::server::NamedService;
+
+use crate::api::denials::{Denial, Denials};
+use crate::api::listen::OperatorPeer;
+use crate::clock::cluster_now;
+use crate::raft::Group;
+
+/// Time after which an open stream is checked again if its caller's access does not expire.
+const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
+
+/// A call with its author and the node that it is about.
+#[derive(Debug, Clone)]
+struct GuardedCall {
+    origin: OperatorOrigin,
+    method: OperatorMethod,
+    is_stream: bool,
+    /// A name or a node id; `None` for this node.
+    node: Option<String>,
+}
+
+/// Rejects a call that another node has forwarded to this one, if its author may not make it.
+pub fn check_forwarded(group: &Group, key: &OperatorKey, method: &str) -> Result<(), Status> {
+    match OperatorMethod::ALL.iter().copied().find(|call| call.as_str() == method) {
+        Some(method) => check(group, key, method, None).map(drop),
+        None => Err(Status::unimplemented("unknown call")),
+    }
+}
+
+/// Checks an operator's access to a call about a node now. Returns the time that is left of it; `None` if it
+/// does not expire.
+fn check(
+    group: &Group,
+    key: &OperatorKey,
+    method: OperatorMethod,
+    node: Option<&str>,
+) -> Result<Option<Duration>, Status> {
+    let state = group.state();
+    let now = cluster_now(&state);
+    let target = match node {
+        None => Some(group.me()),
+        Some(node) => state.find(node).ok().map(|member| member.id),
+    };
+    let operator = state.authorize(key, method, target.as_ref(), now);
+    operator.map(|operator| time_left(operator, now)).map_err(|error| denied(&error))
+}
+
+impl GuardedCall {
+    /// Reads the call from the path and the metadata of a request. A path that is no call counts as `other`;
+    /// `None` if there is none.
+    fn of<B>(
+        request: &http::Request<B>,
+        other: Option<OperatorMethod>,
+    ) -> Result<Option<Self>, Status> {
+        let peer = request
+            .extensions()
+            .get::<OperatorPeer>()
+            .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
+        let path = request.uri().path();
+        let method = OperatorMethod::ALL.iter().copied().find(|call| call.path() == path);
+        let node = match request.headers().get(NODE_METADATA).map(|value| value.to_str()) {
+            None => None,
+            Some(Ok(text)) => Some(text.to_owned()),
+            Some(Err(_)) => return Err(Status::invalid_argument("muster-node is not text")),
+        };
+        let is_stream = method.is_none_or(OperatorMethod::is_stream);
+        let call = |method| Self { origin: peer.origin(), method, is_stream, node };
+        Ok(method.or(other).map(call))
+    }
+
+    /// Checks the author's access now. Returns the time that is left of it, as [`check`] does.
+    fn check(&self, group: &Group) -> Result<Option<Duration>, Status> {
+        check(group, &self.origin.key, self.method, self.node.as_deref())
+    }
+
+    /// Describes a denial of this call.
+    fn denial(&self, reason: &Status) -> Denial {
+        let method = self.method.as_str();
+        let call = match &self.node {
+            None => method.to_owned(),
+            Some(node) => format!("{method} about {node}"),
+        };
+        Denial { origin: self.origin, call: Some(call), reason: reason.message().to_owned() }
+    }
+
+    /// Waits until the author may not make the call any more. Returns the reason.
+    async fn wait_for_denial(self, group: Group) -> Status {
+        let mut changes = group.watch_state();
+        loop {
+            changes.mark_unchanged();
+            let left = match self.check(&group) {
+                Ok(left) => left.unwrap_or(RECHECK_INTERVAL),
+                Err(denial) => return denial,
+            };
+            tokio::select! {
+                outcome = changes.changed() => if outcome.is_err() {
+                    return Status::unavailable("this node's Raft has stopped");
+                },
+                () = sleep(left.min(RECHECK_INTERVAL)) => {}
+            }
+        }
+    }
+}
+
+fn time_left(operator: &Operator, now: UnixMillis) -> Option<Duration> {
+    operator.expires_at().map(|end| end.saturating_duration_since(now))
+}
+
+fn denied(error: &AuthorizationError) -> Status {
+    match error {
+        AuthorizationError::UnknownOperator { .. } | AuthorizationError::Expired { .. } => {
+            Status::unauthenticated(error.to_string())
+        }
+        AuthorizationError::RoleForbids { .. }
+        | AuthorizationError::ClusterForbidden { .. }
+        | AuthorizationError::NodeForbidden { .. } => Status::permission_denied(error.to_string()),
+    }
+}
+
+/// Guards a service of the operator port.
+#[derive(Debug, Clone)]
+pub(super) struct AccessGuard<S> {
+    service: S,
+    /// The call whose rules hold for the calls of this service. `None` for the operator API itself.
+    counts_as: Option<OperatorMethod>,
+    group: Group,
+    denials: Denials,
+}
+
+impl<S> AccessGuard<S> {
+    pub(super) fn new(service: S, group: Group, denials: Denials) -> Self {
+        Self { service, counts_as: None, group, denials }
+    }
+
+    /// Lets every operator make the calls of a service that is not the operator API.
+    pub(super) fn for_everyone(service: S, group: Group, denials: Denials) -> Self {
+        Self { counts_as: Some(OperatorMethod::Version), ..Self::new(service, group, denials) }
+    }
+}
+
+impl<S: NamedService> NamedService for AccessGuard<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<http::Request<Body>> for AccessGuard<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let checked = GuardedCall::of(&request, self.counts_as).and_then(|call| {
+            if let Some(call) = &call {
+                let checked = call.check(&self.group);
+                checked.inspect_err(|reason| self.denials.report(call.denial(reason)))?;
+            }
+            Ok(call)
+        });
+        let call = match checked {
+            Ok(call) => call,
+            Err(denial) => return Box::pin(async { Ok(denial.into_http()) }),
+        };
+        let reply = self.service.call(request);
+        let group = self.group.clone();
+        Box::pin(async move {
+            let reply = reply.await?;
+            Ok(match call.filter(|call| call.is_stream) {
+                Some(call) => reply.map(|body| {
+                    let denial = Box::pin(call.wait_for_denial(group));
+                    Body::new(GuardedBody { body, denial, has_ended: false })
+                }),
+                None => reply,
+            })
+        })
+    }
+}
+
+/// The body of a reply, which ends with a status once access to it has ended. Each of its frames holds
+/// whole messages.
+struct GuardedBody<D> {
+    body: Body,
+    denial: Pin<Box<D>>,
+    has_ended: bool,
+}
+
+impl<D: Future<Output = Status> + Send> HttpBody for GuardedBody<D> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        if let Poll::Ready(denial) = self.denial.as_mut().poll(context) {
+            self.has_ended = true;
+            let mut trailers = http::HeaderMap::new();
+            let written = denial.add_header(&mut trailers);
+            return Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))));
+        }
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::future::poll_fn;
+    use tonic::Code;
+
+    use super::*;
+
+    async fn next(body: &mut (impl HttpBody<Data = Bytes, Error = Status> + Unpin)) -> String {
+        match poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
+            None => "the end".to_owned(),
+            Some(Err(error)) => error.to_string(),
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => String::from_utf8(data.to_vec()).unwrap(),
+                Err(frame) => {
+                    let trailers = frame.into_trailers().unwrap();
+                    Status::from_header_map(&trailers).unwrap().code().to_string()
+                }
+            },
+        }
+    }
+
+    fn piece() -> Body {
+        Body::new("piece".to_owned())
+    }
+
+    #[tokio::test]
+    async fn a_reply_ends_with_the_reason_once_its_reader_may_not_have_it() {
+        let mut open = GuardedBody { body: piece(), denial: Box::pin(pending()), has_ended: false };
+        assert_eq!([next(&mut open).await, next(&mut open).await], ["piece", "the end"]);
+        // The next piece is ready, and is not sent.
+        let denial = Box::pin(ready(Status::unauthenticated("removed")));
+        let mut ended = GuardedBody { body: piece(), denial, has_ended: false };
+        let code = Code::Unauthenticated.to_string();
+        assert_eq!([next(&mut ended).await, next(&mut ended).await], [code, "the end".to_owned()]);
+    }
+}

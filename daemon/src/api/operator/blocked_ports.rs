@@ -1,0 +1,107 @@
+//! Paths between control-plane nodes on which one port is blocked, found by comparing the probes of
+//! all nodes, or on which large packets are lost.
+
+use std::collections::BTreeSet;
+
+use muster_messages::operator::{NodeStatusReply, PortProbe};
+
+/// Returns a finding for each pair of nodes, port and direction that is blocked. A port that answers
+/// no node is none: its node or program is down, which other checks report.
+pub(super) fn blocked_ports(replies: &[NodeStatusReply]) -> Vec<String> {
+    let probes: Vec<(&str, &PortProbe)> = replies
+        .iter()
+        .flat_map(|reply| reply.port_probes.iter().map(|probe| (reply.name.as_str(), probe)))
+        .collect();
+    let port = |probe: &PortProbe| (probe.node.clone(), probe.port, probe.udp);
+    let answered = probes.iter().filter(|(_, probe)| probe.answered);
+    let open: BTreeSet<_> = answered.map(|(_, probe)| port(probe)).collect();
+    let is_up = |node: &str| replies.iter().any(|reply| reply.name == node);
+    let is_open =
+        |probe: &PortProbe| open.contains(&port(probe)) || (probe.udp && is_up(&probe.node));
+    let blocked = probes.iter().filter(|(_, probe)| !probe.answered && is_open(probe));
+    let findings: BTreeSet<_> = blocked.map(|(from, probe)| finding(from, probe)).collect();
+    findings.into_iter().collect()
+}
+
+/// Returns a finding for each pair of nodes and direction in which large packets are lost.
+pub(super) fn mtu_holes(replies: &[NodeStatusReply]) -> Vec<String> {
+    let probes = replies
+        .iter()
+        .flat_map(|reply| reply.port_probes.iter().map(|probe| (reply.name.as_str(), probe)));
+    let holes = probes.filter(|(_, probe)| probe.largest_packet > 0);
+    let finding = |(from, PortProbe { node, largest_packet, .. }): (&str, &PortProbe)| {
+        format!(
+            "large packets from {from} to {node} are lost; those of {largest_packet} bytes arrive"
+        )
+    };
+    holes.map(finding).collect()
+}
+
+/// Describes a blocked path. An exchange over UDP fails in either direction: if this node hears the
+/// other one, its own packets are lost, otherwise those of the other one.
+fn finding(from: &str, probe: &PortProbe) -> String {
+    let PortProbe { node, port, udp, heard, .. } = probe;
+    let (from, to) = if *udp && !heard { (node.as_str(), from) } else { (from, node.as_str()) };
+    format!("{from} cannot reach {to} on {} {port}", if *udp { "UDP" } else { "TCP" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tcp(node: &str, answered: bool) -> PortProbe {
+        PortProbe { node: node.to_owned(), port: 2380, answered, ..PortProbe::default() }
+    }
+
+    fn udp(node: &str, answered: bool, heard: bool) -> PortProbe {
+        PortProbe { port: 50_000, udp: true, heard, ..tcp(node, answered) }
+    }
+
+    fn found<const N: usize>(replies: [(&str, Vec<PortProbe>); N]) -> Vec<String> {
+        let reply = |(name, port_probes): (&str, _)| NodeStatusReply {
+            name: name.to_owned(),
+            port_probes,
+            ..NodeStatusReply::default()
+        };
+        blocked_ports(&replies.map(reply))
+    }
+
+    #[test]
+    fn an_mtu_hole_is_named_with_its_direction_and_the_size_that_arrives() {
+        let port_probes =
+            vec![PortProbe { largest_packet: 1400, ..tcp("b", true) }, tcp("c", true)];
+        let reply = NodeStatusReply { name: "a".to_owned(), port_probes, ..Default::default() };
+        assert_eq!(
+            mtu_holes(&[reply]),
+            ["large packets from a to b are lost; those of 1400 bytes arrive"]
+        );
+    }
+
+    #[test]
+    fn a_tcp_port_is_blocked_if_it_answers_another_node_or_its_own() {
+        assert_eq!(
+            found([
+                ("a", vec![tcp("a", true), tcp("b", false), tcp("c", false)]),
+                ("b", vec![tcp("a", true), tcp("b", true), tcp("c", false)]),
+            ]),
+            ["a cannot reach b on TCP 2380"],
+            "c is down"
+        );
+    }
+
+    #[test]
+    fn the_direction_over_udp_follows_from_who_hears_whom() {
+        let blocked = "a cannot reach b on UDP 50000";
+        let (at_a, at_b) = (udp("b", false, true), udp("a", false, false));
+        assert_eq!(found([("a", vec![at_a.clone()]), ("b", vec![at_b.clone()])]), [blocked]);
+        // The node that was asked reaches only one of the two.
+        let other = || ("c", vec![udp("a", true, true), udp("b", true, true)]);
+        assert_eq!(found([("a", vec![at_a.clone()]), other()]), [blocked]);
+        assert_eq!(found([("b", vec![at_b.clone()]), other()]), [blocked]);
+        assert_eq!(
+            found([("a", vec![udp("b", false, false)]), ("b", vec![at_b])]),
+            [blocked, "b cannot reach a on UDP 50000"]
+        );
+        assert_eq!(found([("a", vec![at_a])]), [""; 0], "b may be down");
+    }
+}

@@ -1,0 +1,233 @@
+//! Operator calls about the configuration that all nodes agree on. The state keeps its versions; here a new
+//! one is checked, and compared with the current one for each node.
+
+use std::collections::BTreeMap;
+
+use muster_config::{ClusterConfig, ConfigFiles, redact};
+use muster_messages::operator as wire;
+use muster_state::command::{ApplyConfig, ConfirmConfig};
+use muster_state::{AuditAction, ClusterState, Command, Outcome, Revision};
+use muster_types::time::whole_millis;
+use muster_types::{ConfigVersion, DurationMillis, NodeName, OperatorRole, Role, UnixMillis};
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::CallContext;
+use crate::clock::cluster_now;
+
+impl OperatorContext {
+    pub(super) async fn get_config(
+        &self,
+        caller: &CallContext,
+        request: wire::GetConfigRequest,
+    ) -> Result<wire::GetConfigReply, Status> {
+        let state = self.current().await?;
+        let revision = find(&state, ConfigVersion(request.version))?;
+        let files = if request.show_secrets {
+            self.allow_secrets(caller, &format!("config version {}", revision.version)).await?;
+            revision.files.clone()
+        } else {
+            redact(&revision.files)
+        };
+        let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
+        Ok(wire::GetConfigReply {
+            revision: Some(wire::ConfigRevision { files, ..summary(&state, &revision) }),
+        })
+    }
+
+    pub(super) async fn effective_config(
+        &self,
+        caller: &CallContext,
+        request: wire::EffectiveConfigRequest,
+    ) -> Result<wire::EffectiveConfigReply, Status> {
+        let (state, node) = (self.current().await?, self.target(caller)?);
+        let member = state.member(&node).ok_or_else(|| Status::not_found("no such member"))?;
+        let revision = find(&state, ConfigVersion::NONE)?;
+        let mut settings = parse(&revision.files)?.settings(&member.name, member.role);
+        if request.show_secrets {
+            let subject = format!("config version {} of {}", revision.version, member.name);
+            self.allow_secrets(caller, &subject).await?;
+        } else {
+            settings = settings.redacted();
+        }
+        let values = settings.values().into_iter();
+        Ok(wire::EffectiveConfigReply {
+            node: member.name.to_string(),
+            version: revision.version.0,
+            values: values.map(|(path, value)| wire::ConfigValue { path, value }).collect(),
+        })
+    }
+
+    /// Rejects operators that may not read the configuration's secrets, and records the others.
+    async fn allow_secrets(&self, caller: &CallContext, subject: &str) -> Result<(), Status> {
+        let state = self.group.state();
+        let operator = state.operator(&caller.key);
+        let operator = operator.ok_or_else(|| Status::unauthenticated("no longer an operator"))?;
+        if operator.role != OperatorRole::Admin || operator.is_limited() {
+            return Err(Status::permission_denied(format!(
+                "operator {} has the role {}; only an admin for all nodes may read the secrets of the \
+                 configuration",
+                operator.name, operator.role
+            )));
+        }
+        self.record_audit(caller, AuditAction::ReadConfig, subject).await
+    }
+
+    pub(super) async fn apply_config(
+        &self,
+        caller: &CallContext,
+        request: wire::ApplyConfigRequest,
+    ) -> Result<wire::ApplyConfigReply, Status> {
+        let is_dry_run = request.dry_run;
+        let apply = parse_apply(caller, request)?;
+        let state = self.current().await?;
+        let before = find(&state, ConfigVersion::NONE)?;
+        let after = parse(&apply.files)?;
+        let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
+        // The files of an older version may have fields that this one no longer knows.
+        let old = ClusterConfig::parse(&before.files).unwrap_or_default();
+        let comparison = tokio::task::spawn_blocking(move || {
+            (changes(&old, &after, &nodes), after.unused_patches(&nodes))
+        });
+        let (changes, unused_patches) =
+            comparison.await.map_err(|error| Status::internal(error.to_string()))?;
+        let mut is_new = false;
+        if !is_dry_run {
+            let applied = self.propose(Command::ApplyConfig(Box::new(apply))).await?;
+            is_new = applied == Outcome::Done;
+        }
+        let version = if is_new { self.current().await?.config_version() } else { before.version };
+        Ok(wire::ApplyConfigReply { version: version.0, changed: is_new, changes, unused_patches })
+    }
+
+    pub(super) async fn confirm_config(
+        &self,
+        caller: &CallContext,
+        request: wire::ConfirmConfigRequest,
+    ) -> Result<wire::ConfirmConfigReply, Status> {
+        let version = ConfigVersion(request.version);
+        let confirm = ConfirmConfig { version, by: caller.actor };
+        self.propose(Command::ConfirmConfig(confirm)).await?;
+        Ok(wire::ConfirmConfigReply {})
+    }
+
+    pub(super) async fn config_history(
+        &self,
+        _: &CallContext,
+        _: wire::ConfigHistoryRequest,
+    ) -> Result<wire::ConfigHistoryReply, Status> {
+        let state = self.current().await?;
+        let revisions = state.revisions().map(|revision| summary(&state, &revision)).collect();
+        Ok(wire::ConfigHistoryReply { revisions })
+    }
+
+    pub(super) async fn config_status(
+        &self,
+        caller: &CallContext,
+        _: wire::ConfigStatusRequest,
+    ) -> Result<wire::ConfigStatusReply, Status> {
+        let nodes = self.status(caller, wire::StatusRequest {}).await?.nodes;
+        let state = self.group.state();
+        let of_node = |node: wire::NodeStatusReply| wire::NodeConfigStatus {
+            node: node.name,
+            unreachable: node.unreachable,
+            ..node.config.unwrap_or_default()
+        };
+        Ok(wire::ConfigStatusReply {
+            version: state.config_version().0,
+            trial: trial(&state),
+            nodes: nodes.into_iter().map(of_node).collect(),
+        })
+    }
+}
+
+/// Finds a version; [`ConfigVersion::NONE`] for the current one.
+fn find(state: &ClusterState, version: ConfigVersion) -> Result<std::sync::Arc<Revision>, Status> {
+    let mut kept = state.revisions();
+    let found = match version {
+        ConfigVersion::NONE => kept.next_back(),
+        version => kept.find(|revision| revision.version == version),
+    };
+    found.ok_or_else(|| {
+        Status::not_found(format!(
+            "there is no version {version} of the configuration, or it is no longer kept; see \
+             `musterctl config history`"
+        ))
+    })
+}
+
+fn parse(files: &ConfigFiles) -> Result<ClusterConfig, Status> {
+    ClusterConfig::parse(files).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// Converts a request to the command. The state checks its bounds.
+pub(super) fn parse_apply(
+    caller: &CallContext,
+    request: wire::ApplyConfigRequest,
+) -> Result<ApplyConfig, Status> {
+    let mut files = ConfigFiles::new();
+    for wire::ConfigFile { name, text } in request.files {
+        if files.insert(name.clone(), text).is_some() {
+            return Err(Status::invalid_argument(format!("two files have the name {name:?}")));
+        }
+    }
+    Ok(ApplyConfig {
+        files,
+        base: (request.if_version != 0).then_some(ConfigVersion(request.if_version)),
+        trial: (request.trial_ms != 0).then_some(DurationMillis::from_millis(request.trial_ms)),
+        message: request.message,
+        by: caller.actor,
+    })
+}
+
+fn summary(state: &ClusterState, revision: &Revision) -> wire::ConfigRevision {
+    let is_current = revision.version == state.config_version();
+    wire::ConfigRevision {
+        version: revision.version.0,
+        created_ms: UnixMillis::as_millis(revision.created_at),
+        created_by: revision.created_by.clone(),
+        message: revision.message.clone(),
+        files: Vec::new(),
+        trial: trial(state).filter(|_| is_current),
+    }
+}
+
+fn trial(state: &ClusterState) -> Option<wire::ConfigTrial> {
+    state.config_trial().map(|trial| wire::ConfigTrial {
+        previous: trial.previous.0,
+        left_ms: whole_millis(trial.ends_at.saturating_duration_since(cluster_now(state))),
+    })
+}
+
+/// The changes of settings, together for nodes that have the same ones.
+fn changes(
+    old: &ClusterConfig,
+    new: &ClusterConfig,
+    nodes: &[(NodeName, Role)],
+) -> Vec<wire::ConfigChanges> {
+    let mut found: Vec<wire::ConfigChanges> = Vec::new();
+    for (name, role) in nodes {
+        let before = old.settings(name, *role).values();
+        let mut after = new.settings(name, *role).values();
+        let mut changes: BTreeMap<String, wire::ConfigChange> = BTreeMap::new();
+        for (path, before) in before {
+            let after = after.remove(&path);
+            if after.as_ref() != Some(&before) {
+                let change = wire::ConfigChange { path: path.clone(), before: Some(before), after };
+                changes.insert(path, change);
+            }
+        }
+        changes.extend(after.into_iter().map(|(path, after)| {
+            let change =
+                wire::ConfigChange { path: path.clone(), before: None, after: Some(after) };
+            (path, change)
+        }));
+        let changes: Vec<_> = changes.into_values().collect();
+        match found.iter_mut().find(|known| known.changes == changes) {
+            _ if changes.is_empty() => {}
+            Some(known) => known.nodes.push(name.to_string()),
+            None => found.push(wire::ConfigChanges { nodes: vec![name.to_string()], changes }),
+        }
+    }
+    found
+}

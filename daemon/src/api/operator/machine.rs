@@ -1,0 +1,69 @@
+//! Operator calls about the machine of one node. The node itself answers them.
+
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_services::BoxStream;
+use muster_types::OperatorKey;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::CallContext;
+
+impl OperatorContext {
+    pub(super) async fn describe_machine(
+        &self,
+        caller: &CallContext,
+        request: wire::DescribeMachineRequest,
+    ) -> Result<wire::DescribeMachineReply, Status> {
+        let node = self.target(caller)?;
+        let call = OperatorMethod::DescribeMachine;
+        let mut reply: wire::DescribeMachineReply =
+            self.call_node(&caller.key, node, call, &request).await?;
+        if let Some(clock) = &mut reply.clock {
+            let offset = self.status_of(&caller.key, node).await?.clock_offset_ms;
+            clock.offset_ms = offset - self.cluster_offset(&caller.key).await;
+        }
+        Ok(reply)
+    }
+
+    /// Returns the offset of the cluster's time from this node's clock, in milliseconds: the median of the
+    /// clocks of the control-plane nodes that answer.
+    async fn cluster_offset(&self, caller: &OperatorKey) -> i64 {
+        let nodes = self.group.state().control_plane_ids();
+        let asked = nodes.into_iter().map(|node| self.status_of(caller, node));
+        let answers = futures::future::join_all(asked).await.into_iter().flatten();
+        median(answers.map(|status| status.clock_offset_ms).collect())
+    }
+
+    pub(super) async fn kernel_log(
+        &self,
+        caller: &CallContext,
+        request: wire::KernelLogRequest,
+    ) -> Result<BoxStream<wire::KernelLogReply>, Status> {
+        self.stream_from_target(caller, OperatorMethod::KernelLog, &request).await
+    }
+
+    pub(super) async fn probe(
+        &self,
+        caller: &CallContext,
+        request: wire::ProbeRequest,
+    ) -> Result<BoxStream<wire::ProbeReply>, Status> {
+        self.stream_from_target(caller, OperatorMethod::Probe, &request).await
+    }
+}
+
+/// Returns the lower one of two middle values; 0 without values.
+fn median(mut values: Vec<i64>) -> i64 {
+    values.sort_unstable();
+    values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_wrong_clock_does_not_move_the_median() {
+        assert_eq!(median(vec![5, -3, 900_000]), 5);
+        assert_eq!((median(vec![7, 1]), median(vec![4]), median(Vec::new())), (1, 4, 0));
+    }
+}

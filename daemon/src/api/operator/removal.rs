@@ -1,0 +1,169 @@
+//! Operator calls that remove a node, or show what its removal would leave. [`decide_removal`]
+//! decides, here before the first change and at Raft's leader before the last ones.
+
+use std::time::Duration;
+
+use muster_init::units::etcd::client::CallErrorKind;
+use muster_messages::operator as wire;
+use muster_messages::operator::member::State;
+use muster_state::command::Remove;
+use muster_state::{
+    ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
+    failure_tolerance,
+};
+use muster_types::NodeId;
+use muster_types::etcd::EtcdMemberId;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::{CallContext, refusal_status};
+use crate::api::status::unavailable;
+use crate::clock;
+
+/// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
+/// members must also have been connected for 5 s (etcd's `HealthInterval`).
+const ETCD_REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
+const ETCD_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Time limit for one request to etcd: an operator waits 10 s for the whole removal.
+const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl OperatorContext {
+    pub(super) async fn remove_node(
+        &self,
+        caller: &CallContext,
+        request: wire::RemoveNodeRequest,
+    ) -> Result<wire::RemoveNodeReply, Status> {
+        let state = self.current().await?;
+        let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
+        let remove = Remove { node, by: caller.actor, force: request.force };
+        let evidence = self.removal_evidence(&state, &node).await?;
+        // The decision comes before the first change.
+        let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
+        for step in plan.steps {
+            match step {
+                RemovalStep::RemoveEtcdMember { member_id } => {
+                    self.remove_etcd_member(&state, node, member_id, request.force).await?;
+                }
+                // Raft's leader performs these when it gets the command.
+                RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
+                RemovalStep::Commit => {
+                    self.propose(Command::Remove(remove.clone())).await?;
+                }
+            }
+        }
+        Ok(wire::RemoveNodeReply { name: plan.name.to_string(), id: node.to_string() })
+    }
+
+    pub(super) async fn plan_removal(
+        &self,
+        caller: &CallContext,
+        request: wire::PlanRemovalRequest,
+    ) -> Result<wire::PlanRemovalReply, Status> {
+        let state = self.current().await?;
+        let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
+        let remove = Remove { node, by: caller.actor, force: request.force };
+        let evidence = self.removal_evidence(&state, &node).await?;
+        let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
+        let members = muster_state::view::members(&state, &self.seen(None)).members;
+        let member = members.into_iter().find(|member| member.id == node.to_string());
+        Ok(plan_message(&state, &evidence, plan, member))
+    }
+
+    /// Collects the evidence for the removal of a node: who acknowledges Raft's leader, and, if it
+    /// runs etcd, whose etcd answers.
+    async fn removal_evidence(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Result<QuorumEvidence, Status> {
+        let etcd = async {
+            if state.etcd().node(node).is_none() {
+                return Vec::new();
+            }
+            self.silent_etcd_members(state, ETCD_TIMEOUT).await
+        };
+        let (evidence, etcd_silent) = tokio::join!(self.group.quorum_evidence(), etcd);
+        let evidence = evidence.map_err(|error| unavailable(&error))?;
+        Ok(QuorumEvidence { etcd_silent: etcd_silent.into_iter().collect(), ..evidence })
+    }
+
+    /// Removes the node's member from etcd. Succeeds if the node becomes silent meanwhile: then the
+    /// etcd plan removes it later.
+    async fn remove_etcd_member(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        member_id: EtcdMemberId,
+        force: bool,
+    ) -> Result<(), Status> {
+        let client = self.with_etcd(|clients| clients.client(state, clock::now()))?;
+        let deadline = Instant::now() + ETCD_REMOVAL_TIMEOUT;
+        loop {
+            let problem = match timeout(ETCD_TIMEOUT, client.remove(member_id)).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(error)) if error.kind == CallErrorKind::MemberNotFound => return Ok(()),
+                Ok(Err(error)) if error.is_transient() => Problem::Transient(error.to_string()),
+                Ok(Err(error)) => Problem::Final(error.to_string()),
+                Err(_) => Problem::Transient("etcd does not answer".to_owned()),
+            };
+            if force || self.is_silent(&node).await {
+                return Ok(());
+            }
+            match problem {
+                Problem::Transient(_) if Instant::now() < deadline => sleep(ETCD_RETRY_DELAY).await,
+                Problem::Transient(why) | Problem::Final(why) => {
+                    let name = self.name(&node);
+                    return Err(Status::failed_precondition(format!(
+                        "cannot remove the etcd member of {name}: {why}; try again when `musterctl \
+                         etcd status` shows that all members answer"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Returns whether the node does not acknowledge Raft's leader. False if that is unknown.
+    async fn is_silent(&self, node: &NodeId) -> bool {
+        let evidence = self.group.quorum_evidence().await;
+        evidence.is_ok_and(|evidence| !evidence.answers(node))
+    }
+}
+
+/// Error of one attempt to remove an etcd member.
+enum Problem {
+    Transient(String),
+    Final(String),
+}
+
+/// Converts an allowed removal, with the evidence for it.
+fn plan_message(
+    state: &ClusterState,
+    evidence: &QuorumEvidence,
+    plan: RemovalPlan,
+    member: Option<wire::Member>,
+) -> wire::PlanRemovalReply {
+    let RemovalPlan { node, name, loss, .. } = plan;
+    let (role, seen) = member.map_or((0, 0), |member| (member.role, member.state));
+    // The leader's evidence is newer than this node's gossip.
+    let seen = if evidence.answers(&node) { State::Alive.into() } else { seen };
+    let others = evidence.voters.iter().filter(|voter| **voter != node);
+    let (answering, silent): (Vec<_>, Vec<_>) = others.partition(|voter| evidence.answers(voter));
+    let names = |nodes: Vec<&NodeId>| {
+        let mut names: Vec<_> = nodes.into_iter().map(|node| state.name_or_id(node)).collect();
+        names.sort();
+        names
+    };
+    wire::PlanRemovalReply {
+        name: name.to_string(),
+        id: node.to_string(),
+        role,
+        state: seen,
+        before: Some(failure_tolerance(state, evidence, None)),
+        after: Some(failure_tolerance(state, evidence, Some(&node))),
+        answering: names(answering),
+        silent: names(silent),
+        loss: loss.unwrap_or_default(),
+    }
+}

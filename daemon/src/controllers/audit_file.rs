@@ -1,0 +1,267 @@
+//! Appends every entry of the audit log to a file, as lines of JSON, so that none is lost when the cluster
+//! evicts it. The last line says how far the file goes, so each entry is written once, also when nodes restart or the
+//! leader changes.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use muster_init::logs::{Log, LogConfig, LogWriter};
+use muster_types::{LogIndex, UnixMillis};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::raft::Group;
+use crate::status::StatusWriter;
+use muster_state::{AuditAction, AuditEntry, ClusterState};
+
+/// Size in bytes at which the file is rotated, and the number of older files: 96 MiB in all.
+const MAX_BYTES: u64 = 16 << 20;
+const KEEP: u8 = 5;
+
+/// Bytes at the end of a file in which its last line is searched. A line is shorter.
+const TAIL: u64 = 16 << 10;
+
+/// Delay before the next attempt after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// One line of the file: the fields of `musterctl audit -f -o json`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Line<'a> {
+    index: LogIndex,
+    time: String,
+    actor: &'a str,
+    operator_key: Option<String>,
+    address: Option<String>,
+    action: &'a str,
+    subject: &'a str,
+    outcome: &'a str,
+}
+
+/// The part of a line by which the file continues.
+#[derive(Debug, Deserialize)]
+struct Written {
+    index: LogIndex,
+}
+
+impl<'a> Line<'a> {
+    fn of(entry: &'a AuditEntry) -> Self {
+        Self {
+            index: entry.index,
+            time: rfc3339(entry.time),
+            actor: &entry.actor,
+            operator_key: entry.origin.map(|origin| origin.key.to_string()),
+            address: entry.origin.map(|origin| origin.address.to_string()),
+            action: &entry.action,
+            subject: &entry.subject,
+            outcome: &entry.outcome,
+        }
+    }
+}
+
+fn rfc3339(time: UnixMillis) -> String {
+    let millis = time.as_millis();
+    Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |at| at.to_string())
+}
+
+/// The file, and the log index of its last entry.
+#[derive(Debug)]
+struct AuditFile {
+    file: LogWriter,
+    written: LogIndex,
+}
+
+impl AuditFile {
+    /// Opens the file. Removes the rest of a line that a power cut or a full disk left behind.
+    fn open(path: &Path) -> io::Result<Self> {
+        let config = LogConfig { path: path.to_owned(), max_bytes: MAX_BYTES, keep: KEEP };
+        let last = match last_entry(path)? {
+            Some(index) => Some(index),
+            // The file is empty after a rotation.
+            None => last_entry(&PathBuf::from(format!("{}.1", path.display())))?,
+        };
+        Ok(Self { file: Log::new(config).writer()?, written: last.unwrap_or_default() })
+    }
+
+    /// Appends the entries that the file does not have.
+    fn append(&mut self, state: &ClusterState) -> io::Result<()> {
+        let evicted = state.evicted_audit_index();
+        if self.written > LogIndex::default() && evicted > self.written {
+            self.write(&missing(self.written, evicted, state.now()))?;
+        }
+        for entry in state.audit_after(self.written) {
+            self.write(entry)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, entry: &AuditEntry) -> io::Result<()> {
+        let mut line = serde_json::to_vec(&Line::of(entry))?;
+        line.push(b'\n');
+        self.file.write(&line)?;
+        self.written = entry.index;
+        Ok(())
+    }
+}
+
+/// An entry of the file only: this node was away while the cluster evicted entries that it had not written.
+fn missing(after: LogIndex, until: LogIndex, time: UnixMillis) -> AuditEntry {
+    AuditEntry {
+        index: after,
+        time,
+        actor: "cluster".to_owned(),
+        action: AuditAction::MissEntries.to_string(),
+        subject: format!("log entries {after} to {until}"),
+        outcome: "some entries may be missing here; the files of the other nodes have them"
+            .to_owned(),
+        origin: None,
+    }
+}
+
+/// Returns the index in the last line of a file, after it has removed an incomplete line. `None` without a
+/// file or a line.
+fn last_entry(path: &Path) -> io::Result<Option<LogIndex>> {
+    let mut file = match OpenOptions::new().read(true).write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let length = file.metadata()?.len();
+    let start = length.saturating_sub(TAIL);
+    file.seek(SeekFrom::Start(start))?;
+    let mut tail = Vec::new();
+    file.take(TAIL).read_to_end(&mut tail)?;
+    let mut end = tail.len();
+    loop {
+        let complete = tail[..end].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let body = tail[..complete].trim_ascii_end();
+        let begin = body.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let written = serde_json::from_slice::<Written>(&body[begin..]);
+        if written.is_ok() || complete == 0 {
+            if start + complete as u64 != length {
+                OpenOptions::new().write(true).open(path)?.set_len(start + complete as u64)?;
+            }
+            return Ok(written.ok().map(|written| written.index));
+        }
+        // Not a line of ours: a power cut can leave other bytes.
+        end = begin;
+    }
+}
+
+/// Writes the file until `stop`.
+pub async fn run(path: PathBuf, group: Group, status: StatusWriter, stop: CancellationToken) {
+    let mut changes = group.watch_state();
+    let mut file = None;
+    loop {
+        let state = Arc::clone(&changes.borrow_and_update());
+        let (path_of_task, open) = (path.clone(), file.take());
+        let written = spawn_blocking(move || -> io::Result<AuditFile> {
+            let mut file = open.map_or_else(|| AuditFile::open(&path_of_task), Ok)?;
+            file.append(&state)?;
+            Ok(file)
+        });
+        let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let problem = written
+            .as_ref()
+            .err()
+            .map(|error| format!("its audit file: cannot write {}: {error}", path.display()));
+        if status.set_audit_problem(problem.clone()) {
+            if let Some(problem) = problem {
+                warn!(problem, "the audit log is not written to its file");
+            } else {
+                info!(path = %path.display(), "the audit log is written to its file");
+            }
+        }
+        file = written.ok();
+        let next = async {
+            if file.is_none() {
+                sleep(RETRY_DELAY).await;
+                return true;
+            }
+            changes.changed().await.is_ok()
+        };
+        if stop.run_until_cancelled(next).await != Some(true) {
+            return stop.cancelled().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use muster_state::Command;
+    use muster_state::command::RecordAudit;
+    use muster_state::fixtures::{Replica, id};
+
+    use super::*;
+
+    fn act(replica: &mut Replica, subject: &str) {
+        replica.done(Command::RecordAudit(RecordAudit {
+            by: id(1),
+            operator: None,
+            action: "refuse-stranger".to_owned(),
+            subject: subject.to_owned(),
+            outcome: "refused".to_owned(),
+            address: None,
+            is_denial: false,
+        }));
+    }
+
+    fn subjects(path: &Path) -> Vec<String> {
+        let text = fs::read_to_string(path).unwrap();
+        let parse = |line| serde_json::from_str::<serde_json::Value>(line).unwrap();
+        text.lines().map(|line| parse(line)["subject"].as_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn each_entry_is_written_once_whatever_the_last_writer_left_behind() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.jsonl");
+        let mut replica = Replica::founded(1);
+        act(&mut replica, "one");
+        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        for (subject, left) in
+            [("two", &b""[..]), ("three", b"{\"index\":99,\"ti"), ("four", b"\0\0\0\0\n\0\0")]
+        {
+            act(&mut replica, subject);
+            let text = [&fs::read(&path).unwrap(), left].concat();
+            fs::write(&path, text).unwrap();
+            let mut file = AuditFile::open(&path).unwrap();
+            file.append(&replica.state).unwrap();
+            file.append(&replica.state).unwrap();
+        }
+        assert_eq!(subjects(&path), ["cluster demo", "one", "two", "three", "four"]);
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
+        // Empty after a rotation.
+        fs::rename(&path, directory.path().join("audit.jsonl.1")).unwrap();
+        act(&mut replica, "five");
+        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        assert_eq!(subjects(&path), ["five"]);
+    }
+
+    #[test]
+    fn a_node_that_was_away_for_too_long_says_that_entries_may_be_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.jsonl");
+        let mut replica = Replica::founded(1);
+        act(&mut replica, "first");
+        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        for number in 0..=muster_state::limits::MAX_AUDIT_REJECTIONS + 1 {
+            act(&mut replica, &number.to_string());
+        }
+        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        let subjects = subjects(&path);
+        assert_eq!(subjects[..2], ["cluster demo", "first"]);
+        assert!(subjects[2].starts_with("log entries 2 to "), "{}", subjects[2]);
+        assert_eq!(subjects.last().unwrap(), "501");
+    }
+}

@@ -1,0 +1,161 @@
+//! Makes this machine's settings as the configuration has them, and again at intervals: something else may
+//! have changed them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_config::NodeSettings;
+use muster_init::settings::{
+    Content, Converged, DesiredSettings, Fallback, MachineClaim, Resource, Settings, SettingsStore,
+};
+use muster_messages::node::{ConfigFile, FetchConfigReply};
+use muster_types::{ConfigVersion, NodeName, Role};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use crate::status::{ConfigStatus, NodeStatus, StatusWriter};
+use crate::{agreed_config, clock};
+
+/// Interval at which settings are read back.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Restored settings that the status keeps.
+const MAX_DRIFT: usize = 16;
+
+/// Inputs of the controller.
+#[derive(Debug)]
+pub struct SettingsController {
+    pub name: NodeName,
+    pub role: Role,
+    /// The record of the settings lies directly in it.
+    pub state_dir: PathBuf,
+    pub current: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub status: StatusWriter,
+}
+
+impl SettingsController {
+    /// Runs until `stop`.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let Some(_claim) = stop.run_until_cancelled(self.claim()).await else { return };
+        let record = self.state_dir.join("settings.json");
+        let mut store = match SettingsStore::open(record, &self.state_dir) {
+            Ok(store) => store,
+            // Raft and etcd matter more than the settings.
+            Err(error) => {
+                let why = muster_types::error::chain(&error);
+                error!(why, "this machine's settings are left as they are");
+                self.report_problem(why);
+                return stop.cancelled().await;
+            }
+        };
+        let mut desired = store.desired().clone();
+        let mut unreadable = None;
+        let mut status = ConfigStatus::default();
+        while !stop.is_cancelled() {
+            let current = self.current.borrow_and_update().clone();
+            if let Some(current) = current {
+                match self.desired(&current) {
+                    Ok(read) => (desired, unreadable) = (read, None),
+                    Err(why) => unreadable = Some(why),
+                }
+            }
+            let now = clock::now_millis();
+            let is_connected = self.status.reader().get(is_connected);
+            let wanted = desired.clone();
+            let pass = tokio::task::spawn_blocking(move || {
+                let found = store.converge(&wanted, is_connected, now);
+                (store, found)
+            });
+            let Ok((returned, found)) = pass.await else { return };
+            store = returned;
+            update(&mut status, found, unreadable.clone());
+            self.status.set_config(status.clone());
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Ok(()) = self.current.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Waits until no other `musterd` makes this machine's settings.
+    async fn claim(&self) -> MachineClaim {
+        loop {
+            let why = match MachineClaim::acquire() {
+                Ok(Some(claim)) => return claim,
+                Ok(None) => "another musterd on this machine makes its settings".to_owned(),
+                Err(error) => format!("cannot claim this machine's settings: {error}"),
+            };
+            self.report_problem(why);
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Publishes a problem that concerns every setting.
+    fn report_problem(&self, why: String) {
+        let problems = BTreeMap::from([(String::new(), why)]);
+        self.status.set_config(ConfigStatus { problems, ..ConfigStatus::default() });
+    }
+
+    /// The settings of this node in a version. The error is for a version of the configuration that this
+    /// version of Muster cannot read: the settings stay as they are.
+    fn desired(&self, current: &FetchConfigReply) -> Result<DesiredSettings, String> {
+        let settings = |files: &[ConfigFile]| {
+            let config = agreed_config::of_files(files)?;
+            Ok::<_, String>(resources(config.settings(&self.name, self.role)))
+        };
+        let fallback = current.fallback.as_ref().map(|fallback| {
+            let at = clock::now_millis().saturating_add(Duration::from_millis(fallback.left_ms));
+            let (version, settings) = (ConfigVersion(fallback.version), settings(&fallback.files)?);
+            Ok::<_, String>(Fallback { version, settings, at })
+        });
+        let (version, settings) = (ConfigVersion(current.version), settings(&current.files)?);
+        Ok(DesiredSettings { version, settings, fallback: fallback.transpose()? })
+    }
+}
+
+fn is_connected(node: &NodeStatus) -> bool {
+    match &node.group {
+        Some(group) => group.leaderless_for().is_zero(),
+        None => node.connected,
+    }
+}
+
+fn resources(settings: NodeSettings) -> Settings {
+    let NodeSettings { sysctls, files, labels: _, releases: _, kubernetes: _ } = settings;
+    let parameters = sysctls.into_iter().map(|(path, value)| {
+        (Resource::KernelParameter(path), Content::of_kernel_parameter(&value))
+    });
+    let files = files
+        .into_iter()
+        .map(|(path, file)| (Resource::File(path), Content::of_file(&file.content, file.mode)));
+    parameters.chain(files).collect()
+}
+
+/// Enters the result of a pass. Logs what is new.
+fn update(status: &mut ConfigStatus, found: Converged, unreadable: Option<String>) {
+    let Converged { version, problems, drift } = found;
+    if status.version != version {
+        info!(%version, "applied the configuration");
+    }
+    let mut all: BTreeMap<String, String> =
+        problems.into_iter().map(|(resource, why)| (resource.to_string(), why)).collect();
+    all.extend(unreadable.map(|why| (String::new(), why)));
+    for (resource, why) in all.iter().filter(|(path, why)| status.problems.get(*path) != Some(*why))
+    {
+        warn!(resource, why, "a setting of the configuration cannot be made");
+    }
+    let now = clock::now_millis();
+    for resource in drift {
+        warn!(%resource, "something else had changed this setting; it is restored");
+        status.drift.push_back((resource.to_string(), now));
+    }
+    let excess = status.drift.len().saturating_sub(MAX_DRIFT);
+    status.drift.drain(..excess);
+    (status.version, status.problems) = (version, all);
+}

@@ -1,0 +1,211 @@
+//! Kubernetes on this node: waits until the machine and the cluster are ready for it, then runs its units and
+//! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
+
+mod network;
+mod nodes;
+mod source;
+mod unit;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_config::KubernetesConfig;
+use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::watch::Cache;
+use muster_kubernetes::api::{self, Client};
+use muster_kubernetes::balancer::Balancer;
+use muster_kubernetes::host::Host;
+use muster_kubernetes::spec::{KeyFile, NodeSpec, SpecReceiver};
+use muster_kubernetes::units::{self, Unit};
+use muster_kubernetes::{preflight, removal};
+use muster_messages::node::FetchConfigReply;
+use muster_types::NodeId;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::error;
+
+use self::source::SpecSource;
+use self::unit::UnitController;
+use crate::api::node_calls::NodeCalls;
+use crate::kubernetes_keys::NodeKeys;
+use crate::status::{KubernetesPart, Stage, StatusWriter};
+use crate::tasks::Tasks;
+
+/// Delay before the second attempt to start. It grows by half each time, up to the second value.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Interval at which the spec is computed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub struct KubernetesController {
+    pub me: NodeId,
+    pub file: KubernetesConfig,
+    /// Directory of images and logs.
+    pub state_dir: PathBuf,
+    pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub node_calls: Arc<NodeCalls>,
+    pub status: StatusWriter,
+}
+
+/// The inputs that units and controllers share.
+struct Shared {
+    host: Host,
+    specs: SpecReceiver,
+    keys: watch::Receiver<Option<NodeKeys>>,
+    balancer: Balancer,
+    nodes: Cache<KubernetesNode>,
+}
+
+impl KubernetesController {
+    /// Runs until `stop`. Returns when the units have ended. Pods keep running, unless the node was removed.
+    pub async fn run(self, stop: CancellationToken) {
+        let node = Arc::clone(&self.node_calls.status);
+        let mut source = SpecSource::new(self.me, node, self.file.clone(), self.config.clone());
+        let prepared =
+            stop.run_until_cancelled(Box::pin(self.wait_until_prepared(&mut source))).await;
+        let Some((host, spec, listener)) = prepared else { return };
+        let (sender, specs) = watch::channel(Arc::new(spec));
+        let (balancer, keys) = (Balancer::new(&specs), source.keys.subscribe());
+        let shared = Shared { host, specs, keys, balancer, nodes: Cache::default() };
+        // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
+        let (mut supervisors, mut controllers) = (Tasks::default(), Tasks::default());
+        controllers.spawn("kubernetes-spec", follow_spec(source, sender, self.status.clone()));
+        controllers.spawn("api-endpoint", shared.balancer.clone().serve(listener));
+        self.start_controllers(&shared, &mut controllers);
+        self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
+        self.status.set_kubernetes_specs(shared.specs.clone());
+        self.status.set_kubernetes_waiting(KubernetesPart::Start, None);
+        match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
+            Some((name, panicked)) if !stop.is_cancelled() => error!(name, panicked, "task exited"),
+            _ => supervisors.drain().await,
+        }
+        drop(controllers);
+        if self.status.reader().get(|node| node.stage == Stage::Removed) {
+            let spec = Arc::clone(&shared.specs.borrow());
+            for error in removal::clean_up(&shared.host, &spec).await {
+                error!(%error, "Kubernetes is not cleaned up; reboot this machine");
+            }
+        }
+    }
+
+    async fn wait_until_prepared(&self, source: &mut SpecSource) -> (Host, NodeSpec, TcpListener) {
+        let mut delay = FIRST_RETRY_DELAY;
+        loop {
+            match self.prepare(source).await {
+                Ok(prepared) => return prepared,
+                Err(why) => self.status.set_kubernetes_waiting(
+                    KubernetesPart::Start,
+                    Some(&format!("Kubernetes to start: {why}")),
+                ),
+            }
+            sleep(delay).await;
+            delay = (delay + delay / 2).min(RETRY_DELAY);
+        }
+    }
+
+    async fn prepare(
+        &self,
+        source: &mut SpecSource,
+    ) -> Result<(Host, NodeSpec, TcpListener), String> {
+        let spec = source.current().await?;
+        let (host, role) =
+            (Host::inspect(&self.file.binaries, &self.state_dir), self.node_calls.status.role);
+        let mut problems = preflight::problems(&host, role, &spec.network, spec.address).await;
+        problems.extend(preflight::port_problems(role, &spec.network));
+        if !problems.is_empty() {
+            return Err(problems.join("; "));
+        }
+        Ok((host, spec, Balancer::listen().map_err(|error| error.to_string())?))
+    }
+
+    fn start_controllers(&self, shared: &Shared, tasks: &mut Tasks) {
+        let Shared { host, specs, balancer, nodes, .. } = shared;
+        let (trust, status) = (&self.node_calls.status.trust, &self.status);
+        let parts = specs.borrow().network.clone();
+        tasks.spawn("api-servers", network::follow_api_servers(balancer.clone(), trust.clone()));
+        // A kubelet may read only its own Node.
+        let (client, cache) = (Client::local(specs, KeyFile::ProxyClient), nodes.clone());
+        tasks.spawn("node-watch", async move { api::watch::run(client, &cache).await });
+        if parts.has_bridge {
+            tasks.spawn(
+                "pod-network",
+                network::keep_pod_network(
+                    host.clone(),
+                    specs.clone(),
+                    nodes.clone(),
+                    trust.clone(),
+                    status.clone(),
+                ),
+            );
+        }
+        if parts.has_dns {
+            tasks.spawn("dns", network::serve_dns(specs.clone(), status.clone()));
+        }
+        if let Some(group) = status.reader().group() {
+            tasks.spawn(
+                "nodes",
+                nodes::run(
+                    group,
+                    Client::local(specs, KeyFile::AdminClient),
+                    nodes.clone(),
+                    status.clone(),
+                ),
+            );
+        }
+    }
+
+    fn start_units(
+        &self,
+        shared: &Shared,
+        supervisors: &mut Tasks,
+        controllers: &mut Tasks,
+        stop: &CancellationToken,
+    ) {
+        let definitions =
+            units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
+        for definition in definitions {
+            let (unit, supervisor) = Unit::new(definition, &shared.host, &shared.specs);
+            let (name, nodes) = (definition.name, shared.nodes.clone());
+            self.node_calls.add_log(name, unit.log.clone());
+            let controller = UnitController {
+                definition,
+                balancer: shared.balancer.clone(),
+                keys: shared.keys.clone(),
+                orders: self.node_calls.orders.watch(name),
+                writer: self.status.register_unit(name),
+                status: self.status.clone(),
+            };
+            supervisors.spawn(name.as_str(), supervisor.run(stop.clone()));
+            controllers.spawn(name.as_str(), async move {
+                tokio::select! {
+                    _ = controller.run(&unit) => {}
+                    () = unit.monitor(&nodes) => {}
+                }
+            });
+        }
+    }
+}
+
+/// Publishes each new spec. The last one stays while no other can be computed.
+async fn follow_spec(
+    mut source: SpecSource,
+    specs: watch::Sender<Arc<NodeSpec>>,
+    status: StatusWriter,
+) {
+    loop {
+        let current = source.current().await;
+        let problem =
+            current.as_ref().err().map(|why| format!("new certificates for Kubernetes: {why}"));
+        status.set_kubernetes_waiting(KubernetesPart::Certificates, problem.as_deref());
+        if let Ok(spec) = current {
+            specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
+        }
+        source.wait(if problem.is_some() { RETRY_DELAY } else { RESYNC_INTERVAL }).await;
+    }
+}

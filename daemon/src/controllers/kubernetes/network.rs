@@ -1,0 +1,117 @@
+//! Controllers of what connects this node's pods: the servers of the API endpoint, the pod network, DNS. Each
+//! runs until it is dropped.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::watch::Cache;
+use muster_kubernetes::balancer::Balancer;
+use muster_kubernetes::dns::DnsServer;
+use muster_kubernetes::host::Host;
+use muster_kubernetes::network::PodNetwork;
+use muster_kubernetes::spec::SpecReceiver;
+use muster_transport::endpoint::Trust;
+use muster_types::kubernetes::API_SERVER_PORT;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::status::{KubernetesPart, StatusWriter};
+
+/// Interval at which the pod network is made again: the kernel drops routes with their link.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which the port of DNS is tried again.
+const BIND_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Lets the balancer use the control-plane nodes of the directory, which is on this node's disk.
+pub(super) async fn follow_api_servers(balancer: Balancer, mut trust: watch::Receiver<Arc<Trust>>) {
+    let servers = |trust: &Trust| -> BTreeSet<SocketAddr> {
+        let addresses = trust.control_plane().filter_map(|(_, peer)| peer.addresses.first());
+        addresses.map(|address| SocketAddr::new(address.ip(), API_SERVER_PORT)).collect()
+    };
+    loop {
+        let known = servers(&trust.borrow());
+        tokio::select! {
+            () = balancer.probe(&known) => {}
+            Ok(_) = trust.wait_for(|trust| servers(trust) != known) => {}
+        }
+    }
+}
+
+/// Keeps the pod network as the Nodes and the directory have it.
+pub(super) async fn keep_pod_network(
+    host: Host,
+    mut specs: SpecReceiver,
+    nodes: Cache<KubernetesNode>,
+    mut trust: watch::Receiver<Arc<Trust>>,
+    status: StatusWriter,
+) {
+    let mut nodes = nodes.subscribe();
+    let mut applied: Option<(PodNetwork, Instant)> = None;
+    let mut logged = Vec::new();
+    loop {
+        let (known, spec) =
+            (Arc::clone(&trust.borrow_and_update()), Arc::clone(&specs.borrow_and_update()));
+        let members = known
+            .directory
+            .values()
+            .filter_map(|peer| Some((peer.name.as_str(), peer.addresses.first()?.ip())));
+        // Until the Nodes are known, the routes of an earlier process stay.
+        let plan = nodes
+            .borrow_and_update()
+            .as_ref()
+            .map(|nodes| PodNetwork::plan(&spec, nodes, &members.collect()));
+        let is_due = |plan: &PodNetwork| {
+            applied
+                .as_ref()
+                .is_none_or(|(last, at)| last != plan || at.elapsed() >= RESYNC_INTERVAL)
+        };
+        if let Some(plan) = plan.filter(is_due) {
+            let problem = match plan.apply(&host).await {
+                Err(error) => Some(format!("the pod network: {error}")),
+                Ok(refused) => {
+                    if refused != logged && !refused.is_empty() {
+                        warn!(?refused, "no route to the pods of nodes that are not on this link");
+                    }
+                    logged = refused;
+                    off_link(&known, &logged)
+                }
+            };
+            status.set_kubernetes_waiting(KubernetesPart::PodNetwork, problem.as_deref());
+            applied = Some((plan, Instant::now()));
+        }
+        tokio::select! {
+            Ok(()) = nodes.changed() => {}
+            Ok(()) = trust.changed() => {}
+            Ok(()) = specs.changed() => {}
+            () = sleep(RESYNC_INTERVAL) => {}
+        }
+    }
+}
+
+/// Returns the problem of a node without a route to the pods of a control-plane node. A worker on another link
+/// reports that itself, and must not keep all other nodes from being ready.
+fn off_link(trust: &Trust, refused: &[(std::net::IpAddr, String)]) -> Option<String> {
+    trust.control_plane().find_map(|(_, peer)| {
+        let address = peer.addresses.first()?.ip();
+        let (_, why) = refused.iter().find(|(via, _)| *via == address)?;
+        Some(format!("a route to the pods of {} at {address} ({why}): the pod network `bridge` needs all nodes on one link", peer.name))
+    })
+}
+
+/// Serves DNS, once its port is free.
+pub(super) async fn serve_dns(specs: SpecReceiver, status: StatusWriter) {
+    loop {
+        let listening = DnsServer::listen(&specs).await;
+        let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
+        status.set_kubernetes_waiting(KubernetesPart::Dns, problem.as_deref());
+        match listening {
+            Ok(server) => return server.serve().await,
+            Err(_) => sleep(BIND_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, the taint of the control plane,
+//! cordon and drain before a machine restarts, and deletion after a removal.
+//!
+//! Every control-plane node does it. A change applies only to the version of the Node that was read before the
+//! state, so a slow node undoes nothing newer.
+
+use std::time::Duration;
+
+use muster_config::ClusterConfig;
+use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
+use muster_kubernetes::api::watch::Cache;
+use muster_kubernetes::api::{Client, Verb, drain, rbac};
+use muster_state::rollout::Disruption;
+use muster_state::{ClusterState, Member};
+use muster_types::NodeName;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::agreed_config;
+use crate::raft::Group;
+use crate::status::StatusWriter;
+
+/// Interval of a pass without events.
+const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Shortest interval between two passes, and the interval while one has left something to do.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Failed passes in a row that are repeated at that interval.
+const FAST_RETRIES: u64 = 10;
+
+/// Runs until it is dropped.
+pub(super) async fn run(
+    group: Group,
+    mut client: Client,
+    nodes: Cache<KubernetesNode>,
+    status: StatusWriter,
+) {
+    let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
+    let inputs =
+        |state: &ClusterState| (state.config_version(), state.removed().len(), restarting(state));
+    let mut failures = 0;
+    loop {
+        let seen = inputs(&group.state());
+        nodes.mark_unchanged();
+        let result = reconcile(&group, &mut client).await;
+        let mut undrained = Vec::new();
+        // Without a leader this node's state may be old.
+        if restarting(&group.state()).is_some()
+            && let Some(node) = group.catch_up().await.ok().and_then(|state| restarting(&state))
+        {
+            undrained.extend(drain::run(&mut client, &node).await);
+        }
+        failures = if result.is_ok() { 0 } else { failures + 1 };
+        if let Err(error) = &result
+            && failures == FAST_RETRIES
+        {
+            warn!(%error, "cannot update the Nodes of Kubernetes; retrying");
+        }
+        let is_done = (result.is_ok() || failures >= FAST_RETRIES) && undrained.is_empty();
+        status.set_undrained(undrained);
+        sleep(RETRY_INTERVAL).await;
+        if is_done {
+            tokio::select! {
+                Ok(()) = nodes.changed() => {}
+                Ok(_) = changes.wait_for(|state| inputs(state) != seen) => {}
+                () = sleep(RESYNC_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+/// Returns the node that holds the disruption slot for a restart of its machine. Other disruptions leave its
+/// pods running.
+fn restarting(state: &ClusterState) -> Option<NodeName> {
+    let rollout =
+        state.rollout().filter(|rollout| rollout.disruption == Disruption::RestartMachine)?;
+    Some(state.member(&rollout.disrupted().next()?.node)?.name.clone())
+}
+
+fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> DesiredNode {
+    let mut settings = config.settings(&member.name, member.role);
+    settings
+        .labels
+        .extend(member.is_control_plane().then(|| (CONTROL_PLANE.to_owned(), String::new())));
+    DesiredNode {
+        labels: settings.labels,
+        is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
+        is_cordoned: restarting(state).as_ref() == Some(&member.name),
+    }
+}
+
+/// Makes one pass.
+async fn reconcile(
+    group: &Group,
+    client: &mut Client,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let mut nodes = Vec::new();
+    let keep = |node: &Value| {
+        let mut kept = json!({"metadata": node["metadata"], "spec": node["spec"]});
+        kept["metadata"]["managedFields"].take();
+        nodes.push(kept);
+    };
+    client.list(PATH, keep).await?;
+    let state = group.catch_up().await?;
+    let config = agreed_config::of_state(&state)?;
+    let was_configured = |label: &str| {
+        state
+            .revisions()
+            .rev()
+            .any(|revision| revision.files.values().any(|text| text.contains(label)))
+    };
+    let mut result = rbac::apply(client).await;
+    for node in nodes {
+        let Some(name) =
+            node["metadata"]["name"].as_str().and_then(|name| name.parse::<NodeName>().ok())
+        else {
+            continue;
+        };
+        let change = match state.member_by_name(&name) {
+            Some(member) => desired(&state, &config, member).patch(&node, was_configured).map(|patch| (Verb::Merge, patch)),
+            // Any other Node is not Muster's.
+            None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
+                (Verb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
+            }),
+        };
+        let Some((verb, body)) = change else { continue };
+        match client.change(verb, &format!("{PATH}/{name}"), &body).await {
+            Ok(()) => info!(node = %name, ?verb, %body, "Node changed"),
+            Err(error) => result = Err(error),
+        }
+    }
+    Ok(result?)
+}

@@ -1,0 +1,203 @@
+//! The source of this node's spec. A control-plane node issues its own certificates, without a leader. A worker
+//! asks a control-plane node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_config::{KubernetesConfig, KubernetesSettings};
+use muster_kubernetes::preflight::address_problem;
+use muster_kubernetes::spec::NodeSpec;
+use muster_messages::node::{FetchConfigReply, JoinKubernetesRequest};
+use muster_pki::leaf::KeyPair;
+use muster_services::node::node_client::NodeClient;
+use muster_state::Command;
+use muster_state::command::{EnableKubernetes, KubernetesParameters};
+use muster_types::error::chain;
+use muster_types::text::sanitize;
+use muster_types::{NodeId, Role};
+use rand::seq::IteratorRandom as _;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::api::node_status::NodeStatusProvider;
+use crate::kubernetes_keys::{Issuer, NodeKeys};
+use crate::raft::Group;
+use crate::{agreed_config, clock};
+
+/// Time limit for a control-plane node to answer a worker.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The addresses and the additional names that certificates are issued for.
+type Names = (Vec<SocketAddr>, Vec<String>);
+
+/// Computes the spec, and keeps what need not change.
+#[derive(Debug)]
+pub(super) struct SpecSource {
+    me: NodeId,
+    node: Arc<NodeStatusProvider>,
+    file: KubernetesConfig,
+    config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    settings: Option<KubernetesSettings>,
+    issued_for: Names,
+    pub(super) keys: watch::Sender<Option<NodeKeys>>,
+}
+
+impl SpecSource {
+    pub(super) fn new(
+        me: NodeId,
+        node: Arc<NodeStatusProvider>,
+        file: KubernetesConfig,
+        config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    ) -> Self {
+        Self {
+            me,
+            node,
+            file,
+            config,
+            settings: None,
+            issued_for: Names::default(),
+            keys: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the current spec. Renews the certificates if they are due.
+    pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
+        let KubernetesSettings { flags, cert_sans, .. } = self.settings()?;
+        let address =
+            self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
+        let registered =
+            self.node.trust.borrow().directory.get(&self.me).map(|me| me.addresses.clone());
+        let names = (registered.unwrap_or_default(), cert_sans);
+        if !names.0.iter().any(|known| known.ip() == address) {
+            return Err(format!(
+                "the cluster does not know this node under its own address {address}; NAT is not supported"
+            ));
+        }
+        let is_due =
+            |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
+        let known =
+            self.keys.borrow().clone().filter(|keys| names == self.issued_for && !is_due(keys));
+        let NodeKeys { network, keys, .. } = if let Some(keys) = known {
+            keys
+        } else {
+            let mut keys = match self.node.role {
+                Role::ControlPlane => self.issue(&names.1).await?,
+                Role::Worker => self.request().await?,
+            };
+            if let Some(old) = self.keys.borrow().as_ref().filter(|_| names.0 == self.issued_for.0)
+            {
+                keys.keep_kubelet_server(old, clock::now());
+            }
+            info!("new certificates for Kubernetes");
+            self.issued_for = names;
+            self.keys.send_replace(Some(keys.clone()));
+            keys
+        };
+        match address_problem(&network, address) {
+            Some(problem) => Err(problem),
+            None => Ok(NodeSpec {
+                name: self.node.name.clone(),
+                role: self.node.role,
+                address,
+                network,
+                flags,
+                keys,
+            }),
+        }
+    }
+
+    /// Waits for this time, or for another configuration: an operator may restart a unit right after it.
+    pub(super) async fn wait(&self, time: Duration) {
+        let mut config = self.config.clone();
+        tokio::select! {
+            Ok(()) = config.changed() => {}
+            () = tokio::time::sleep(time) => {}
+        }
+    }
+
+    /// Returns the last settings that this version could read.
+    fn settings(&mut self) -> Result<KubernetesSettings, String> {
+        if let Some(known) =
+            self.settings.as_ref().filter(|_| !self.config.has_changed().unwrap_or_default())
+        {
+            return Ok(known.clone());
+        }
+        let current = self
+            .config
+            .borrow_and_update()
+            .clone()
+            .ok_or("the cluster's configuration is not known yet")?;
+        let settings =
+            agreed_config::of_files(&current.files)?.settings(&self.node.name, self.node.role);
+        Ok(self.settings.insert(settings.kubernetes).clone())
+    }
+
+    async fn issue(&self, cert_sans: &[String]) -> Result<NodeKeys, String> {
+        let group = self.node.status.group().ok_or("Raft has not started")?;
+        match group.state().kubernetes() {
+            None => self.enable(&group).await?,
+            Some(agreed) => self.compare(agreed),
+        }
+        Issuer::new(&group.state(), &self.me, cert_sans, clock::now())?.control_plane()
+    }
+
+    /// Proposes the parameters in this node's file.
+    async fn enable(&self, group: &Group) -> Result<(), String> {
+        let state = group.state();
+        // Until then the refusal would advise to finish an upgrade.
+        if state.members().any(|member| member.is_control_plane() && member.feature_level.is_none())
+        {
+            return Err("not every founder has reported its version yet".to_owned());
+        }
+        // The networks cannot be changed afterwards.
+        let mut addresses = state.members().filter_map(|member| member.addresses.first());
+        if let Some(problem) =
+            addresses.find_map(|address| address_problem(&self.file.network, address.ip()))
+        {
+            return Err(problem);
+        }
+        let key = self.file.encryption_key.as_ref().ok_or(
+            "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64`",
+        )?;
+        let encryption_key = key.expose().parse().map_err(|error| chain(&error))?;
+        let parameters =
+            KubernetesParameters { network: self.file.network.clone(), encryption_key };
+        let command =
+            Command::EnableKubernetes(Box::new(EnableKubernetes { parameters, by: self.me }));
+        let outcome = group.propose(command).await.map_err(|error| chain(&error))?;
+        outcome.into_result().map(drop).map_err(|refusal| refusal.message)
+    }
+
+    /// Logs the values in this node's file that have no effect.
+    fn compare(&self, agreed: &KubernetesParameters) {
+        if self.file.network != agreed.network {
+            warn!(agreed = ?agreed.network, "cluster.network of node.yaml is ignored: it cannot be changed");
+        }
+        if self
+            .file
+            .encryption_key
+            .as_ref()
+            .is_some_and(|key| key.expose() != *agreed.encryption_key.expose())
+        {
+            warn!(
+                "cluster.secretboxEncryptionSecret of node.yaml is not the cluster's: it cannot read a snapshot"
+            );
+        }
+    }
+
+    async fn request(&self) -> Result<NodeKeys, String> {
+        let peer =
+            self.node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng());
+        let mut client = NodeClient::new(
+            self.node.endpoint.channel(peer.ok_or("no control-plane node is known")?),
+        );
+        let key = KeyPair::generate();
+        let request = JoinKubernetesRequest { certificate_request: key.request() };
+        let reply = timeout(CALL_TIMEOUT, client.join_kubernetes(request))
+            .await
+            .map_err(|_| "no control-plane node answers")?;
+        NodeKeys::from_reply(reply.map_err(|status| sanitize(status.message()))?.into_inner(), &key)
+    }
+}

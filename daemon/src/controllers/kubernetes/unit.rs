@@ -1,0 +1,95 @@
+//! Controller of one unit of Kubernetes: starts it after its dependency, follows the orders of operators and
+//! rollouts, and publishes it.
+
+use std::time::Duration;
+
+use muster_init::supervisor::SupervisorStopped;
+use muster_init::units::UnitHealth::{Healthy, Waiting};
+use muster_kubernetes::balancer::Balancer;
+use muster_kubernetes::units::{Definition, Dependency, Unit};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::kubernetes_keys::NodeKeys;
+use crate::status::{PublishedUnit, StatusWriter, UnitLeaf, UnitWriter};
+use crate::unit_orders::UnitOrderWatcher;
+
+/// Interval of a check without events, before the unit's start and after it.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub(super) struct UnitController {
+    pub(super) definition: &'static Definition,
+    pub(super) balancer: Balancer,
+    pub(super) keys: watch::Receiver<Option<NodeKeys>>,
+    pub(super) orders: UnitOrderWatcher,
+    pub(super) writer: UnitWriter,
+    pub(super) status: StatusWriter,
+}
+
+impl UnitController {
+    /// Runs until the supervisor has ended.
+    pub(super) async fn run(mut self, unit: &Unit) -> Result<(), SupervisorStopped> {
+        let name = self.definition.name;
+        let (mut statuses, mut restarts, mut is_started) =
+            (unit.status(), self.orders.get().restarts, false);
+        loop {
+            let order = self.orders.get();
+            let must_restart = std::mem::replace(&mut restarts, order.restarts) != order.restarts;
+            let blocked = if order.is_stopped {
+                Some(format!(
+                    "its {name}: an operator has stopped it; `musterctl service start {name} -n NODE` starts it"
+                ))
+            } else {
+                self.missing_dependency().filter(|_| !is_started)
+            };
+            let was_started = std::mem::replace(&mut is_started, blocked.is_none());
+            let status = statuses.borrow_and_update().clone();
+            self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
+            self.status.set_outdated(name, unit.is_outdated());
+            match (was_started, is_started) {
+                (false, true) => unit.start().await?,
+                (true, false) => unit.supervisor.stop().await?,
+                (true, true) if must_restart => unit.supervisor.restart().await?,
+                _ => {}
+            }
+            tokio::select! {
+                _ = statuses.changed() => {}
+                () = self.orders.changed() => {}
+                () = sleep(if is_started { RESYNC_INTERVAL } else { START_INTERVAL }) => {}
+            }
+        }
+    }
+
+    fn missing_dependency(&self) -> Option<String> {
+        match self.definition.after {
+            Dependency::Nothing => None,
+            Dependency::Api => (!self.balancer.has_ready_server()).then(|| {
+                "an API server: none is ready on port 6443 of the control-plane nodes".to_owned()
+            }),
+            Dependency::Unit(other) => {
+                let answers = self.status.reader().get(|node| {
+                    node.units
+                        .get(&other)
+                        .is_some_and(|unit| matches!(unit.status.health, Healthy | Waiting(_)))
+                });
+                (!answers).then(|| format!("its {other}"))
+            }
+        }
+    }
+
+    fn leaves(&self) -> Vec<UnitLeaf> {
+        let keys = self.keys.borrow();
+        let leaves = self.definition.keys.iter().filter_map(|file| {
+            let (authority, leaf) = keys.as_ref()?.leaves.get(file)?;
+            Some(UnitLeaf {
+                name: file.as_str(),
+                authority: *authority,
+                certificate: leaf.chain.first()?.clone(),
+            })
+        });
+        leaves.collect()
+    }
+}

@@ -1,0 +1,160 @@
+//! Safeguards right before a node gets the disruption slot, and before the node gives it back: a copy of etcd's
+//! data, and the operator's own checks. Each may pause the rollout.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_init::units::etcd::client::snapshot;
+use muster_state::ClusterState;
+use muster_state::command::RolloutStep;
+use muster_state::rollout::{NodeProgress, Rollout, RolloutObservation, RolloutPhase};
+use muster_types::error::chain;
+use muster_types::{LogIndex, NodeId, UnixMillis};
+use tokio::time::Instant;
+use tracing::{debug, info};
+
+use crate::clock;
+use crate::etcd_clients::EtcdClients;
+use crate::user_check::{self, Moment};
+
+/// Name of the copy in the state directory.
+const COPY: &str = "etcd-before-rollout.snapshot";
+
+/// Time for which the leader tries to copy etcd's data before it pauses the rollout. etcd may elect a leader.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Free space that the copy leaves on the disk, as a multiple of its size.
+const SPARE: u64 = 2;
+
+/// Error of a copy.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error(transparent)]
+    Client(#[from] crate::etcd_clients::EtcdClientError),
+    #[error(transparent)]
+    Call(#[from] muster_init::units::etcd::client::CallError),
+    #[error("cannot inspect the disk of {}", path.display())]
+    Disk { path: PathBuf, source: rustix::io::Errno },
+    #[error("{} needs {needed} bytes of free space and has {free}", path.display())]
+    Space { path: PathBuf, needed: u64, free: u64 },
+    #[error(transparent)]
+    Save(#[from] snapshot::SaveError),
+}
+
+/// The safeguards of one leader.
+#[derive(Debug)]
+pub(super) struct Safeguards {
+    state_dir: PathBuf,
+    me: NodeId,
+    etcd: EtcdClients,
+    /// The rollout before which this node has copied etcd's data.
+    copied_for: Option<LogIndex>,
+    /// Time since when it fails.
+    copy_fails_since: Option<Instant>,
+    /// Nodes that a check has refused after their disruption, with the time of the grant.
+    refused: BTreeSet<(NodeId, UnixMillis)>,
+}
+
+impl Safeguards {
+    pub(super) fn new(state_dir: PathBuf, me: NodeId) -> Self {
+        Self {
+            state_dir,
+            me,
+            etcd: EtcdClients::default(),
+            copied_for: None,
+            copy_fails_since: None,
+            refused: BTreeSet::new(),
+        }
+    }
+
+    /// Notes that a check has refused a node after its disruption.
+    pub(super) fn refuse(&mut self, node: NodeId, granted_at: UnixMillis) {
+        self.refused.insert((node, granted_at));
+    }
+
+    /// Holds back the nodes that a check has refused, until an operator resumes the rollout. Others return
+    /// meanwhile.
+    pub(super) fn hold_refused(&mut self, rollout: &Rollout, observed: &mut RolloutObservation) {
+        if !matches!(rollout.phase, RolloutPhase::Paused(_)) {
+            self.refused.clear();
+        }
+        for node in
+            rollout.disrupted().filter(|node| self.refused.contains(&(node.node, node.since)))
+        {
+            if let Some(health) = observed.nodes.get_mut(&node.node) {
+                health.waiting_for = Some("a check of the operator".to_owned());
+            }
+        }
+    }
+
+    /// Returns the step to propose in place of this one. `None`: nothing now.
+    pub(super) async fn confirm(
+        &mut self,
+        state: &ClusterState,
+        rollout: &Rollout,
+        step: RolloutStep,
+    ) -> Option<RolloutStep> {
+        let checks = &rollout.options.checks;
+        let result = match &step {
+            RolloutStep::Grant { node, .. } => {
+                let name = state.name_or_id(node);
+                match self.copy_etcd(state, rollout, node).await {
+                    Ok(()) => user_check::run(checks, &name, Moment::Before).await,
+                    Err(error) => Err(format!(
+                        "etcd's data cannot be saved before {name} is disrupted: {}",
+                        self.give_up(&chain(&error))?
+                    )),
+                }
+            }
+            RolloutStep::Settle { node, failure: None, .. }
+                if rollout.phase != RolloutPhase::Aborted =>
+            {
+                user_check::run(checks, &state.name_or_id(node), Moment::After).await
+            }
+            RolloutStep::Settle { .. } | RolloutStep::Halt { .. } => Ok(()),
+        };
+        Some(result.map_or_else(|reason| RolloutStep::Halt { reason }, |()| step))
+    }
+
+    /// Returns the reason of a failed copy once it has failed for long enough.
+    fn give_up<'a>(&mut self, why: &'a str) -> Option<&'a str> {
+        if self.copy_fails_since.get_or_insert_with(Instant::now).elapsed() < COPY_TIMEOUT {
+            debug!(why, "cannot save etcd's data; retrying");
+            return None;
+        }
+        self.copy_fails_since = None;
+        Some(why)
+    }
+
+    /// Copies etcd's data to this node's disk, before a rollout disrupts its first control-plane node.
+    async fn copy_etcd(
+        &mut self,
+        state: &ClusterState,
+        rollout: &Rollout,
+        node: &NodeId,
+    ) -> Result<(), CopyError> {
+        let control_plane = state.control_plane_ids();
+        let has_begun = rollout.nodes.iter().any(|other| {
+            !matches!(other.progress, NodeProgress::Waiting | NodeProgress::Skipped)
+                && control_plane.contains(&other.node)
+        });
+        if has_begun || self.copied_for == Some(rollout.id) || !control_plane.contains(node) {
+            return Ok(());
+        }
+        let member = self.etcd.member(state, &self.me, clock::now())?;
+        let needed = member.status().await?.db_size.saturating_mul(1 + SPARE);
+        let path = || self.state_dir.clone();
+        let disk = rustix::fs::statvfs(&self.state_dir)
+            .map_err(|source| CopyError::Disk { path: path(), source })?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        if free < needed {
+            return Err(CopyError::Space { path: path(), needed, free });
+        }
+        let path = self.state_dir.join(COPY);
+        let copy = snapshot::save(&member, &path).await?;
+        info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
+        (self.copied_for, self.copy_fails_since) = (Some(rollout.id), None);
+        Ok(())
+    }
+}

@@ -1,0 +1,276 @@
+//! Certificates of Kubernetes: their content, and issuing them. Does not decide when one is due.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, SystemTime};
+
+use muster_init::units::etcd::Credential;
+use muster_kubernetes::api::rbac;
+use muster_kubernetes::preflight::address_problem;
+use muster_kubernetes::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile, Keys};
+use muster_messages::node::JoinKubernetesReply;
+use muster_pki::authority::AuthorityKind;
+use muster_pki::bundle::TrustBundle;
+use muster_pki::leaf::{self, KeyPair, Leaf, NODE_LIFETIME, Profile, SubjectKey};
+use muster_state::command::KubernetesParameters;
+use muster_state::{Authorities, ClusterState, Member};
+use muster_types::NodeId;
+use muster_types::error::chain;
+use muster_types::kubernetes::{
+    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, KUBELET, PROXY, SCHEDULER,
+};
+
+use crate::certificate::ips;
+use crate::etcd_clients;
+use crate::raft::codec::{decode, encode};
+
+/// Error of a cluster without Kubernetes.
+pub const NOT_ENABLED: &str = "this cluster runs no Kubernetes; set machine.kubernetes.binaries on the \
+                               control-plane nodes, or see what they wait for in `musterctl status`";
+
+/// Lifetime of kubelet's server certificate. Longer than that of the others, because a new one restarts kubelet.
+const KUBELET_SERVER_LIFETIME: Duration = Duration::from_hours(60 * 24);
+
+/// The keys of one node, and the networks that they are for.
+#[derive(Debug, Clone)]
+pub struct NodeKeys {
+    pub network: ClusterNetwork,
+    pub keys: Keys,
+    /// The certificates among them, each with its issuer.
+    pub leaves: BTreeMap<KeyFile, (AuthorityKind, Leaf)>,
+}
+
+impl NodeKeys {
+    /// Reads the reply to a worker's request for `key`.
+    pub fn from_reply(reply: JoinKubernetesReply, key: &KeyPair) -> Result<Self, String> {
+        let network =
+            decode(&reply.network, "network").map_err(|status| status.message().to_owned())?;
+        let mut this = Self { network, keys: Keys::default(), leaves: BTreeMap::new() };
+        let authority =
+            TrustBundle::from_der(vec![reply.authority]).map_err(|error| chain(&error))?;
+        this.keys.insert(KeyFile::Authority, authority.to_pem());
+        for (file, certificate) in [
+            (KeyFile::KubeletServer, reply.kubelet_server),
+            (KeyFile::KubeletClient, reply.kubelet_client),
+            (KeyFile::ProxyClient, reply.proxy_client),
+        ] {
+            let leaf = Leaf::from_chain(vec![certificate.into()]).map_err(|error| chain(&error))?;
+            this.add(file, AuthorityKind::Kubernetes, leaf, key);
+        }
+        Ok(this)
+    }
+
+    /// Takes kubelet's server certificate from `old`, unless it is due. Both are for the same addresses.
+    pub fn keep_kubelet_server(&mut self, old: &Self, now: SystemTime) {
+        let file = KeyFile::KubeletServer;
+        if let Some(kept) = old.leaves.get(&file).filter(|(_, leaf)| !leaf.is_due(now)) {
+            self.leaves.insert(file, kept.clone());
+            self.keys.insert(file, old.keys.get(file).to_owned());
+        }
+    }
+
+    fn add(&mut self, file: KeyFile, issuer: AuthorityKind, leaf: Leaf, key: &KeyPair) {
+        self.keys.insert(file, Credential::from_leaf(&leaf, key).to_pem());
+        self.leaves.insert(file, (issuer, leaf));
+    }
+}
+
+/// Issues the certificates of one member.
+#[derive(Debug)]
+pub struct Issuer<'a> {
+    state: &'a ClusterState,
+    authorities: &'a Authorities,
+    parameters: &'a KubernetesParameters,
+    member: &'a Member,
+    /// The DNS names and addresses that all API servers have.
+    api_names: Vec<String>,
+    now: SystemTime,
+}
+
+impl<'a> Issuer<'a> {
+    /// `cert_sans` are those of the configuration.
+    pub fn new(
+        state: &'a ClusterState,
+        node: &NodeId,
+        cert_sans: &[String],
+        now: SystemTime,
+    ) -> Result<Self, String> {
+        let (authorities, parameters) =
+            state.authorities().zip(state.kubernetes()).ok_or(NOT_ENABLED)?;
+        let member = state.member(node).ok_or("the node is not in the registry yet")?;
+        let network = &parameters.network;
+        let mut api_names = ["localhost", "kubernetes", "kubernetes.default", API_SERVER_NAME]
+            .map(str::to_owned)
+            .to_vec();
+        api_names.push(format!("{API_SERVER_NAME}.{}", network.dns_domain));
+        api_names.extend([Ipv4Addr::LOCALHOST.to_string(), network.services.host(1).to_string()]);
+        api_names.extend_from_slice(cert_sans);
+        Ok(Self { state, authorities, parameters, member, api_names, now })
+    }
+
+    /// Certifies one key for the kubelet and the kube-proxy of the member. Both run as root.
+    pub fn join(&self, key: &SubjectKey) -> Result<JoinKubernetesReply, String> {
+        let issue = |profile| self.issue(&profile, key).map(|leaf| leaf.chain[0].to_vec());
+        Ok(JoinKubernetesReply {
+            network: encode(&self.parameters.network),
+            authority: self.authorities.kubernetes.certificate().to_vec(),
+            kubelet_server: issue(self.kubelet_server())?,
+            kubelet_client: issue(client(
+                format!("system:node:{}", self.member.name),
+                Some("system:nodes"),
+            ))?,
+            proxy_client: issue(client(format!("system:{PROXY}"), None))?,
+        })
+    }
+
+    /// Creates all keys of a control-plane node.
+    pub fn control_plane(&self) -> Result<NodeKeys, String> {
+        let key = KeyPair::generate();
+        let mut all = NodeKeys::from_reply(self.join(&key.public())?, &key)?;
+        let Authorities { etcd, kubernetes, front_proxy, service_account, .. } = self.authorities;
+        all.keys.insert(KeyFile::AuthorityKey, kubernetes.key_pem());
+        all.keys.insert(KeyFile::EtcdAuthority, etcd.certificate_pem());
+        all.keys.insert(KeyFile::FrontProxyAuthority, front_proxy.certificate_pem());
+        all.keys.insert(KeyFile::ServiceAccountKey, service_account.private_pem());
+        all.keys.insert(KeyFile::ServiceAccountPublicKey, service_account.public_pem());
+        all.keys.insert(KeyFile::EncryptionKey, self.parameters.encryption_key.expose());
+        let name = &self.member.name;
+        let own = ips(self.member).into_iter().map(|ip| ip.to_string()).chain([name.to_string()]);
+        let to_etcd = Profile::EtcdClient {
+            common_name: etcd_clients::common_name(API_SERVER),
+            lifetime: NODE_LIFETIME,
+        };
+        for (file, profile) in [
+            (KeyFile::ApiServer, server(API_SERVER, self.api_names.iter().cloned().chain(own))),
+            (KeyFile::ApiServerToEtcd, to_etcd),
+            (KeyFile::ApiServerToKubelet, client(API_SERVER.to_owned(), Some(rbac::API_SERVERS))),
+            (KeyFile::FrontProxyClient, Profile::FrontProxyClient),
+            (
+                KeyFile::ControllerManagerServer,
+                server(CONTROLLER_MANAGER, [CONTROLLER_NAME.to_owned()]),
+            ),
+            (
+                KeyFile::ControllerManagerClient,
+                client(format!("system:{CONTROLLER_MANAGER}"), None),
+            ),
+            (KeyFile::SchedulerServer, server(SCHEDULER, [CONTROLLER_NAME.to_owned()])),
+            (KeyFile::SchedulerClient, client(format!("system:{SCHEDULER}"), None)),
+            (KeyFile::AdminClient, client(format!("musterd:{name}"), Some("system:masters"))),
+        ] {
+            let key = KeyPair::generate();
+            all.add(file, profile.authority(), self.issue(&profile, &key.public())?, &key);
+        }
+        Ok(all)
+    }
+
+    /// A member chooses its name and reports its addresses itself. Those under which it could pass for an API
+    /// server are left out.
+    fn kubelet_server(&self) -> Profile {
+        let servers = self
+            .state
+            .members()
+            .filter(|other| other.is_control_plane() && other.id != self.member.id);
+        let taken: Vec<_> = servers.flat_map(ips).collect();
+        let is_own = |ip: &IpAddr| {
+            !taken.contains(ip) && address_problem(&self.parameters.network, *ip).is_none()
+        };
+        let name = self.member.name.as_str();
+        let names = ips(self.member)
+            .into_iter()
+            .filter(is_own)
+            .map(|ip| ip.to_string())
+            .chain([name.to_owned()]);
+        server(
+            KUBELET,
+            names.filter(|name| self.member.is_control_plane() || !self.api_names.contains(name)),
+        )
+    }
+
+    fn issue(&self, profile: &Profile, key: &SubjectKey) -> Result<Leaf, String> {
+        let authority = self
+            .authorities
+            .all()
+            .into_iter()
+            .find(|authority| authority.kind() == profile.authority());
+        leaf::issue(authority.expect("there is one of each kind"), profile, key, self.now)
+            .map_err(|error| chain(&error))
+    }
+}
+
+fn client(user: String, group: Option<&'static str>) -> Profile {
+    Profile::KubernetesClient { user, group, lifetime: NODE_LIFETIME }
+}
+
+/// `hosts` are DNS names and IP addresses.
+fn server(unit: &str, hosts: impl IntoIterator<Item = String>) -> Profile {
+    let (mut names, mut addresses) = (Vec::new(), Vec::new());
+    for host in hosts {
+        match host.parse() {
+            Ok(address) => addresses.push(address),
+            Err(_) => names.push(host),
+        }
+    }
+    let lifetime = if unit == KUBELET { KUBELET_SERVER_LIFETIME } else { NODE_LIFETIME };
+    Profile::KubernetesServer { common_name: unit.to_owned(), names, addresses, lifetime }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::command::Admit;
+    use muster_state::fixtures::{
+        Replica, START, address, admit, enable_kubernetes, id, install, report,
+    };
+    use muster_state::{Command, Report};
+    use muster_types::{FeatureLevel, Role};
+
+    use super::*;
+
+    fn with_worker(name: &str, addresses: &[&str]) -> ClusterState {
+        let mut replica = Replica::founded(1);
+        replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+        replica.done(install(0, 1));
+        replica.done(enable_kubernetes("10.244.0.0/16", 1));
+        replica
+            .run(Command::Admit(Admit { name: name.parse().unwrap(), ..admit(7, Role::Worker) }));
+        let addresses = addresses.iter().map(|ip| format!("{ip}:7").parse().unwrap()).collect();
+        replica.done(Command::Report(Report { addresses, feature_level: None, ..report(7) }));
+        replica.restored()
+    }
+
+    #[test]
+    fn a_worker_gets_no_name_or_address_of_an_api_server() {
+        let (control_plane, floating) = (address(1).ip().to_string(), "192.0.2.100");
+        let claimed =
+            ["192.0.2.7", "127.0.0.1", "10.96.0.1", "[::ffff:10.96.0.1]", floating, &control_plane];
+        let state = with_worker("kubernetes", &claimed);
+        let issuer = Issuer::new(&state, &id(7), &[floating.to_owned()], START.into()).unwrap();
+        assert_eq!(issuer.kubelet_server(), server(KUBELET, ["192.0.2.7".to_owned()]));
+    }
+
+    #[test]
+    fn a_renewal_replaces_kubelets_server_certificate_only_when_that_is_due() {
+        let state = with_worker("worker", &["192.0.2.7"]);
+        let day = |number: u64| SystemTime::from(START) + Duration::from_hours(24 * number);
+        let issue = |now| Issuer::new(&state, &id(1), &[], now).unwrap().control_plane().unwrap();
+        let old = issue(day(0));
+        for (now, is_kept) in [(day(29), true), (day(31), false)] {
+            let mut new = issue(now);
+            new.keep_kubelet_server(&old, now);
+            let is_same = |file| new.keys.get(file) == old.keys.get(file);
+            assert_eq!(
+                [KeyFile::KubeletServer, KeyFile::KubeletClient].map(is_same),
+                [is_kept, false]
+            );
+        }
+    }
+
+    #[test]
+    fn the_longest_name_of_a_node_fits_into_its_certificate() {
+        let name = "n".repeat(63);
+        let state = with_worker(&name, &["192.0.2.7"]);
+        let issuer = Issuer::new(&state, &id(7), &[], START.into()).unwrap();
+        let reply = issuer.join(&KeyPair::generate().public()).unwrap();
+        let subject = muster_pki::inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
+        assert_eq!(subject, format!("O=system:nodes, CN=system:node:{name}"));
+    }
+}

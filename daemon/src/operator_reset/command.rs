@@ -1,0 +1,147 @@
+//! The command: writes the request, waits for the node's answer, and writes a context for the new admin.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use muster_files::PRIVATE_MODE;
+use muster_pki::bundle::TrustBundle;
+use muster_types::{ClusterId, OperatorKey, Role};
+use rustix::fs::{FlockOperation, flock};
+use serde::Serialize;
+
+use super::{ResetOutcome, ResetRequest, read, request_file};
+use crate::fatal::Fatal;
+use crate::membership::Membership;
+use crate::state_dir::StateDir;
+
+/// Time limit for the node to answer: longer than an election.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Add a new admin when all keys are lost: run it as root on a majority of the control-plane machines
+#[derive(Debug, Clone, Args)]
+pub struct Reset {
+    /// Public key of the new admin, the same on every machine; `musterctl operator keygen FILE` makes one
+    #[arg(value_name = "PUBLIC")]
+    key: OperatorKey,
+    /// Name of the new admin, the same on every machine
+    #[arg(long = "operator", value_name = "NAME", default_value = "recovered-admin")]
+    operator: String,
+    /// Once it is done, also write a new directory: a context for `musterctl context add`, without a secret
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+/// Gives this machine's consent. Returns the answer for the person at the console.
+pub fn run(reset: &Reset, state_dir: &Path) -> Result<String, Fatal> {
+    let membership = check(state_dir)?;
+    let Reset { key, operator, out } = reset;
+    let request = ResetRequest { public_key: *key, name: operator.clone() };
+    let failed = |error: io::Error| {
+        Fatal::Machine(format!("cannot ask the musterd of this machine: {error}"))
+    };
+    let (message, outcome) = ask(state_dir, &request).map_err(failed)?.ok_or_else(|| {
+        Fatal::Missing(format!(
+            "the musterd of this machine did not answer within {} s; its log says why",
+            ANSWER_TIMEOUT.as_secs()
+        ))
+    })?;
+    match (outcome, out) {
+        (ResetOutcome::Refused, _) => Err(Fatal::Machine(message)),
+        (ResetOutcome::Done, Some(directory)) => {
+            write_context(directory, operator, &membership).map_err(|error| {
+                Fatal::Machine(format!(
+                    "{message}, but cannot write {}: {error}",
+                    directory.display()
+                ))
+            })?;
+            let directory = directory.display();
+            Ok(format!(
+                "{message}. On your machine: `musterctl context add {directory} --key FILE`, with a copy \
+                 of {directory}"
+            ))
+        }
+        (ResetOutcome::Done | ResetOutcome::Pending, _) => Ok(message),
+    }
+}
+
+/// Returns the membership of this machine, if a control-plane node runs on it.
+fn check(state_dir: &Path) -> Result<Membership, Fatal> {
+    let membership = Membership::load(&StateDir::membership_in(state_dir))
+        .map_err(|error| Fatal::state(state_dir, muster_types::error::chain(&error), &error))?;
+    let problem = match &membership {
+        None => "this machine is not a member of a cluster",
+        Some(known) if known.role == Role::Worker => {
+            "this machine is a worker; run it on the control-plane machines"
+        }
+        Some(_) if StateDir::check_not_in_use(state_dir).is_ok() => {
+            "musterd does not run on this machine; start it first"
+        }
+        Some(_) => "",
+    };
+    match membership {
+        Some(membership) if problem.is_empty() => Ok(membership),
+        _ => Err(Fatal::Machine(format!("{problem} ({})", state_dir.display()))),
+    }
+}
+
+/// Writes the request and waits for the answer. The file is locked until then, and removed at the end.
+fn ask(state_dir: &Path, request: &ResetRequest) -> io::Result<Option<(String, ResetOutcome)>> {
+    let path = request_file(state_dir);
+    let new = muster_files::temporary_path(&path);
+    let mut options = OpenOptions::new();
+    let options = options.read(true).write(true).create(true).truncate(true).mode(PRIVATE_MODE);
+    let mut file = options.open(&new)?;
+    let owner = fs::metadata(state_dir)?;
+    fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    writeln!(file, "{}", serde_json::to_string(request)?)?;
+    fs::rename(&new, &path)?;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let answered = loop {
+        match read(&mut file) {
+            Ok(Some((_, Some(answer)))) => break Ok(Some((answer.message, answer.outcome))),
+            Err(error) => break Err(error),
+            Ok(_) if Instant::now() > deadline => break Ok(None),
+            Ok(_) => sleep(POLL_INTERVAL),
+        }
+    };
+    fs::remove_file(&path).ok(); // without its lock it does not count anyway
+    answered
+}
+
+/// `context.yaml` of `musterctl` (ctl/src/context). JSON is YAML.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Context<'a> {
+    format: u32,
+    cluster_name: &'a str,
+    operator: &'a str,
+    endpoints: Vec<String>,
+    cluster_id: ClusterId,
+}
+
+fn write_context(directory: &Path, operator: &str, membership: &Membership) -> io::Result<()> {
+    let certificate = membership.certificate();
+    let authorities = certificate.map(|certificate| certificate.authorities).unwrap_or_default();
+    let control_planes = membership.directory().into_values();
+    let control_planes = control_planes.filter(|peer| peer.role == Role::ControlPlane);
+    let context = Context {
+        format: 1,
+        cluster_name: &membership.cluster_name,
+        operator,
+        endpoints: control_planes
+            .filter_map(|peer| peer.addresses.first().map(ToString::to_string))
+            .collect(),
+        cluster_id: membership.cluster_id,
+    };
+    fs::create_dir(directory)?;
+    let authorities = TrustBundle::new(authorities).map_err(io::Error::other)?.to_pem();
+    fs::write(directory.join("context.yaml"), serde_json::to_string_pretty(&context)?)?;
+    fs::write(directory.join("authorities.pem"), authorities)
+}

@@ -1,0 +1,41 @@
+//! The time that the leader stamps commands with. It collects the clocks of the voters from their
+//! acknowledgements; [`muster_state::ClusterState::agreed_time`] decides.
+
+use muster_types::UnixMillis;
+use tokio::time::{Instant, timeout};
+
+use super::acknowledgements::Acknowledgements;
+use super::error::LocalRaftError;
+use super::group::Group;
+use super::retry::ATTEMPT_TIMEOUT;
+use crate::clock;
+
+impl Group {
+    /// On the leader: returns the time that the voters agree on. In a new term it waits for the first
+    /// heartbeats' replies, which bring their clocks.
+    pub(super) async fn agreed_time(&self) -> Result<UnixMillis, LocalRaftError> {
+        let mut acknowledgements = self.channels.acknowledgements.subscribe();
+        let mut agreed = None;
+        let known = acknowledgements.wait_for(|known| {
+            agreed = self.agreed_time_by(known);
+            agreed.is_some()
+        });
+        // Without a majority nothing could be committed either.
+        timeout(ATTEMPT_TIMEOUT, known).await.ok();
+        agreed.ok_or(LocalRaftError::NotLeader)
+    }
+
+    /// On the leader: returns true if the cluster's time is wrong and a command would correct it.
+    pub(crate) fn has_wrong_time(&self) -> bool {
+        let agreed = || self.agreed_time_by(&self.channels.acknowledgements.borrow());
+        self.is_leader() && agreed().is_some_and(|agreed| self.state().is_ahead_of(agreed))
+    }
+
+    fn agreed_time_by(&self, known: &Acknowledgements) -> Option<UnixMillis> {
+        let voters = self.voters();
+        let own = voters.contains(&self.me).then(clock::now_millis);
+        let others = known.clocks(Instant::now()).filter(|(peer, _)| voters.contains(peer));
+        let clocks = own.into_iter().chain(others.map(|(_, clock)| clock)).collect();
+        self.state().agreed_time(clocks, voters.len())
+    }
+}

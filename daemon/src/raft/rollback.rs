@@ -1,0 +1,297 @@
+//! Detection of a group that went back: its leader lacks entries that this node has applied. Raft
+//! excludes that, unless the disks of a majority were restored to an earlier state or lost writes.
+//! openraft would mix the two histories.
+//!
+//! Either side may lead. A node rejects a leader of the other side, and the smaller side stops. So a node
+//! with newer data that is elected does not stop the majority.
+
+use muster_messages::node::RaftMessage;
+use muster_types::{NodeId, UnixMillis};
+use openraft::raft::AppendEntriesRequest;
+use openraft::{Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
+use tonic::Status;
+
+use super::acknowledgements::Acknowledgements;
+use super::group::Group;
+use super::types::TypeConfig;
+
+/// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
+/// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any
+/// other entry in its place, if the leader is not older.
+fn is_conflict(vote: &Vote<NodeId>, applied: &LogId<NodeId>, of_leader: &LogId<NodeId>) -> bool {
+    let replaces = of_leader.index == applied.index && of_leader.leader_id != applied.leader_id;
+    (of_leader.index <= applied.index && of_leader.leader_id > applied.leader_id)
+        || (replaces && *vote.leader_id() >= applied.leader_id)
+}
+
+/// Content of an entry, as far as an append tells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EntryContent {
+    /// There is no entry, or the leader does not know it.
+    Unknown,
+    /// An entry of Raft itself, without a command.
+    Internal,
+    /// The time of the command. Compares times rather than commands, of which an older version may have
+    /// stored less.
+    Command(UnixMillis),
+}
+
+impl EntryContent {
+    /// Describes an entry.
+    pub(super) fn of(entry: &Entry<TypeConfig>) -> Self {
+        match &entry.payload {
+            EntryPayload::Normal(stamped) => Self::Command(stamped.now),
+            EntryPayload::Blank | EntryPayload::Membership(_) => Self::Internal,
+        }
+    }
+
+    /// Adds the description of the entry before those of an append. Raft looks only at its id.
+    pub(super) fn describe_in(self, message: RaftMessage) -> RaftMessage {
+        let previous_ms = match self {
+            Self::Command(time) => time.as_millis(),
+            Self::Unknown | Self::Internal => 0,
+        };
+        RaftMessage { previous_ms, previous_is_internal: self == Self::Internal, ..message }
+    }
+
+    /// Reads the description of the entry before those of an append.
+    pub(super) const fn read(message: &RaftMessage) -> Self {
+        match message.previous_ms {
+            0 if message.previous_is_internal => Self::Internal,
+            0 => Self::Unknown,
+            time => Self::Command(UnixMillis::from_millis(time)),
+        }
+    }
+}
+
+/// An entry of the leader's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct OfLeader {
+    id: LogId<NodeId>,
+    content: EntryContent,
+}
+
+impl OfLeader {
+    /// Returns whether this entry and an own one at the same index exclude each other.
+    ///
+    /// - The ids are equal, and the contents are not: a restored leader has forgotten its term, and may give
+    ///   the ids of that term to other entries.
+    /// - The ids differ, and the own entry is applied. The log of a leader has every entry that an earlier
+    ///   leader has committed (Raft, section 5.4). So this holds for a leader that is not older than `applied`.
+    fn excludes(&self, own: &Entry<TypeConfig>, applied: Option<&LogId<NodeId>>) -> bool {
+        if own.log_id == self.id {
+            self.content != EntryContent::Unknown && self.content != EntryContent::of(own)
+        } else {
+            applied.is_some_and(|applied| own.log_id.index <= applied.index)
+        }
+    }
+}
+
+/// The entries that an append describes: its own, and the one before them. Raft takes all before that one for
+/// equal.
+fn described(append: &AppendEntriesRequest<TypeConfig>, previous: EntryContent) -> Vec<OfLeader> {
+    let previous = append.prev_log_id.map(|id| OfLeader { id, content: previous });
+    let entries = append.entries.iter();
+    let entries =
+        entries.map(|entry| OfLeader { id: entry.log_id, content: EntryContent::of(entry) });
+    previous.into_iter().chain(entries).collect()
+}
+
+impl Group {
+    /// Rejects an append of a leader whose log conflicts with an applied entry. See
+    /// [`Self::wait_for_rollback`].
+    pub(super) async fn check_append(
+        &self,
+        append: &AppendEntriesRequest<TypeConfig>,
+        previous: EntryContent,
+    ) -> Result<(), Status> {
+        let leader = append.vote.leader_id();
+        let (vote, applied) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow();
+            (metrics.vote, metrics.last_applied)
+        };
+        if append.vote < vote {
+            return Ok(()); // Raft itself rejects a deposed leader.
+        }
+        if append.leader_commit.is_some_and(|id| id.leader_id == *leader) {
+            self.proven_leader.send_replace(Some(append.vote));
+        }
+        let of_leader = described(append, previous);
+        let (Some(first), Some(last)) = (of_leader.first(), of_leader.last()) else {
+            return Ok(());
+        };
+        self.check_log_ids(&append.vote, of_leader.iter().map(|entry| entry.id))?;
+        // Also entries that this node has not applied: after a restart it does not know which ones it had.
+        // Raft itself reports an error of the store.
+        let mut log = self.channels.log.clone();
+        // Entries up to `applied` no longer change. So its value must be the older one.
+        let own = log.try_get_log_entries(first.id.index..=last.id.index).await.unwrap_or_default();
+        let applied = applied.filter(|applied| applied.leader_id <= *leader);
+        let excluded = own.iter().find(|own| {
+            // The leader's ids have no gap; the own entries may begin later.
+            let at = usize::try_from(own.log_id.index - first.id.index).ok();
+            let entry = at.and_then(|at| of_leader.get(at));
+            entry.is_some_and(|entry| entry.excludes(own, applied.as_ref()))
+        });
+        match excluded {
+            Some(own) => Err(self.reject_rollback(&append.vote, &own.log_id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`Self::check_append`], for the ids of entries alone.
+    pub(super) fn check_log_ids(
+        &self,
+        vote: &Vote<NodeId>,
+        of_leader: impl IntoIterator<Item = LogId<NodeId>>,
+    ) -> Result<(), Status> {
+        let applied = self.raft.metrics().borrow().last_applied;
+        let is_excluded = |applied: &LogId<NodeId>| {
+            of_leader.into_iter().any(|of_leader| is_conflict(vote, applied, &of_leader))
+        };
+        match applied.filter(is_excluded) {
+            Some(applied) => Err(self.reject_rollback(vote, &applied)),
+            None => Ok(()),
+        }
+    }
+
+    /// Rejects the leader, and reports it if a majority follows it. The code of the error tells the leader.
+    fn reject_rollback(&self, vote: &Vote<NodeId>, own: &LogId<NodeId>) -> Status {
+        let leader = vote.leader_id().voted_for();
+        let leader = leader.map(|leader| self.state().name_or_id(&leader)).unwrap_or_default();
+        let message = self.describe_rollback(&format!(
+            "cannot follow {leader}: its log lacks entry {}, which this node has",
+            own.index
+        ));
+        if *self.proven_leader.borrow() == Some(*vote) {
+            self.rollback.send_replace(Some(message.clone()));
+        }
+        Status::data_loss(message)
+    }
+
+    fn describe_rollback(&self, found: &str) -> String {
+        format!(
+            "{found}; the disks of a majority were restored to an earlier state, or have lost writes; this \
+             node has the newer data: copy its state directory, then run `musterctl node remove {}` and let \
+             it join again",
+            self.state().name_or_id(&self.me)
+        )
+    }
+
+    /// Waits until this node is on the smaller side: a leader that a majority follows lacks an entry that it
+    /// has applied, or a majority rejects it as the leader. Returns the error: this node must stop.
+    pub async fn wait_for_rollback(&self) -> String {
+        let (mut rollback, mut acknowledgements) =
+            (self.rollback.subscribe(), self.channels.acknowledgements.subscribe());
+        let is_rejected = |known: &Acknowledgements| {
+            let metrics = self.raft.metrics();
+            let voters = metrics.borrow().membership_config.membership().voter_ids().collect();
+            known.conflicting().intersection(&voters).count() > voters.len() / 2
+        };
+        let reported =
+            async { rollback.wait_for(Option::is_some).await.ok().and_then(|found| found.clone()) };
+        let rejected = async { acknowledgements.wait_for(is_rejected).await.ok().map(drop) };
+        tokio::select! {
+            biased;
+            Some(found) = reported => found,
+            Some(()) = rejected => self.describe_rollback(
+                "a majority lacks entries that this node, its leader, has applied",
+            ),
+            else => std::future::pending().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::{Command, TimestampedCommand};
+    use muster_types::UnixMillis;
+    use openraft::CommittedLeaderId;
+
+    use super::*;
+
+    #[test]
+    fn another_entry_in_place_of_the_last_applied_one_or_of_a_later_leader_before_it_is_a_conflict()
+    {
+        let id = |term, index| LogId::new(CommittedLeaderId::new(term, NodeId::default()), index);
+        let applied = id(3, 100);
+        for (vote, of_leader, expected) in [
+            (4, id(3, 100), false),
+            (4, id(2, 50), false),
+            (4, id(4, 101), false),
+            (4, id(4, 100), true),
+            (4, id(4, 51), true),
+            (4, id(2, 100), true),
+            (2, id(2, 100), false),
+        ] {
+            let vote = Vote::new_committed(vote, NodeId::default());
+            assert_eq!(is_conflict(&vote, &applied, &of_leader), expected, "{vote} {of_leader}");
+        }
+    }
+
+    fn entry(term: u64, index: u64, payload: EntryPayload<TypeConfig>) -> Entry<TypeConfig> {
+        let log_id = LogId::new(CommittedLeaderId::new(term, NodeId::default()), index);
+        Entry { log_id, payload }
+    }
+
+    fn write(term: u64, index: u64, now: i64) -> Entry<TypeConfig> {
+        let now = UnixMillis::from_millis(now);
+        let command = Command::Barrier;
+        entry(term, index, EntryPayload::Normal(TimestampedCommand { now, command }))
+    }
+
+    fn of_leader(entry: &Entry<TypeConfig>) -> OfLeader {
+        OfLeader { id: entry.log_id, content: EntryContent::of(entry) }
+    }
+
+    /// Of the two leaders one had forgotten its term. Both gave the same id to their entries.
+    #[test]
+    fn an_id_that_was_given_twice_is_found_by_the_content() {
+        let own = write(3, 7, 1);
+        let excludes = |entry: &Entry<TypeConfig>| of_leader(entry).excludes(&own, None);
+        assert!(!excludes(&own));
+        assert!(excludes(&write(3, 7, 2)));
+        assert!(excludes(&entry(3, 7, EntryPayload::Blank)));
+        let unknown = OfLeader { content: EntryContent::Unknown, ..of_leader(&write(3, 7, 2)) };
+        assert!(!unknown.excludes(&own, None));
+    }
+
+    /// The restored group led in an earlier term, and has written past the applied entry. It went unnoticed:
+    /// no entry of a later leader is at or before that one.
+    #[test]
+    fn another_entry_in_place_of_an_applied_one_is_found_in_any_term() {
+        let applied = write(3, 8, 1).log_id;
+        for (term, index, expected) in [(2, 7, true), (4, 7, true), (2, 9, false), (4, 9, false)] {
+            let excludes =
+                of_leader(&write(term, index, 2)).excludes(&write(3, index, 1), Some(&applied));
+            assert_eq!(excludes, expected, "{term} {index}");
+        }
+        assert!(!of_leader(&write(4, 7, 2)).excludes(&write(3, 7, 1), None), "nothing is applied");
+    }
+
+    /// The leader's log may be the longer one, or have no entries after the one that both logs seem to
+    /// share.
+    #[test]
+    fn an_append_describes_the_entry_before_its_own() {
+        let append = |entries| AppendEntriesRequest {
+            vote: Vote::new_committed(3, NodeId::default()),
+            prev_log_id: Some(write(3, 7, 0).log_id),
+            entries,
+            leader_commit: None,
+        };
+        let known = |append, previous| {
+            let known = described(&append, previous);
+            known.iter().map(|entry| (entry.id.index, entry.content)).collect::<Vec<_>>()
+        };
+        let command = |millis| EntryContent::Command(UnixMillis::from_millis(millis));
+        assert_eq!(known(append(vec![]), command(5)), [(7, command(5))]);
+        assert_eq!(
+            known(append(vec![write(3, 8, 6)]), EntryContent::Unknown),
+            [(7, EntryContent::Unknown), (8, command(6))]
+        );
+        for previous in [EntryContent::Unknown, EntryContent::Internal, command(5)] {
+            assert_eq!(EntryContent::read(&previous.describe_in(RaftMessage::default())), previous);
+        }
+    }
+}

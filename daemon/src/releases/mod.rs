@@ -1,0 +1,104 @@
+//! The releases on this node, as the rest of `musterd` uses them: the store, the keys that the configuration
+//! trusts, and the choice of the chunks that other nodes get.
+
+pub mod sent;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use muster_config::ReleaseTrust;
+use muster_init::releases::{ReleaseError, ReleaseStore, StoredRelease};
+use muster_release::{Digest, TrustedKeys, TrustedKeysError};
+use tokio::sync::watch;
+
+use self::sent::SentChunks;
+
+/// Bytes of the disk that releases leave free, for Raft, etcd and logs.
+const RESERVE: u64 = 512 << 20;
+
+/// Handle to this node's releases.
+#[derive(Debug, Clone)]
+pub struct Releases {
+    store: ReleaseStore,
+    /// `None` while the configuration has no keys, or is not known yet.
+    trusted: Arc<watch::Sender<Option<TrustedKeys>>>,
+    sent: Arc<Mutex<SentChunks>>,
+}
+
+/// Failure to use a program of a release.
+#[derive(Debug, thiserror::Error)]
+pub enum ProgramError {
+    #[error("{NO_KEYS}")]
+    NoKeys,
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
+    #[error("the check of the release was interrupted")]
+    Interrupted,
+}
+
+/// The next step where the configuration trusts no key.
+pub const NO_KEYS: &str = "this cluster trusts no release key; add the public key to \
+    cluster.releases.keys with `musterctl config edit`";
+
+impl Releases {
+    /// Creates the handle for a state directory. Reads nothing yet.
+    pub fn new(state_dir: &Path) -> Self {
+        Self {
+            store: ReleaseStore::new(state_dir.join("releases"), RESERVE),
+            trusted: Arc::new(watch::Sender::new(None)),
+            sent: Arc::default(),
+        }
+    }
+
+    pub fn store(&self) -> &ReleaseStore {
+        &self.store
+    }
+
+    /// Returns the keys whose signatures this node trusts.
+    pub fn trusted(&self) -> Option<TrustedKeys> {
+        self.trusted.borrow().clone()
+    }
+
+    /// Sets the keys of the configuration in force.
+    pub fn set_trusted(&self, trusted: Option<TrustedKeys>) {
+        self.trusted.send_if_modified(|known| {
+            let is_new = *known != trusted;
+            *known = trusted;
+            is_new
+        });
+    }
+
+    /// Returns the path of a program of a release, after verifying the signatures and every byte of it.
+    /// The file is not executable, and disappears with the release: copy it.
+    pub async fn program(&self, release: &Digest, name: &str) -> Result<PathBuf, ProgramError> {
+        let trusted = self.trusted().ok_or(ProgramError::NoKeys)?;
+        let stored = self.store.get(release);
+        let stored = stored.ok_or_else(|| ReleaseError::Unknown(release.short()))?;
+        let name = name.to_owned();
+        let verified = tokio::task::spawn_blocking(move || stored.program(&name, &trusted));
+        Ok(verified.await.map_err(|_| ProgramError::Interrupted)??)
+    }
+
+    /// Chooses one of these chunks for another node. `None` if it should get them elsewhere, or later.
+    pub fn choose(
+        &self,
+        release: &StoredRelease,
+        wanted: impl Iterator<Item = usize>,
+        now: Instant,
+    ) -> Option<usize> {
+        let held = release.held();
+        let mut sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
+        sent.choose(release.digest(), wanted.filter(|number| held.contains(*number)), now)
+    }
+}
+
+/// Converts the keys of a configuration. `None` if it has none.
+pub fn trusted_keys(trust: &ReleaseTrust) -> Result<Option<TrustedKeys>, TrustedKeysError> {
+    if trust.keys.is_empty() {
+        return Ok(None);
+    }
+    // The configuration has checked the form of each key.
+    let keys = trust.keys.iter().filter_map(|key| key.parse().ok()).collect();
+    TrustedKeys::new(keys, trust.threshold).map(Some)
+}

@@ -1,0 +1,31 @@
+//! Restart of `musterd` after an orderly stop. `muster-init` starts it again. Without that, the process itself
+//! continues with the program that is installed now, and a service manager sees no exit.
+
+use std::env;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use muster_boot::{Environment, PLANNED_RESTART};
+
+/// The program of this process.
+#[derive(Debug, Clone)]
+pub struct Program(PathBuf);
+
+impl Program {
+    /// Returns the program. To be called at the start: the system no longer knows the path of a file that
+    /// was replaced.
+    pub fn current() -> io::Result<Self> {
+        env::current_exe().map(Self)
+    }
+
+    /// Replaces this process by a new one with the same arguments, or returns the exit code with which
+    /// `muster-init` starts one.
+    pub fn restart(&self) -> io::Result<ExitCode> {
+        if Environment::read(env::var_os).is_some() {
+            return Ok(ExitCode::from(PLANNED_RESTART));
+        }
+        Err(Command::new(&self.0).args(env::args_os().skip(1)).exec())
+    }
+}

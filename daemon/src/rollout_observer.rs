@@ -1,0 +1,218 @@
+//! Asks the nodes for what the decisions of a rollout need: their health, the quorum, etcd's alarms.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_messages::node::disrupt_reply::Result as Outcome;
+use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
+use muster_services::node::node_client::NodeClient;
+use muster_state::rollout::{
+    Disruption, NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutOptions,
+};
+use muster_state::{ClusterState, QuorumEvidence};
+use muster_transport::endpoint::Endpoint;
+use muster_types::text::sanitize;
+use muster_types::time::whole_millis;
+use muster_types::{LogIndex, NodeId};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use crate::api::node_calls::NodeCalls;
+use crate::clock;
+use crate::etcd_clients::EtcdClients;
+use crate::raft::{Group, GroupError};
+
+/// Time limit for a node to answer. One that needs longer does not count as healthy.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limit for etcd to list its alarms.
+const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time that a node with a new release has beyond the deadline and the settle time of the rollout, until it
+/// returns to the release before by itself.
+const TRIAL_MARGIN: Duration = Duration::from_mins(1);
+
+/// Workers that wait for their disruption and are asked at a time, beyond those that may get the slot.
+const SPARE_WORKERS: usize = 16;
+
+/// Observes the nodes.
+#[derive(Debug)]
+pub struct RolloutObserver {
+    group: Group,
+    endpoint: Endpoint,
+    /// Answers for this node.
+    own: Arc<NodeCalls>,
+    etcd: EtcdClients,
+    /// Time since when each node has been ready, with the instance that is. `None` on a node that answers
+    /// an operator: it does not know.
+    ready: Option<BTreeMap<NodeId, (u64, Instant)>>,
+}
+
+/// An answer of a node about its health.
+struct Answer {
+    health: CheckHealthReply,
+    disrupted: Option<Result<(), String>>,
+}
+
+impl RolloutObserver {
+    pub fn new(group: &Group, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
+        let (group, endpoint, own) = (group.clone(), endpoint.clone(), Arc::clone(own));
+        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None }
+    }
+
+    /// Notes since when nodes are ready. Observations must then follow each other closely.
+    #[must_use]
+    pub fn with_history(self) -> Self {
+        Self { ready: Some(BTreeMap::new()), ..self }
+    }
+
+    /// Forgets since when nodes are ready.
+    pub fn forget(&mut self) {
+        if let Some(ready) = &mut self.ready {
+            ready.clear();
+        }
+    }
+
+    /// Asks the control plane and these other nodes. Those that hold the disruption slot get their order.
+    /// Any control-plane node may do that: they do it once.
+    pub async fn observe(
+        &mut self,
+        state: &ClusterState,
+        others: impl IntoIterator<Item = NodeId>,
+    ) -> Result<RolloutObservation, GroupError> {
+        let etcd = self.etcd.client(state, clock::now());
+        let mut asked = state.control_plane_ids();
+        asked.extend(others);
+        let answers = asked.into_iter().map(async |node| {
+            let answer = timeout(NODE_TIMEOUT, self.ask(state, node)).await;
+            Some((node, answer.ok()?.ok()?))
+        });
+        let alarms = async {
+            let alarms = match etcd {
+                Ok(client) => timeout(ETCD_TIMEOUT, client.alarms()).await,
+                Err(error) => return vec![format!("etcd's alarms are unknown: {error}")],
+            };
+            match alarms {
+                Ok(Ok(alarms)) => alarms
+                    .iter()
+                    .map(|alarm| format!("etcd has the alarm {}", alarm.kind))
+                    .collect(),
+                Ok(Err(error)) => vec![format!("etcd's alarms are unknown: {error}")],
+                Err(_) => vec!["etcd does not list its alarms".to_owned()],
+            }
+        };
+        let (evidence, alarms, answers) =
+            tokio::join!(self.group.quorum_evidence(), alarms, join_all(answers));
+        let evidence: QuorumEvidence = evidence?;
+        let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
+        let nodes = self.note(answers, Instant::now());
+        Ok(RolloutObservation { evidence, nodes, alarms })
+    }
+
+    /// Tells a node that the cluster accepts it as it is now. Returns false if it does not confirm that: an
+    /// upgraded node would return to the release before.
+    pub async fn accept(&self, state: &ClusterState, node: NodeId) -> bool {
+        let Some(order) = order_for(state, &node) else { return false };
+        let order = DisruptRequest { accepted: true, ..order };
+        let reply = timeout(NODE_TIMEOUT, self.order(node, order)).await;
+        matches!(reply, Ok(Ok(reply)) if reply.result() == Outcome::Done)
+    }
+
+    async fn order(&self, node: NodeId, order: DisruptRequest) -> Result<DisruptReply, Status> {
+        if node == self.group.me() {
+            return Ok(self.own.disrupt(&order).await);
+        }
+        let mut client = NodeClient::new(self.endpoint.channel(node));
+        Ok(client.disrupt(order).await?.into_inner())
+    }
+
+    async fn ask(&self, state: &ClusterState, node: NodeId) -> Result<Answer, Status> {
+        if let Some(order) = order_for(state, &node) {
+            return Ok(read_reply(self.order(node, order).await?));
+        }
+        let health = if node == self.group.me() {
+            self.own.stable_health().await
+        } else {
+            let mut client = NodeClient::new(self.endpoint.channel(node));
+            client.check_health(CheckHealthRequest {}).await?.into_inner()
+        };
+        Ok(Answer { health, disrupted: None })
+    }
+
+    /// Adds the time for which each node has been ready.
+    fn note(
+        &mut self,
+        answers: BTreeMap<NodeId, Answer>,
+        now: Instant,
+    ) -> BTreeMap<NodeId, NodeHealth> {
+        let mut known = self.ready.take();
+        let mut still = BTreeMap::new();
+        let mut nodes = BTreeMap::new();
+        for (node, Answer { health, disrupted }) in answers {
+            let waiting_for = Some(health.waiting_for).filter(|waiting| !waiting.is_empty());
+            let instance = health.instance;
+            let since = known.as_mut().and_then(|known| known.remove(&node));
+            let since =
+                since.filter(|(known, _)| *known == instance).map_or(now, |(_, since)| since);
+            if waiting_for.is_none() {
+                still.insert(node, (instance, since));
+            }
+            let ready_for = if known.is_some() { now - since } else { Duration::MAX };
+            let waiting_for = waiting_for.map(|waiting| sanitize(&waiting));
+            nodes.insert(node, NodeHealth { instance, waiting_for, ready_for, disrupted });
+        }
+        self.ready = known.map(|_| still);
+        nodes
+    }
+}
+
+/// The nodes that the next step may depend on, apart from the control plane.
+pub fn relevant(state: &ClusterState, rollout: &Rollout) -> Vec<NodeId> {
+    let max = usize::try_from(rollout.options.max_unavailable).unwrap_or(usize::MAX);
+    let disrupted = rollout.disrupted().map(|node| node.node);
+    let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
+    let is_worker = |node: &NodeId| state.member(node).is_some_and(|node| !node.is_control_plane());
+    let waiting = waiting.map(|node| node.node).filter(is_worker);
+    disrupted.chain(waiting.take(max.saturating_add(SPARE_WORKERS))).collect()
+}
+
+/// Returns the order for a node that holds the disruption slot.
+fn order_for(state: &ClusterState, node: &NodeId) -> Option<DisruptRequest> {
+    let rollout = state.rollout()?;
+    let LogIndex(id) = rollout.id;
+    let found = rollout.nodes.iter().find(|found| found.node == *node)?;
+    let NodeProgress::Disrupted { instance } = found.progress else { return None };
+    let (unit, release) = match &rollout.disruption {
+        Disruption::RestartNode | Disruption::RestartMachine => (String::new(), Vec::new()),
+        Disruption::RestartUnit { unit } => (unit.clone(), Vec::new()),
+        Disruption::Upgrade { release } => (String::new(), release.as_bytes().to_vec()),
+    };
+    let RolloutOptions { settle, deadline, .. } = &rollout.options;
+    let trial = settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN;
+    Some(DisruptRequest {
+        rollout: id,
+        instance,
+        unit,
+        release,
+        granted_ms: found.since.as_millis(),
+        accepted: false,
+        trial_ms: whole_millis(trial),
+        by_updater: rollout.disruption == Disruption::RestartMachine,
+    })
+}
+
+fn read_reply(reply: DisruptReply) -> Answer {
+    let disrupted = match reply.result() {
+        Outcome::Unspecified => None,
+        Outcome::Done => Some(Ok(())),
+        Outcome::Failed => Some(Err(sanitize(&reply.failure))),
+    };
+    let mut health = reply.health.unwrap_or_default();
+    if disrupted.is_none() && health.waiting_for.is_empty() {
+        // It is ready only because its disruption has not begun.
+        "its disruption".clone_into(&mut health.waiting_for);
+    }
+    Answer { health, disrupted }
+}

@@ -1,0 +1,163 @@
+//! The operator's own checks of a rollout: URLs that must answer with success.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper::http::uri::Scheme;
+use hyper::{Request, StatusCode, Uri, header};
+use hyper_util::rt::TokioIo;
+use muster_types::text::sanitize;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Time limit for an answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum length of an answer that is read for the reason of a refusal, in bytes.
+const MAX_ANSWER: usize = 8 << 10;
+
+/// Characters of the answer in the reason.
+const MAX_REASON: usize = 200;
+
+/// The moment of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Moment {
+    Before,
+    After,
+}
+
+/// Error of a check that did not succeed.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("it cannot be reached")]
+    Connect(#[source] io::Error),
+    #[error("its URL cannot be asked about this node")]
+    Url(#[from] hyper::http::Error),
+    #[error("its answer is not HTTP")]
+    Http(#[from] hyper::Error),
+    #[error("it answered {status}: {text}")]
+    Refused { status: StatusCode, text: String },
+    #[error("it did not answer within {} s", TIMEOUT.as_secs())]
+    Silent,
+}
+
+/// Parses the URL of a check.
+pub fn parse_url(text: &str) -> Result<Uri, String> {
+    let refuse = |why| format!("the check {:?} {why}", sanitize(text));
+    let url: Uri = text.parse().map_err(|_| refuse("is no URL"))?;
+    let (host, authority) = (url.host().unwrap_or_default(), url.authority());
+    if url.scheme() != Some(&Scheme::HTTP) || host.is_empty() {
+        return Err(refuse("is no URL that begins with http://"));
+    }
+    if authority.is_some_and(|authority| authority.as_str().contains('@')) {
+        return Err(refuse("has credentials, which everybody who sees the rollout could read"));
+    }
+    if url.port_u16().is_none() && authority.is_some_and(|authority| authority.as_str() != host) {
+        return Err(refuse("has an invalid port"));
+    }
+    Ok(url)
+}
+
+/// Asks each URL about a node. Returns the reason of the first one that does not succeed.
+pub async fn run(urls: &[String], node: &str, moment: Moment) -> Result<(), String> {
+    for url in urls {
+        let url = parse_url(url)?;
+        let asked = timeout(TIMEOUT, ask(&url, node, moment));
+        asked.await.unwrap_or(Err(CheckError::Silent)).map_err(|error| {
+            let when = if moment == Moment::Before { "before" } else { "after" };
+            let why = muster_types::error::chain(&error);
+            format!("the check {url} refuses to continue {when} {node} is disrupted: {why}")
+        })?;
+    }
+    Ok(())
+}
+
+async fn ask(url: &Uri, node: &str, moment: Moment) -> Result<(), CheckError> {
+    let host = url.host().unwrap_or_default();
+    let address = (host.trim_matches(['[', ']']), url.port_u16().unwrap_or(80));
+    let stream = TcpStream::connect(address).await.map_err(CheckError::Connect)?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let when = if moment == Moment::Before { "before" } else { "after" };
+    let query = url.query().map_or_else(String::new, |query| format!("{query}&"));
+    let request = Request::get(format!("{}?{query}node={node}&when={when}", url.path()))
+        .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
+        .header(header::USER_AGENT, concat!("musterd/", env!("CARGO_PKG_VERSION")))
+        .body(Empty::<Bytes>::new())?;
+    let answer = async {
+        let answer = sender.send_request(request).await?;
+        let status = answer.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+        let body = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
+        let text = sanitize(String::from_utf8_lossy(&body).trim());
+        Err(CheckError::Refused { status, text: text.chars().take(MAX_REASON).collect() })
+    };
+    tokio::pin!(answer);
+    // The connection makes progress only while it is polled. It may end before the answer is read.
+    tokio::select! {
+        answer = &mut answer => answer,
+        _ = connection => answer.await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Serves one answer. Returns the result of the check and the request's first line.
+    async fn checked(answer: &'static str, path: &str) -> (Result<(), String>, String) {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let urls = [format!("http://{}{path}", listener.local_addr().unwrap())];
+        let served = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = vec![0; 1024];
+            let length = stream.read(&mut request).await.unwrap();
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            String::from_utf8_lossy(&request[..length]).lines().next().unwrap().to_owned()
+        };
+        tokio::join!(run(&urls, "cp-1", Moment::After), served)
+    }
+
+    #[tokio::test]
+    async fn only_success_lets_a_rollout_continue_and_a_refusal_says_why() {
+        let (passed, asked) = checked("HTTP/1.1 204 No Content\r\n\r\n", "?a=1").await;
+        assert_eq!(passed, Ok(()));
+        assert_eq!(asked, "GET /?a=1&node=cp-1&when=after HTTP/1.1");
+        let refusal = "HTTP/1.1 503 Busy\r\ncontent-length: 18\r\n\r\n12 %\x1b[2J of errors";
+        let (refused, asked) = checked(refusal, "/ready").await;
+        let why = refused.unwrap_err();
+        assert!(why.contains("503") && why.contains("12 %") && !why.contains('\x1b'), "{why}");
+        assert_eq!(asked, "GET /ready?node=cp-1&when=after HTTP/1.1");
+        let (moved, _) = checked("HTTP/1.1 302 Found\r\nlocation: /\r\n\r\n", "").await;
+        assert!(moved.unwrap_err().contains("302"));
+        let (other, _) = checked("220 mail.example ESMTP\r\n", "").await;
+        assert!(other.unwrap_err().contains("not HTTP"));
+    }
+
+    #[test]
+    fn only_http_urls_with_a_host_are_accepted() {
+        for good in ["http://monitor", "http://[::1]:8080/ready?x=1"] {
+            parse_url(good).unwrap();
+        }
+        for wrong in [
+            "",
+            "monitor",
+            "/ready",
+            "https://monitor",
+            "http://",
+            "file:///etc/passwd",
+            "http://monitor:80800/",
+            "http://user:secret@monitor/",
+        ] {
+            parse_url(wrong).unwrap_err();
+        }
+    }
+}
