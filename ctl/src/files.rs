@@ -5,10 +5,12 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_files::{PRIVATE_MODE, WriteError};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::NamedTempFile;
 
 /// Error of a file operation.
@@ -56,6 +58,8 @@ pub(crate) fn create_private_directory(path: &Path) -> Result<(), FileError> {
     Ok(muster_files::create_private_directory(path)?)
 }
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
 /// Reads a text file of at most `max` bytes.
 pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
     let failed = |e| FileError::Read(path.to_owned(), e);
@@ -65,13 +69,82 @@ pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>
     if text.len() > max {
         return Err(FileError::TooLarge { path: path.to_owned(), max });
     }
+    // Editors on Windows begin a file with this mark.
+    if text.starts_with(BYTE_ORDER_MARK) {
+        text.drain(..BYTE_ORDER_MARK.len_utf8());
+    }
     Ok(text)
 }
 
-/// A file being written under a temporary name next to its target, until [`PendingFile::commit`].
+/// A file being written, until [`PendingFile::commit`].
 pub(crate) struct PendingFile {
-    file: NamedTempFile,
+    file: Temporary,
     target: PathBuf,
+}
+
+enum Temporary {
+    /// Without a name (`O_TMPFILE`): nothing is left of it, however this process ends.
+    Unnamed(File),
+    /// Next to its target, on a file system that has no unnamed files.
+    Named(NamedTempFile),
+}
+
+impl Temporary {
+    fn create_in(directory: &Path) -> io::Result<Self> {
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        if let Ok(file) = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)
+            && path_of(&file).exists()
+        {
+            return Ok(Self::Unnamed(file.into()));
+        }
+        name()
+            .permissions(Permissions::from_mode(PRIVATE_MODE))
+            .tempfile_in(directory)
+            .map(Self::Named)
+    }
+
+    fn as_file(&self) -> &File {
+        match self {
+            Self::Unnamed(file) => file,
+            Self::Named(file) => file.as_file(),
+        }
+    }
+
+    /// Gives the file its final name. Fails if there is such a file.
+    fn persist_noclobber(self, target: &Path) -> io::Result<()> {
+        match self {
+            Self::Unnamed(file) => link(&file, target),
+            Self::Named(file) => file.persist_noclobber(target).map(drop).map_err(|e| e.error),
+        }
+    }
+
+    /// Gives the file its final name, in place of another file.
+    fn persist(self, target: &Path) -> io::Result<()> {
+        match self {
+            // Only a file with a name can replace another.
+            Self::Unnamed(file) => {
+                let named = name().make_in(parent(target), |path| link(&file, path))?;
+                named.persist(target).map_err(|e| e.error)
+            }
+            Self::Named(file) => file.persist(target).map(drop).map_err(|e| e.error),
+        }
+    }
+}
+
+/// Form of temporary names.
+fn name() -> tempfile::Builder<'static, 'static> {
+    let mut name = tempfile::Builder::new();
+    name.prefix(".musterctl-");
+    name
+}
+
+/// Path of an open file, with or without a name.
+fn path_of(file: &impl AsRawFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn link(file: &File, path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::linkat(CWD, path_of(file), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
 }
 
 impl PendingFile {
@@ -85,21 +158,18 @@ impl PendingFile {
         Self::create_temporary(target)
     }
 
-    fn create_temporary(target: &Path) -> Result<Self, FileError> {
-        let file = tempfile::Builder::new()
-            .prefix(".musterctl-")
-            .permissions(Permissions::from_mode(PRIVATE_MODE))
-            .tempfile_in(parent(target))
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => FileError::NoDirectory(parent(target).to_owned()),
-                // The error's own text has the temporary name.
-                kind => FileError::Write(target.to_owned(), kind.into()),
-            })?;
+    /// Creates the temporary file with mode 0600, for [`Self::replace`].
+    pub(crate) fn create_temporary(target: &Path) -> Result<Self, FileError> {
+        let file = Temporary::create_in(parent(target)).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => FileError::NoDirectory(parent(target).to_owned()),
+            // The error's own text has the temporary name.
+            kind => FileError::Write(target.to_owned(), kind.into()),
+        })?;
         Ok(Self { file, target: target.to_owned() })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), FileError> {
-        self.file.write_all(bytes).map_err(|e| FileError::Write(self.target.clone(), e))
+        self.file.as_file().write_all(bytes).map_err(|e| FileError::Write(self.target.clone(), e))
     }
 
     /// Syncs the file and renames it to its target. Fails if the target exists by now.
@@ -111,14 +181,20 @@ impl PendingFile {
     fn persist(self) -> io::Result<()> {
         let Self { file, target } = self;
         file.as_file().sync_all()?;
-        file.persist_noclobber(&target).map_err(|e| e.error)?;
+        file.persist_noclobber(&target)?;
         Ok(muster_files::sync_directory(parent(&target))?)
     }
 
-    fn replace(self) -> Result<(), FileError> {
+    /// Returns the temporary file, for a writer that needs one.
+    pub(crate) fn as_file(&self) -> &File {
+        self.file.as_file()
+    }
+
+    /// Syncs the file and renames it to its target, in place of an existing file.
+    pub(crate) fn replace(self) -> Result<(), FileError> {
         let Self { file, target } = self;
         file.as_file().sync_all().map_err(|e| FileError::Write(target.clone(), e))?;
-        file.persist(&target).map_err(|e| FileError::Write(target.clone(), e.error))?;
+        file.persist(&target).map_err(|e| FileError::Write(target.clone(), e))?;
         let synced = muster_files::sync_directory(parent(&target));
         synced.map_err(|e| FileError::Write(target, e.into()))
     }
@@ -200,19 +276,36 @@ pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Opens a child process's log for appending, with mode 0600.
+/// Size in bytes from which a log is set aside at the next start of its node.
+const MAX_LOG: u64 = 8 << 20;
+
+/// Opens the log of a node that starts, to append to it. A large one is set aside, in place of the one
+/// before.
 pub(crate) fn open_log(path: &Path) -> Result<File, FileError> {
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(PRIVATE_MODE)
-        .open(path)
-        .map_err(|e| FileError::Write(path.to_owned(), e))
+    let failed = |error| FileError::Write(path.to_owned(), error);
+    if fs::metadata(path).is_ok_and(|log| log.len() > MAX_LOG) {
+        fs::rename(path, path.with_extension("log.1")).map_err(failed)?;
+    }
+    OpenOptions::new().create(true).append(true).mode(PRIVATE_MODE).open(path).map_err(failed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The logs of local clusters grew without bound.
+    #[test]
+    fn a_large_log_is_set_aside_at_the_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("musterd.log");
+        open_log(&path).unwrap().set_len(MAX_LOG).unwrap();
+        assert_eq!(open_log(&path).unwrap().metadata().unwrap().len(), MAX_LOG);
+        for _ in 0..2 {
+            open_log(&path).unwrap().set_len(MAX_LOG + 1).unwrap();
+            assert_eq!(open_log(&path).unwrap().metadata().unwrap().len(), 0);
+        }
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
+    }
 
     fn mode(path: &Path) -> u32 {
         path.metadata().unwrap().permissions().mode() & 0o777
@@ -253,6 +346,19 @@ mod tests {
         assert!(text.contains("b (no storage space)") && text.contains("stays\ntry: "), "{text}");
     }
 
+    /// After SIGKILL, or Ctrl-C during `etcd snapshot`, gigabytes or an operator's key stayed under a
+    /// hidden name.
+    #[test]
+    fn nothing_is_left_of_a_file_whose_writer_was_killed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = PendingFile::create(&dir.path().join("x")).unwrap();
+        file.write(b"half").unwrap();
+        let has_name = fs::read_dir(dir.path()).unwrap().next().is_some();
+        assert_eq!(has_name, matches!(file.file, Temporary::Named(_)));
+        file.commit().unwrap();
+        assert_eq!(fs::read(dir.path().join("x")).unwrap(), b"half");
+    }
+
     #[test]
     fn a_file_that_is_too_large_is_not_read() {
         let dir = tempfile::tempdir().unwrap();
@@ -260,6 +366,8 @@ mod tests {
         fs::write(&path, [b'x'; 11]).unwrap();
         assert!(matches!(read(&path, 10), Err(FileError::TooLarge { .. })));
         assert_eq!(read(&path, 11).unwrap().len(), 11);
+        fs::write(&path, "\u{feff}a key").unwrap();
+        assert_eq!(*read(&path, 11).unwrap(), "a key");
         assert!(read(&dir.path().join("y"), 1).unwrap_err().is_missing());
     }
 

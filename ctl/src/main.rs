@@ -24,6 +24,9 @@ use self::cli::Cli;
 fn main() -> ExitCode {
     // A core dump would contain the operator's key. If the kernel refuses, the command runs anyway.
     set_dumpable_behavior(DumpableBehavior::NotDumpable).ok();
+    if cli::answer_shell(&mut io::stdout().lock()) {
+        return ExitCode::SUCCESS;
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => exit_with_usage_error(&error),

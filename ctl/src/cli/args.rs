@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::parse;
-use crate::client::parse_endpoint;
+use super::{candidates, parse};
+use crate::client::{NodeSelector, parse_endpoint};
 use crate::output::Format;
 
 /// Options of every command.
@@ -17,6 +17,7 @@ pub(crate) struct Global {
         global = true,
         value_name = "NAME",
         env = "MUSTER_CONTEXT",
+        add = candidates::contexts(),
         help_heading = "Global"
     )]
     pub(crate) context: Option<String>,
@@ -24,10 +25,18 @@ pub(crate) struct Global {
     #[arg(short, long = "endpoint", global = true, value_name = "ADDRESS[:PORT]",
         value_parser = parse_endpoint, help_heading = "Global")]
     pub(crate) endpoints: Vec<String>,
-    /// Node that the command applies to (status, version, pki show, etcd status, snapshot, defrag,
-    /// forfeit-leadership)
-    #[arg(short, long, global = true, value_name = "NAME", value_parser = parse::node, help_heading = "Global")]
-    pub(crate) node: Option<String>,
+    /// Nodes that the command applies to: names or ids, separated by commas, `all` or `role=worker`; for
+    /// commands about nodes
+    #[arg(
+        short,
+        long = "node",
+        global = true,
+        value_name = "NODE,…",
+        value_delimiter = ',',
+        add = candidates::selectors(),
+        help_heading = "Global"
+    )]
+    pub(crate) nodes: Vec<NodeSelector>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, help_heading = "Global")]
     pub(crate) output: Format,

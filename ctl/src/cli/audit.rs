@@ -1,38 +1,155 @@
-//! `audit`: the audit log.
+//! `audit`: the audit log, once or as it grows.
+
+use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{AuditEntry, ListAuditReply, ListAuditRequest};
+use muster_messages::operator::{
+    AuditEntry, ListAuditReply, ListAuditRequest, WatchAuditReply, WatchAuditRequest,
+};
+use muster_types::UnixMillis;
+use muster_types::time::whole_millis;
 use serde::Serialize;
+use tokio::time::sleep;
+use tonic::Code;
 
-use super::failure::Failure;
+use super::failure::{CommandError as _, ExitCode, Failure};
 use super::parse;
-use crate::client::{Api, CallKind};
-use crate::clock::rfc3339;
-use crate::output::{Output, Render, or_dash, table};
+use crate::client::{Api, CallError, CallKind, Client};
+use crate::clock::{now, rfc3339};
+use crate::output::{Output, Render, non_empty, or_dash, print_notice, table};
+
+/// Number of entries that are shown without an option that selects some.
+const DEFAULT_LIMIT: u32 = 100;
+
+/// Delay before the next attempt while no node can continue.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Show who changed or tried what, oldest first
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl audit -f                          follow it\n  \
+    musterctl audit --since 10m --actor bob\n  \
+    musterctl audit --action deny-call --limit 0 -o json")]
 pub(crate) struct Audit {
-    /// Number of entries, the newest ones; 0 for all that are kept
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = limit,
-        allow_negative_numbers = true)]
-    limit: u32,
+    /// Number of entries, the newest ones; 0 for all that are kept [default: 100, or all with --since]
+    #[arg(long, value_name = "N", value_parser = limit, allow_negative_numbers = true)]
+    limit: Option<u32>,
+    /// Only entries of this time, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, allow_hyphen_values = true)]
+    since: Option<Duration>,
+    /// Only entries of this actor: an operator, or a node
+    #[arg(long, value_name = "NAME")]
+    actor: Option<String>,
+    /// Only entries with this action, such as remove-node
+    #[arg(long, value_name = "ACTION")]
+    action: Option<String>,
+    /// Show each new entry, until it is interrupted. Continues at another node when one ends
+    #[arg(short, long)]
+    follow: bool,
 }
 
 fn limit(text: &str) -> Result<u32, String> {
-    parse::number(text, 0..=u32::MAX, 100)
+    parse::number(text, 0..=u32::MAX, DEFAULT_LIMIT)
 }
 
 impl Audit {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        let message = ListAuditRequest { limit: self.limit };
-        let ListAuditReply { entries } = api
-            .call(CallKind::Idempotent, "show the audit log", message, async |client, request| {
-                client.list_audit(request).await
-            })
-            .await?;
-        Ok(out.show(&AuditView { entries: entries.into_iter().map(EntryView::from).collect() })?)
+        let default = if self.since.is_some() { 0 } else { DEFAULT_LIMIT };
+        let limit = self.limit.unwrap_or(default);
+        // The node knows no filter, so a limit would count the other entries too.
+        let is_filtered = self.since.is_some() || self.actor.is_some() || self.action.is_some();
+        let message = ListAuditRequest { limit: if is_filtered { 0 } else { limit } };
+        let list = async |client: &mut Client, request| client.list_audit(request).await;
+        let reply = api.call(CallKind::Idempotent, "show the audit log", message, list).await?;
+        let ListAuditReply { entries, index, now_ms } = reply;
+        // An older node does not send the cluster's time.
+        let now = if now_ms == 0 { UnixMillis::from(now()).as_millis() } else { now_ms };
+        let mut entries: Vec<_> =
+            entries.into_iter().filter(|entry| self.selects(entry, now)).collect();
+        if limit != 0 {
+            let surplus =
+                entries.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+            entries.drain(..surplus);
+        }
+        let entries = entries.into_iter().map(EntryView::from);
+        if !self.follow {
+            return Ok(out.show(&AuditView { entries: entries.collect() })?);
+        }
+        for entry in entries {
+            out.item(&entry)?;
+            out.flush()?;
+        }
+        self.follow(index, api, out).await
     }
+
+    fn selects(&self, entry: &AuditEntry, now: i64) -> bool {
+        let age = u64::try_from(now.saturating_sub(entry.time_ms)).unwrap_or_default();
+        let is_actor =
+            |name: &String| entry.actor == *name || entry.actor.strip_prefix("node ") == Some(name);
+        self.since.is_none_or(|since| age <= whole_millis(since))
+            && self.actor.as_ref().is_none_or(is_actor)
+            && self.action.as_ref().is_none_or(|action| entry.action == *action)
+    }
+
+    /// Shows the entries after a log index as they are made, each once. Another node continues when one
+    /// ends.
+    async fn follow(
+        &self,
+        mut read: u64,
+        api: &mut Api,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        let watch = async |client: &mut Client, request| client.watch_audit(request).await;
+        let mut is_interrupted = false;
+        loop {
+            let request = WatchAuditRequest { after: read };
+            let what = "follow the audit log";
+            let mut replies = match api.call(CallKind::Idempotent, what, request, watch).await {
+                Ok(replies) => replies,
+                Err(error) if is_temporary(&error) => {
+                    if !is_interrupted {
+                        print_notice("no node can continue the audit log now; trying again");
+                    }
+                    is_interrupted = true;
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            is_interrupted = false;
+            loop {
+                match replies.message().await {
+                    Ok(Some(WatchAuditReply { entries, index, is_incomplete })) => {
+                        if is_incomplete {
+                            print_notice(
+                                "the cluster does not keep all entries since the last one",
+                            );
+                        }
+                        // Entries from now on are in any span of time.
+                        for entry in entries.into_iter().filter(|e| self.selects(e, e.time_ms)) {
+                            out.item(&EntryView::from(entry))?;
+                            out.flush()?;
+                        }
+                        read = index;
+                    }
+                    Err(status)
+                        if matches!(
+                            status.code(),
+                            Code::Unauthenticated | Code::PermissionDenied
+                        ) =>
+                    {
+                        return Err(api.refused(what, status.message()).into());
+                    }
+                    Ok(None) | Err(_) => break,
+                }
+            }
+        }
+    }
+}
+
+/// Returns true if a node can answer later.
+fn is_temporary(error: &CallError) -> bool {
+    matches!(error.exit_code(), ExitCode::NotReady | ExitCode::Unreachable)
 }
 
 #[derive(Debug, Serialize)]
@@ -41,10 +158,13 @@ struct AuditView {
 }
 
 #[derive(Debug, Serialize)]
-struct EntryView {
+#[serde(rename_all = "camelCase")]
+pub(super) struct EntryView {
     index: u64,
     time: Option<String>,
     actor: String,
+    operator_key: Option<String>,
+    address: Option<String>,
     action: String,
     subject: String,
     outcome: String,
@@ -52,23 +172,45 @@ struct EntryView {
 
 impl From<AuditEntry> for EntryView {
     fn from(entry: AuditEntry) -> Self {
-        let AuditEntry { index, time_ms, actor, action, subject, outcome } = entry;
-        Self { index, time: rfc3339(time_ms), actor, action, subject, outcome }
+        Self {
+            index: entry.index,
+            time: rfc3339(entry.time_ms),
+            actor: entry.actor,
+            operator_key: non_empty(entry.operator_key),
+            address: non_empty(entry.address),
+            action: entry.action,
+            subject: entry.subject,
+            outcome: entry.outcome,
+        }
     }
 }
 
 impl Render for AuditView {
     fn text(&self) -> String {
-        let rows = self.entries.iter().map(|entry| {
-            [
-                or_dash(entry.time.clone().unwrap_or_default()),
-                or_dash(&entry.actor),
-                or_dash(&entry.action),
-                or_dash(&entry.subject),
-                or_dash(&entry.outcome),
-            ]
-        });
-        table(["TIME", "ACTOR", "ACTION", "SUBJECT", "OUTCOME"], rows)
+        let rows = self.entries.iter().map(EntryView::columns);
+        table(["TIME", "ACTOR", "FROM", "ACTION", "SUBJECT", "OUTCOME"], rows)
+    }
+}
+
+impl EntryView {
+    /// Time, actor, its address, action, subject and outcome.
+    pub(super) fn columns(&self) -> [String; 6] {
+        [
+            or_dash(self.time.clone().unwrap_or_default()),
+            or_dash(&self.actor),
+            or_dash(self.address.clone().unwrap_or_default()),
+            or_dash(&self.action),
+            or_dash(&self.subject),
+            or_dash(&self.outcome),
+        ]
+    }
+}
+
+/// A line of the log that is followed. The widths are those of usual values.
+impl Render for EntryView {
+    fn text(&self) -> String {
+        let [time, actor, from, action, subject, outcome] = self.columns();
+        format!("{time:<24}  {actor:<12}  {from:<15}  {action:<20}  {subject:<24}  {outcome}")
     }
 }
 
@@ -77,16 +219,47 @@ mod tests {
     use super::*;
     use crate::output::testing::all_formats;
 
+    fn entry(time_ms: i64, actor: &str, action: &str) -> AuditEntry {
+        AuditEntry {
+            index: 12,
+            time_ms,
+            actor: actor.to_owned(),
+            action: action.to_owned(),
+            subject: "token abcdefgh".to_owned(),
+            outcome: "ok".to_owned(),
+            operator_key: "ecdsa-p256:AgcH".to_owned(),
+            address: "10.0.0.9".to_owned(),
+        }
+    }
+
     #[test]
     fn the_audit_log_is_shown_in_every_form() {
-        let entry = AuditEntry {
-            index: 12,
-            time_ms: 1_700_000_000_000,
-            actor: "alice".to_owned(),
-            action: "revoke token".to_owned(),
-            subject: "abcdefgh".to_owned(),
-            outcome: "ok".to_owned(),
+        let entry = entry(1_700_000_000_000, "alice", "revoke-token");
+        insta::assert_snapshot!(all_formats(&AuditView { entries: vec![entry.clone().into()] }));
+        let line = EntryView::from(entry).text();
+        assert!(line.starts_with("2023-11-14T22:13:20Z      alice         10.0.0.9 "), "{line}");
+    }
+
+    #[test]
+    fn entries_are_selected_by_age_actor_and_action() {
+        let all = Audit { limit: None, since: None, actor: None, action: None, follow: false };
+        let entry = entry(1_000_000, "node cp-1", "admit");
+        assert!(all.selects(&entry, 9_000_000));
+        let since = Some(Duration::from_secs(10));
+        let recent = Audit { since, ..all };
+        assert!(recent.selects(&entry, 1_010_000) && !recent.selects(&entry, 1_010_001));
+        let of = |actor: &str, action: &str| Audit {
+            since: None,
+            actor: Some(actor.to_owned()),
+            action: Some(action.to_owned()),
+            limit: None,
+            follow: false,
         };
-        insta::assert_snapshot!(all_formats(&AuditView { entries: vec![entry.into()] }));
+        assert!(
+            of("cp-1", "admit").selects(&entry, 0) && of("node cp-1", "admit").selects(&entry, 0)
+        );
+        assert!(
+            !of("cp-2", "admit").selects(&entry, 0) && !of("cp-1", "deny-call").selects(&entry, 0)
+        );
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::failure::Failure;
-use super::parse;
+use super::{candidates, parse};
 use crate::client::parse_endpoint;
 use crate::context::{Context, ContextStore};
 use crate::output::{Output, Render, or_dash, print_notice, table};
@@ -17,17 +17,27 @@ use crate::output::{Output, Render, or_dash, print_notice, table};
 pub(crate) enum ContextCommand {
     /// List the contexts
     List,
+    /// Print the name of the current context
+    Current,
     /// Make a context the current one
     Use {
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", add = candidates::contexts())]
         name: String,
     },
     /// Show a context: the current one, or the one of --context
     Show,
+    /// Give a context another name
+    Rename {
+        #[arg(value_name = "NAME", add = candidates::contexts())]
+        name: String,
+        #[arg(value_name = "NEW_NAME")]
+        to: String,
+    },
     /// Import a context that `musterctl init` wrote; -e adds endpoints
     #[command(after_help = "Examples:\n  \
         musterctl context add ./prod -e 10.0.0.11       with an address of a node\n  \
-        musterctl context add ./prod --name production")]
+        musterctl context add ./prod --name production\n  \
+        musterctl context add ./bob --key bob.key       what `operator add --out` wrote, with your key")]
     Add {
         /// The directory, or the context.yaml in it
         #[arg(value_name = "DIR", value_parser = parse::path)]
@@ -35,6 +45,9 @@ pub(crate) enum ContextCommand {
         /// Name of the imported context [default: the cluster's name]
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
+        /// File with the operator key [default: operator.key in DIR]
+        #[arg(long, value_name = "FILE", value_parser = parse::path)]
+        key: Option<PathBuf>,
     },
     /// Set the endpoints of the current context, or of the one of --context
     Endpoints {
@@ -43,7 +56,7 @@ pub(crate) enum ContextCommand {
     },
     /// Delete a context and its operator key
     Remove {
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", add = candidates::contexts())]
         name: String,
         /// Delete it without a question
         #[arg(long)]
@@ -61,6 +74,7 @@ impl ContextCommand {
     ) -> Result<(), Failure> {
         match self {
             Self::List => return Ok(out.show(&list(store)?)?),
+            Self::Current => return Ok(out.show(&Current { name: store.open(None)?.name })?),
             Self::Use { name } => {
                 store.set_current(&name)?;
                 out.note(&format!("The current context is {name}."));
@@ -69,11 +83,15 @@ impl ContextCommand {
                 let context = store.open(selected)?;
                 return Ok(out.show(&Shown::of(&context)?)?);
             }
-            Self::Add { from, name } => {
+            Self::Rename { name, to } => {
+                store.rename(&name, &to)?;
+                out.note(&format!("The context {name} is now {to}."));
+            }
+            Self::Add { from, name, key } => {
                 let given = from.to_string_lossy().into_owned();
                 let context = Context::load(&from, &given)?;
                 let name = name.unwrap_or_else(|| context.description.cluster_name.clone());
-                store.add(&context, &name, endpoints)?;
+                store.add(&context, &name, endpoints, key.as_deref())?;
                 let previous = store.set_current(&name)?;
                 out.note(&format!("Added the context {name}, now the current one."));
                 report_context_switch(&name, previous.as_deref());
@@ -131,6 +149,17 @@ fn list(store: &ContextStore) -> Result<Contexts, Failure> {
 }
 
 #[derive(Debug, Serialize)]
+struct Current {
+    name: String,
+}
+
+impl Render for Current {
+    fn text(&self) -> String {
+        self.name.clone()
+    }
+}
+
+#[derive(Debug, Serialize)]
 struct Contexts {
     contexts: Vec<Listed>,
 }
@@ -150,6 +179,7 @@ struct Listed {
 #[serde(rename_all = "camelCase")]
 struct Shown {
     name: String,
+    directory: PathBuf,
     cluster_name: String,
     cluster_id: Option<String>,
     operator: String,
@@ -166,6 +196,7 @@ impl Shown {
         let description = context.description.clone();
         Ok(Self {
             name: context.name.clone(),
+            directory: context.directory.clone(),
             cluster_name: description.cluster_name,
             cluster_id: description.cluster_id.map(|id| id.to_string()),
             operator: description.operator,
@@ -210,6 +241,7 @@ impl Render for Shown {
         let trust = self.cluster_id.clone().unwrap_or_else(|| "not pinned yet".to_owned());
         let rows = [
             ["context", self.name.as_str()],
+            ["directory", &self.directory.display().to_string()],
             ["cluster", &self.cluster_name],
             ["cluster id", &trust],
             ["operator", &self.operator],

@@ -96,7 +96,11 @@ impl CommandError for CallError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Context(_) | Self::NoEndpoint | Self::NoToken => ExitCode::Config,
-            Self::Unreachable { .. } | Self::OutcomeUnknown { .. } => ExitCode::Unreachable,
+            Self::Unreachable { .. }
+            | Self::OutcomeUnknown { .. }
+            | Self::SilentNode { .. }
+            | Self::Interrupted { .. } => ExitCode::Unreachable,
+            Self::SeveralNodes { .. } | Self::TooManyNodes { .. } => ExitCode::Usage,
             Self::Refused { .. } => ExitCode::Refused,
             Self::NotReady { .. } | Self::NoCluster { .. } => ExitCode::NotReady,
             Self::NoSuchNode { .. } | Self::Failed { .. } | Self::InvalidReply { .. } => {

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_config::{ConfigError, Document, Operator, SecretText, Template};
-use muster_pki::identity::Identity;
+use muster_pki::encryption_key::EncryptionKey;
+use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
 use muster_types::{NodeName, OperatorRole};
 use serde::Serialize;
@@ -21,7 +22,8 @@ use crate::output::{Output, Render};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl init prod --static 10.0.0.11 --static 10.0.0.12 --static 10.0.0.13\n  \
-    musterctl init lab --control-planes 1       nodes find each other by multicast DNS")]
+    musterctl init lab --control-planes 1       nodes find each other by multicast DNS\n  \
+    musterctl init big --founder cp-1 --founder cp-2 --founder cp-3")]
 pub(crate) struct Init {
     /// Cluster name: lower-case letters, digits and '-'
     #[arg(value_name = "NAME", value_parser = parse::cluster_name)]
@@ -30,6 +32,10 @@ pub(crate) struct Init {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
         allow_negative_numbers = true)]
     control_planes: u8,
+    /// Host name of a control-plane node that founds the cluster; repeat it for each. Needed only if
+    /// twice as many control-plane machines start before the cluster exists
+    #[arg(long = "founder", value_name = "NAME", value_parser = parse::node_name)]
+    founders: Vec<NodeName>,
     /// Output directory [default: a new directory NAME]
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
     out: Option<PathBuf>,
@@ -39,6 +45,9 @@ pub(crate) struct Init {
     /// Fixed address of a node, for discovery and as an endpoint of the context; may be repeated
     #[arg(long = "static", value_name = "HOST[:PORT]", value_parser = crate::client::parse_endpoint)]
     fixed: Vec<String>,
+    /// Run Kubernetes, from the programs in this directory of every machine
+    #[arg(long, value_name = "DIR", value_parser = parse::path)]
+    kubernetes: Option<PathBuf>,
     /// Do not discover nodes by multicast DNS
     #[arg(long)]
     no_mdns: bool,
@@ -67,7 +76,7 @@ impl CommandError for InitError {
 /// New secrets and the configuration template of a cluster that does not exist yet.
 pub(crate) struct NewCluster {
     pub(crate) template: Template,
-    identity: Identity,
+    identity: OperatorIdentity,
     token: Token,
     operator: String,
 }
@@ -75,7 +84,7 @@ pub(crate) struct NewCluster {
 impl NewCluster {
     /// Generates the secrets.
     pub(crate) fn new(cluster_name: &str, expect: u8, operator: &str) -> Self {
-        let (identity, token) = (Identity::generate(), Token::generate());
+        let (identity, token) = (OperatorIdentity::generate(), Token::generate());
         let first = Operator {
             name: operator.to_owned(),
             key: identity.public_key(),
@@ -84,10 +93,12 @@ impl NewCluster {
         let template = Template {
             cluster_name: cluster_name.to_owned(),
             expect,
+            founders: Vec::new(),
             token: SecretText::new(token.expose().to_string()),
             operators: vec![first],
             mdns: true,
             static_peers: Vec::new(),
+            kubernetes: None,
             etcd_binary: None,
         };
         Self { template, identity, token, operator: operator.to_owned() }
@@ -137,7 +148,8 @@ impl Init {
     }
 
     fn write(self, store: &ContextStore, endpoints: &[String]) -> Result<Initialised, InitError> {
-        let Self { name, control_planes, out, operator, fixed, no_mdns, no_context } = self;
+        let Self { name, control_planes, founders, out, operator, fixed, .. } = self;
+        let (no_mdns, no_context) = (self.no_mdns, self.no_context);
         let name = name.as_str();
         // They are addresses of nodes, so operators find the cluster there too.
         let mut endpoints = endpoints.to_vec();
@@ -152,6 +164,10 @@ impl Init {
         let directory = out.unwrap_or_else(|| PathBuf::from(name));
         let mut plan = NewCluster::new(name, control_planes, &operator);
         plan.template.mdns = !no_mdns;
+        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
+        plan.template.kubernetes = self.kubernetes.map(|binaries| (binaries, key()));
+        let is_named = !founders.is_empty();
+        plan.template.founders = founders;
         plan.template.static_peers = fixed;
         let config = directory.join("node.yaml");
         let mut all = vec![(config.clone(), plan.document()?)];
@@ -178,10 +194,12 @@ impl Init {
         Ok(Initialised {
             cluster_name: name.to_owned(),
             control_planes,
+            limit: (!is_named).then_some(2 * control_planes),
             config,
             context: added.as_ref().map(|_| name.to_owned()),
             files: all.into_iter().map(|(path, _)| path).collect(),
             needs_endpoint: endpoints.is_empty(),
+            has_kubernetes: plan.template.kubernetes.is_some(),
             previous,
             directory,
         })
@@ -193,6 +211,9 @@ impl Init {
 struct Initialised {
     cluster_name: String,
     control_planes: u8,
+    /// Fewer control-plane machines may start before the cluster exists. None if its founders are named.
+    #[serde(skip)]
+    limit: Option<u8>,
     directory: PathBuf,
     config: PathBuf,
     /// Name of the context. None if it was not added to the user's contexts.
@@ -200,6 +221,8 @@ struct Initialised {
     files: Vec<PathBuf>,
     #[serde(skip)]
     needs_endpoint: bool,
+    #[serde(skip)]
+    has_kubernetes: bool,
     /// Previous current context. None if it did not change.
     #[serde(skip)]
     previous: Option<String>,
@@ -222,11 +245,22 @@ impl Render for Initialised {
                 "\n  3. musterctl context add {directory} -e ADDRESS   use the key written here"
             ),
         };
+        let kubernetes = if self.has_kubernetes {
+            ", then musterctl kubeconfig\n\nBefore step 2, prepare the machines: docs/guide/kubernetes.md.\n\
+             Keep a copy of node.yaml: a snapshot of etcd needs its encryption key."
+        } else {
+            ""
+        };
+        let limit = self.limit.map_or_else(String::new, |limit| {
+            format!(
+                "; fewer than {limit} control\n     planes until the cluster exists, later any number"
+            )
+        });
         format!(
             "Wrote the cluster {} to {directory}: node.yaml holds the token, keep operator.key \
              private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
-             workers,\n     whose names begin with worker-) as /etc/muster/node.yaml (mode 0600)\n  2. start musterd on each, in any order{reach}\n  \
-             {}. musterctl health --wait",
+             workers,\n     whose names begin with worker-) as /etc/muster/node.yaml (mode 0600)\n  2. start musterd on each, in any order{limit}{reach}\n  \
+             {}. musterctl health --wait{kubernetes}",
             self.cluster_name,
             if reach.is_empty() { 3 } else { 4 },
         )
@@ -241,9 +275,11 @@ mod tests {
         Init {
             name: name.parse().unwrap(),
             control_planes: 3,
+            founders: Vec::new(),
             out: Some(out),
             operator: "admin".to_owned(),
             fixed: Vec::new(),
+            kubernetes: None,
             no_mdns: false,
             no_context: false,
         }
@@ -272,6 +308,27 @@ mod tests {
                 .unwrap();
         assert_eq!(config.cluster.operators[0].key, context.identity().unwrap().public_key());
         assert_eq!(config.token.expose(), *context.token().unwrap().unwrap().expose());
+    }
+
+    #[test]
+    fn the_founders_are_named_or_the_rule_is_explained() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let write = |name: &str, founders: &[&str]| {
+            let mut init = init(name, dir.path().join(name));
+            init.founders = founders.iter().map(|name| name.parse().unwrap()).collect();
+            init.write(&store, &[])
+        };
+        let rule = "fewer than 6 control";
+        assert!(write("rule", &[]).unwrap().prose().contains(rule));
+        let founders = ["cp-1", "cp-2", "cp-3"];
+        let named = write("named", &founders).unwrap();
+        assert!(!named.prose().contains(rule));
+        let text = std::fs::read_to_string(named.config).unwrap();
+        let config = Document::parse(&text, &|_| Ok(())).unwrap();
+        let config = config.effective(&"cp-1".parse().unwrap()).unwrap();
+        assert_eq!(config.cluster.founders, founders.map(|name| name.parse().unwrap()));
+        assert!(matches!(write("two", &founders[1..]), Err(InitError::Config(_))));
     }
 
     #[test]

@@ -6,21 +6,33 @@ use muster_messages::operator::{Member, MembersReply, member};
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::watch::Watch;
 use crate::client::Api;
 use crate::clock::format_span;
 use crate::output::{Output, Render, non_empty, or_dash, table};
 
 /// List the members and their state
 #[derive(Debug, Args)]
-pub(crate) struct Members {}
+#[command(after_help = "Examples:\n  \
+    musterctl members\n  \
+    musterctl members --watch 5s\n  \
+    musterctl members -w -o json | jq --unbuffered -c .leader")]
+pub(crate) struct Members {
+    #[command(flatten)]
+    watch: Watch,
+}
 
 impl Members {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        let reply = api.list_members().await?;
-        let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
-        api.learn(control_planes.map(|m| m.address.clone()).collect());
-        Ok(out.show(&MembersView::from(reply))?)
+        self.watch.run(out, async |out| show(api, out).await).await
     }
+}
+
+async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let reply = api.list_members().await?;
+    let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
+    api.learn(control_planes.map(|m| m.address.clone()).collect());
+    Ok(out.show(&MembersView::from(reply))?)
 }
 
 #[derive(Debug, Serialize)]
@@ -35,23 +47,23 @@ struct MembersView {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct MemberView {
-    name: String,
-    id: String,
-    role: String,
-    address: String,
-    state: String,
-    raft: RaftView,
-    etcd: Option<String>,
-    version: String,
-    config_version: u64,
+pub(super) struct MemberView {
+    pub(super) name: String,
+    pub(super) id: String,
+    pub(super) role: String,
+    pub(super) address: String,
+    pub(super) state: String,
+    pub(super) raft: RaftView,
+    pub(super) etcd: Option<String>,
+    pub(super) version: String,
+    pub(super) config_version: u64,
     last_seen_ms: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
-struct RaftView {
-    role: Option<String>,
-    voter: bool,
+pub(super) struct RaftView {
+    pub(super) role: Option<String>,
+    pub(super) voter: bool,
 }
 
 impl From<MembersReply> for MembersView {
@@ -85,6 +97,19 @@ impl From<Member> for MemberView {
     }
 }
 
+impl MemberView {
+    /// Time since the member was last heard of, as the answering node knows it.
+    pub(super) fn seen(&self) -> String {
+        match self.last_seen_ms {
+            // Each member is probed by a few others, which report it.
+            None | Some(10_000..) if self.state == "alive" => "by others".to_owned(),
+            None => "never".to_owned(),
+            Some(0..1000) => "now".to_owned(),
+            Some(past) => format!("{} ago", format_span(past)),
+        }
+    }
+}
+
 impl Render for MembersView {
     fn text(&self) -> String {
         let rows = self.members.iter().map(|m| {
@@ -98,11 +123,7 @@ impl Render for MembersView {
                 or_dash(m.etcd.clone().unwrap_or_default()),
                 m.version.clone(),
                 m.config_version.to_string(),
-                match m.last_seen_ms {
-                    None => "never".to_owned(),
-                    Some(0..1000) => "now".to_owned(),
-                    Some(past) => format!("{} ago", format_span(past)),
-                },
+                m.seen(),
                 m.id.chars().take(10).collect(),
             ]
         });
@@ -164,5 +185,17 @@ mod tests {
         let stale =
             MembersReply { stale: true, stale_for_ms: 65_000, leader: String::new(), ..reply };
         insta::assert_snapshot!("stale", all_formats(&MembersView::from(stale)));
+    }
+
+    #[test]
+    fn an_alive_member_that_others_probe_is_not_shown_as_silent() {
+        let seen = |last_seen_ms| {
+            let state = member::State::Alive.into();
+            let member = Member { state, last_seen_ms, ..Member::default() };
+            MembersView::from(MembersReply { members: vec![member], ..MembersReply::default() })
+                .text()
+        };
+        assert!([None, Some(75_000)].map(seen).iter().all(|text| text.contains("by others")));
+        assert!(seen(Some(5_000)).contains("5s ago"));
     }
 }

@@ -1,48 +1,81 @@
 //! Command line: the list of commands, one file per command, failures and exit codes. Commands do not
 //! know the arguments of the program, only their own.
 
+mod answers;
 mod args;
 mod audit;
+mod candidates;
 mod cluster;
 mod completion;
+mod config;
 mod confirm;
 mod context;
+mod debug;
+mod describe;
 mod etcd;
 mod failure;
 mod failure_tolerance;
+mod files;
+mod get;
 mod health;
 mod init;
+mod kubeconfig;
+mod logs;
+mod machine;
 mod members;
 mod node;
+mod operator;
 mod parse;
 mod pki;
+mod probe;
+mod release;
+mod rollout;
+mod service;
 mod status;
+mod streams;
 mod token;
+mod upgrade;
 mod version;
+mod watch;
 
 use std::io::{self, Write};
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 
 use self::args::Global;
 use self::audit::Audit;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
+use self::config::{Apply, ConfigCommand};
 use self::context::ContextCommand;
+use self::debug::{Capture, Captured, DebugCommand};
+use self::describe::Describe;
 use self::etcd::EtcdCommand;
 use self::failure::CommandError;
 pub(crate) use self::failure::{ExitCode, Failure};
+use self::files::{Ls, Read};
+use self::get::GetCommand;
 use self::health::Health;
 use self::init::Init;
+use self::kubeconfig::Kubeconfig;
+use self::logs::Logs;
+use self::machine::MachineCommand;
 use self::members::Members;
 use self::node::NodeCommand;
+use self::operator::OperatorCommand;
 use self::pki::PkiCommand;
+use self::probe::{Ping, Probe};
+use self::release::ReleaseCommand;
+use self::rollout::{Restart, RolloutCommand};
+use self::service::{ServiceCommand, Services};
 use self::status::Status;
 use self::token::TokenCommand;
+use self::upgrade::Upgrade;
 use self::version::Version;
 use crate::client::{Api, CALL_TIMEOUT};
-use crate::context::{ContextError, ContextStore};
-use crate::output::Output;
+use crate::context::{Context, ContextError, ContextStore};
+use crate::output::{Format, Output};
 
 /// Operates Muster clusters through any node, shows what each node waits for, and says what to do
 /// next.
@@ -59,18 +92,47 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Init(Init),
+    #[command(visible_alias = "nodes")]
     Members(Members),
     Status(Status),
     Health(Health),
+    Kubeconfig(Kubeconfig),
+    Describe(Describe),
+    #[command(subcommand)]
+    Get(GetCommand),
+    /// The same as `config apply`
+    Apply(Apply),
+    Services(Services),
+    #[command(subcommand)]
+    Service(ServiceCommand),
+    Logs(Logs),
+    #[command(flatten)]
+    Machine(MachineCommand),
+    Ls(Ls),
+    Read(Read),
+    Ping(Ping),
+    Probe(Probe),
+    #[command(subcommand)]
+    Config(ConfigCommand),
     #[command(subcommand)]
     Node(NodeCommand),
     #[command(subcommand)]
     Token(TokenCommand),
     #[command(subcommand)]
+    Operator(OperatorCommand),
+    #[command(subcommand)]
     Pki(PkiCommand),
     Audit(Audit),
     #[command(subcommand)]
     Etcd(EtcdCommand),
+    Restart(Restart),
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
+    #[command(subcommand)]
+    Release(ReleaseCommand),
+    #[command(subcommand)]
+    Debug(DebugCommand),
+    Upgrade(Upgrade),
     #[command(subcommand)]
     Cluster(ClusterCommand),
     #[command(subcommand)]
@@ -80,17 +142,52 @@ enum Command {
 }
 
 impl Command {
+    /// Returns the command that this one is another name of, or itself.
+    fn resolve(self) -> Self {
+        match self {
+            Self::Apply(apply) => Self::Config(ConfigCommand::Apply(apply)),
+            Self::Get(GetCommand::Nodes(members)) => Self::Members(members),
+            Self::Get(GetCommand::Services(services)) => Self::Services(services),
+            Self::Get(GetCommand::Tokens) => Self::Token(TokenCommand::List),
+            Self::Get(GetCommand::Operators) => Self::Operator(OperatorCommand::List),
+            Self::Get(GetCommand::Contexts) => Self::Context(ContextCommand::List),
+            Self::Get(GetCommand::Config(config)) => Self::Config(ConfigCommand::Get(config)),
+            command => command,
+        }
+    }
+
     /// Returns true if `--node` applies to this command.
     fn takes_node(&self) -> bool {
         match self {
-            Self::Status(_) | Self::Version(_) | Self::Pki(_) => true,
+            Self::Status(_)
+            | Self::Services(_)
+            | Self::Service(_)
+            | Self::Logs(_)
+            | Self::Machine(_)
+            | Self::Ls(_)
+            | Self::Read(_)
+            | Self::Ping(_)
+            | Self::Probe(_)
+            | Self::Version(_)
+            | Self::Restart(_)
+            | Self::Pki(_) => true,
+            Self::Config(config) => config.takes_node(),
             Self::Etcd(etcd) => etcd.takes_node(),
+            Self::Upgrade(upgrade) => upgrade.takes_node(),
             Self::Init(_)
             | Self::Members(_)
             | Self::Health(_)
+            | Self::Kubeconfig(_)
+            | Self::Describe(_)
+            | Self::Get(_)
+            | Self::Apply(_)
             | Self::Node(_)
             | Self::Token(_)
+            | Self::Operator(_)
             | Self::Audit(_)
+            | Self::Release(_)
+            | Self::Debug(_)
+            | Self::Rollout(_)
             | Self::Cluster(_)
             | Self::Context(_)
             | Self::Completion(_) => false,
@@ -119,6 +216,11 @@ impl CommandError for StartError {
     }
 }
 
+/// Answers a completion script. Returns false if none has started this program.
+pub(crate) fn answer_shell(out: &mut dyn Write) -> bool {
+    completion::answer_shell(&mut Cli::command(), out)
+}
+
 /// Runs the given command to its end.
 pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -127,36 +229,82 @@ pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
 
 async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
     let Cli { global, command } = cli;
-    if global.node.is_some() && !command.takes_node() {
+    let command = command.resolve();
+    if !global.nodes.is_empty() && !command.takes_node() {
         return Err(StartError::NodeNotApplicable.into());
     }
-    let out = &mut Output::new(global.output, out);
+    execute(command, &global, || api(&global), &mut Output::new(global.output, out)).await
+}
+
+/// Runs a command. `api` connects to the selected cluster.
+async fn execute(
+    command: Command,
+    global: &Global,
+    api: impl FnOnce() -> Result<Api, ContextError>,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
     match command {
         Command::Init(init) => init.run(&ContextStore::of_user()?, &global.endpoints, out),
-        Command::Members(members) => members.run(&mut api(&global)?, out).await,
-        Command::Status(status) => status.run(&mut api(&global)?, out).await,
-        Command::Health(health) => health.run(&mut api(&global)?, global.timeout, out).await,
-        Command::Node(node) => node.run(&mut api(&global)?, out).await,
-        Command::Token(token) => token.run(&mut api(&global)?, out).await,
-        Command::Pki(pki) => pki.run(&mut api(&global)?, out).await,
-        Command::Audit(audit) => audit.run(&mut api(&global)?, out).await,
-        Command::Etcd(etcd) => etcd.run(&mut api(&global)?, out).await,
+        Command::Members(members) => members.run(&mut api()?, out).await,
+        Command::Status(status) => status.run(&mut api()?, out).await,
+        Command::Health(health) => health.run(&mut api()?, global.timeout, out).await,
+        Command::Kubeconfig(kubeconfig) => {
+            kubeconfig.run(&mut api()?, &global.endpoints, out).await
+        }
+        Command::Describe(describe) => describe.run(&mut api()?, out).await,
+        Command::Services(services) => services.run(&mut api()?, out).await,
+        Command::Service(service) => service.run(&mut api()?, out).await,
+        Command::Logs(logs) => logs.run(&mut api()?, out).await,
+        Command::Machine(machine) => machine.run(&mut api()?, out).await,
+        Command::Ls(ls) => ls.run(&mut api()?, out).await,
+        Command::Read(read) => read.run(&mut api()?, out).await,
+        Command::Ping(ping) => ping.run(&mut api()?, out).await,
+        Command::Probe(probe) => probe.run(&mut api()?, out).await,
+        Command::Config(config) => config.run(api, out).await,
+        Command::Node(node) => node.run(&mut api()?, out).await,
+        Command::Token(token) => token.run(&mut api()?, out).await,
+        Command::Operator(operator) => operator.run(|| context(global), api, out).await,
+        Command::Pki(pki) => pki.run(&mut api()?, out).await,
+        Command::Audit(audit) => audit.run(&mut api()?, out).await,
+        Command::Etcd(etcd) => etcd.run(&mut api()?, out).await,
+        Command::Release(release) => release.run(api, out).await,
+        Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
+        Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
+        Command::Restart(restart) => restart.run(&mut api()?, out).await,
+        Command::Rollout(rollout) => rollout.run(&mut api()?, out).await,
         Command::Cluster(cluster) => {
             cluster.run(&ContextStore::of_user()?, global.timeout, out).await
         }
         Command::Context(context) => {
-            let Global { context: selected, endpoints, .. } = &global;
+            let Global { context: selected, endpoints, .. } = global;
             context.run(&ContextStore::of_user()?, selected.as_deref(), endpoints, out)
         }
-        Command::Version(version) => version.run(|| api(&global), out).await,
-        Command::Completion(completion) => completion.run(&mut Cli::command(), out),
+        Command::Version(version) => version.run(api, out).await,
+        Command::Completion(completion) => completion.run(out),
+        Command::Get(_) | Command::Apply(_) => unreachable!("`resolve` has replaced them"),
     }
 }
 
+/// Runs a command line of this program with this connection, for a command that consists of others.
+fn run_line(line: &'static str, format: Format, api: Api) -> LocalBoxFuture<'static, Captured> {
+    Box::pin(async move {
+        let words = ["musterctl"].into_iter().chain(line.split(' '));
+        let Cli { global, command } = Cli::parse_from(words);
+        let mut output = Capture::default();
+        let mut out = Output::captured(format, &mut output);
+        let failure = execute(command.resolve(), &global, || Ok(api), &mut out).await.err();
+        Captured { output, failure }
+    })
+}
+
+fn context(global: &Global) -> Result<Context, ContextError> {
+    ContextStore::of_user()?.open(global.context.as_deref())
+}
+
 fn api(global: &Global) -> Result<Api, ContextError> {
-    let context = ContextStore::of_user()?.open(global.context.as_deref())?;
+    let context = context(global)?;
     let timeout = global.timeout.unwrap_or(CALL_TIMEOUT);
-    Ok(Api::new(context, global.endpoints.clone(), global.node.as_deref(), timeout))
+    Ok(Api::new(context, global.endpoints.clone(), global.nodes.clone(), timeout))
 }
 
 #[cfg(test)]
@@ -171,13 +319,35 @@ mod tests {
     }
 
     #[test]
+    fn every_line_of_a_bundle_is_a_command() {
+        for line in debug::lines() {
+            let words = ["musterctl"].into_iter().chain(line.split(' '));
+            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
     fn the_help_of_the_main_commands_has_examples_that_are_right() {
         for path in [
             &["init"][..],
             &["token", "create"],
+            &["operator", "keygen"],
+            &["operator", "change"],
             &["node", "remove"],
             &["health"],
+            &["kubeconfig"],
+            &["members"],
+            &["status"],
+            &["describe"],
+            &["restart"],
+            &["rollout", "status"],
+            &["upgrade"],
+            &["config", "apply"],
+            &["config", "get"],
+            &["config", "diff"],
             &["etcd", "snapshot"],
+            &["release", "build"],
+            &["release", "sign"],
             &["context", "add"],
         ] {
             let mut command = Cli::command();

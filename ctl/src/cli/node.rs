@@ -9,16 +9,24 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::describe::Describe;
 use super::failure::Failure;
 use super::failure_tolerance::ToleranceChange;
-use super::parse;
+use super::members::Members;
+use super::rollout::CanGo;
+use super::{candidates, parse};
 use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, table};
+use crate::output::{Output, Render, non_empty, table};
 
-/// Act on one member
+/// List, show and remove members
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
+    /// The same as `members`
+    List(Members),
+    /// The same as `describe`
+    Show(Describe),
     Remove(Remove),
+    CanGo(CanGo),
 }
 
 /// Remove a member: closes its sessions, removes it from Raft and etcd, never admits it again
@@ -29,24 +37,28 @@ pub(crate) enum NodeCommand {
     musterctl node remove cp-3 --yes            a healthy member, in a script")]
 pub(crate) struct Remove {
     /// Name or node id of the member
-    #[arg(value_name = "NAME", value_parser = parse::node)]
+    #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
     name: String,
-    /// Remove it even if etcd is left without a live majority; a removal that leaves Raft without
-    /// one is always refused
+    /// Remove it even if etcd is left without a majority, after showing what is lost; refused if
+    /// that would end Raft or etcd
     #[arg(long)]
     force: bool,
     /// Show what the removal would leave, or why it would be refused; change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Remove a healthy member without a question
+    /// Remove it without a question: a member that may be alive, or what --force would lose
     #[arg(long)]
     yes: bool,
 }
 
 impl NodeCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        let Self::Remove(remove) = self;
-        remove.run(api, out).await
+        match self {
+            Self::List(members) => members.run(api, out).await,
+            Self::Show(describe) => describe.run(api, out).await,
+            Self::Remove(remove) => remove.run(api, out).await,
+            Self::CanGo(can_go) => can_go.run(api, out).await,
+        }
     }
 }
 
@@ -63,8 +75,8 @@ impl Remove {
         if dry_run {
             return Ok(out.show(&plan)?);
         }
-        if plan.is_alive() {
-            confirm(yes, &format!("{} is a healthy member", plan.name), &plan.question())?;
+        if let Some(reason) = plan.reason_to_confirm() {
+            confirm(yes, &reason, &plan.question())?;
         }
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
         let message = RemoveNodeRequest { node: plan.id, force };
@@ -87,11 +99,17 @@ struct Plan {
     role: String,
     state: String,
     failure_tolerance: ToleranceChange,
+    /// The other voters of Raft, by whether they answer its leader.
+    answering: Vec<String>,
+    silent: Vec<String>,
+    /// The cost of `--force`. None if the removal needs no force.
+    loss: Option<String>,
 }
 
 impl From<PlanRemovalReply> for Plan {
     fn from(reply: PlanRemovalReply) -> Self {
-        let PlanRemovalReply { name, id, role, state, before, after } = reply;
+        let PlanRemovalReply { name, id, role, state, before, after, answering, silent, loss } =
+            reply;
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
         let failure_tolerance = ToleranceChange { before: before.into(), after: after.into() };
         Self {
@@ -100,19 +118,35 @@ impl From<PlanRemovalReply> for Plan {
             role: NodeRole::word_of(role),
             state: State::word_of(state),
             failure_tolerance,
+            answering,
+            silent,
+            loss: non_empty(loss),
         }
     }
 }
 
 impl Plan {
-    fn is_alive(&self) -> bool {
-        self.state == State::word_of(State::Alive.into())
+    /// Returns the reason for a question before the removal. `None` if there is nothing to lose: the
+    /// node is down or was removed before, and no force is needed.
+    fn reason_to_confirm(&self) -> Option<String> {
+        let Self { name, state, loss, .. } = self;
+        let is = |known: State| *state == State::word_of(known.into());
+        match loss {
+            Some(loss) => Some(loss.clone()),
+            None if is(State::Alive) => Some(format!("{name} is a healthy member")),
+            None if is(State::Suspect) || is(State::Unknown) => {
+                Some(format!("{name} may still run: its state is {state}"))
+            }
+            None => None,
+        }
     }
 
     fn question(&self) -> String {
         let Self { name, role, state, .. } = self;
+        let loss = self.loss.iter().map(|loss| format!("{loss}\n"));
         let left = self.failure_tolerance.describe().map(|text| format!("{text}\n"));
-        format!("{}Remove {name} ({role}, {state}) permanently?", left.unwrap_or_default())
+        let before: String = loss.chain(left).collect();
+        format!("{before}Remove {name} ({role}, {state}) permanently?")
     }
 }
 
@@ -125,8 +159,13 @@ impl Render for Plan {
     }
 
     fn prose(&self) -> String {
-        let warning = self.failure_tolerance.after.warning.iter().map(|why| format!("{why}. "));
-        format!("{}Nothing was changed.", warning.collect::<String>())
+        let Self { failure_tolerance, silent, loss, .. } = self;
+        let loss = loss.iter().map(|loss| format!("With --force: {loss}. "));
+        let silent =
+            (!silent.is_empty()).then(|| format!("No answer from {}. ", silent.join(", ")));
+        let warning = failure_tolerance.after.warning.iter().map(|why| format!("{why}. "));
+        let all: String = loss.chain(silent).chain(warning).collect();
+        format!("{all}Nothing was changed.")
     }
 }
 

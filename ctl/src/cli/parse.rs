@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jiff::SignedDuration;
 use muster_types::limits::MAX_DESCRIPTION;
 use muster_types::name::is_operator_name;
 use muster_types::number::parse_digits;
@@ -88,12 +89,12 @@ const MIN_DURATION: Duration = Duration::from_millis(1);
 /// Longest accepted duration: a hundred years, small enough to add to any time without overflow.
 const MAX_DURATION: Duration = Duration::from_hours(100 * 365 * 24);
 
-/// Parses a duration such as `750ms`, `10s`, `5m` or `1h 30m`.
+/// Parses a duration such as `750ms`, `10s`, `1h 30m` or `3d 4h`: also in the form that tables show.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let unsigned = (!text.starts_with('+')).then_some(text);
-    let parsed: Option<jiff::SignedDuration> = unsigned.and_then(|text| text.parse().ok());
-    let parsed = parsed.ok_or_else(|| {
-        format!("{text:?} is not a duration: numbers with h, m, s or ms, such as 750ms, 10s, 5m or 1h 30m")
+    let parsed = signed_duration(text).ok_or_else(|| {
+        format!(
+            "{text:?} is not a duration: numbers with d, h, m, s or ms, such as 750ms, 10s, 1h 30m or 3d 4h"
+        )
     })?;
     // A negative duration is too short as well.
     let parsed = Duration::try_from(parsed).unwrap_or_default();
@@ -104,6 +105,53 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         return Err(format!("{text:?} is too long for a duration: 876000h at most, such as 24h"));
     }
     Ok(parsed)
+}
+
+/// Reads the days, which jiff has only in a calendar, and then the rest.
+fn signed_duration(text: &str) -> Option<SignedDuration> {
+    let Some((days, rest)) = text.split_once('d') else {
+        return if text.starts_with('+') { None } else { text.parse().ok() };
+    };
+    let days = SignedDuration::from_hours(i64::from(parse_digits::<u32>(days)?) * 24);
+    match rest.trim_start() {
+        "" => Some(days),
+        rest if rest.starts_with(|c: char| c.is_ascii_digit()) => {
+            days.checked_add(rest.parse().ok()?)
+        }
+        _ => None,
+    }
+}
+
+/// A duration in milliseconds, as requests carry it.
+pub(crate) fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Value of `--tail`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tail {
+    All,
+    Last(u32),
+}
+
+impl Tail {
+    /// Returns the number of lines to request: `None` for all. Without `--tail` it is `default`, but all
+    /// with `--since`.
+    pub(crate) fn lines(tail: Option<Self>, since: Option<Duration>, default: u32) -> Option<u32> {
+        match tail {
+            Some(Self::All) => None,
+            Some(Self::Last(lines)) => Some(lines),
+            None => since.is_none().then_some(default),
+        }
+    }
+}
+
+/// Parses a number of lines or `all`.
+pub(crate) fn tail(text: &str) -> Result<Tail, String> {
+    if text == "all" {
+        return Ok(Tail::All);
+    }
+    number(text, 0..=100_000, 100).map(Tail::Last).map_err(|error| format!("{error}, or all"))
 }
 
 #[cfg(test)]
@@ -137,15 +185,36 @@ mod tests {
     }
 
     #[test]
+    fn the_last_lines_are_a_number_or_all() {
+        let lines = |text: &str, since| Tail::lines(Some(tail(text).unwrap()), since, 100);
+        assert_eq!((lines("0", None), lines("all", None)), (Some(0), None));
+        assert_eq!(Tail::lines(None, None, 100), Some(100));
+        assert_eq!(Tail::lines(None, Some(MIN_DURATION), 100), None);
+        assert!(tail("some").unwrap_err().ends_with("such as 100, or all"));
+    }
+
+    #[test]
     fn durations_have_a_unit_and_can_be_added_to_a_time() {
         assert_eq!(duration("1h 30m"), Ok(Duration::from_mins(90)));
         assert_eq!(duration("750ms"), Ok(Duration::from_millis(750)));
         assert_eq!(duration("876000h"), Ok(MAX_DURATION));
+        assert_eq!(duration("36500d"), Ok(MAX_DURATION));
+        for shown in [59_000, 3_661_000, 90_000_000, 315_360_000_000] {
+            let text = crate::clock::format_span(shown);
+            let parsed = duration(&text).unwrap();
+            assert_eq!(crate::clock::format_span(milliseconds(parsed)), text);
+        }
         for (bad, words) in [
-            ("", "is not a duration: numbers with h, m, s or ms, such as"),
+            ("", "is not a duration: numbers with d, h, m, s or ms, such as"),
             ("5", "is not a duration"),
             ("soon", "is not a duration"),
-            ("1d", "is not a duration"),
+            ("1w", "is not a duration"),
+            ("xd", "is not a duration"),
+            ("1d 2", "is not a duration"),
+            ("1d +2h", "is not a duration"),
+            ("1d -2h", "is not a duration"),
+            ("4294967296d", "is not a duration"),
+            ("0d", "is too short"),
             ("+5s", "is not a duration"),
             ("-5s", "is too short"),
             ("0s", "is too short for a duration: 1ms or more, such as"),

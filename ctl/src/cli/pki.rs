@@ -31,7 +31,7 @@ impl PkiCommand {
                 async |client, request| client.show_pki(request).await,
             )
             .await?;
-        reply.nodes = api.keep_target_node(reply.nodes, |node| &node.node).await?;
+        reply.nodes = api.keep_target_nodes(reply.nodes, |node| &node.node).await?;
         Ok(out.show(&PkiView::of(reply, now()))?)
     }
 }
@@ -70,17 +70,17 @@ struct NodeLeavesView {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LeafView {
-    name: String,
-    authority: String,
+    pub(super) name: String,
+    pub(super) authority: String,
     subject: String,
     alternative_names: Vec<String>,
     not_before: Option<String>,
     not_after: Option<String>,
     renews: Option<String>,
     #[serde(skip)]
-    not_after_ms: i64,
+    pub(super) not_after_ms: i64,
     #[serde(skip)]
-    renew_at_ms: i64,
+    pub(super) renew_at_ms: i64,
     fingerprint: String,
 }
 

@@ -2,56 +2,67 @@
 
 use clap::Args;
 use muster_messages::operator::{
-    NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest, Unit, unit,
+    MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
 };
 use serde::Serialize;
 
+use super::answers::show_answers;
 use super::failure::Failure;
 use super::pki::LeafView;
-use crate::client::{Api, Attempt, CallError, CallKind, UnformedNode};
+use super::watch::Watch;
+use crate::client::{Api, Attempt, CallError, CallKind, NodeAnswers, UnformedNode};
 use crate::output::{Output, Render, non_empty, or_dash, table};
 
 /// Show what each node waits for, even before the cluster exists
 #[derive(Debug, Args)]
-pub(crate) struct Status {}
+#[command(after_help = "Examples:\n  \
+    musterctl status\n  \
+    musterctl status -n cp-1,cp-2\n  \
+    musterctl status --watch            while a cluster forms")]
+pub(crate) struct Status {
+    #[command(flatten)]
+    watch: Watch,
+}
 
 impl Status {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        match fetch_status(api).await {
-            Ok(view) => Ok(out.show(&view)?),
-            Err(CallError::NoCluster { nodes, attempts }) => {
-                Ok(out.show(&StatusView::without_cluster(nodes, attempts))?)
-            }
-            Err(error) => Err(error.into()),
-        }
+        self.watch.run(out, async |out| show(api, out).await).await
     }
 }
 
-/// Asks for the status of the node that `--node` names, otherwise of all nodes.
-async fn fetch_status(api: &mut Api) -> Result<StatusView, CallError> {
-    let nodes = if api.has_target_node() {
-        let what = "ask the node for its status";
-        let reply = api
-            .call(CallKind::Idempotent, what, NodeStatusRequest {}, async |client, request| {
-                client.node_status(request).await
-            })
-            .await?;
-        vec![reply]
-    } else {
-        let what = "ask the nodes for their status";
-        let StatusReply { nodes } = api
-            .call(CallKind::Idempotent, what, StatusRequest {}, async |client, request| {
-                client.status(request).await
-            })
-            .await?;
-        nodes
-    };
-    let cluster = api.list_members().await?;
-    Ok(StatusView {
-        cluster_name: non_empty(cluster.cluster_name),
-        cluster_id: non_empty(cluster.cluster_id),
-        nodes: nodes.into_iter().map(NodeView::from).collect(),
-    })
+async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let fetched =
+        if api.has_target_node() { fetch_selected(api).await } else { fetch_all(api).await };
+    match fetched {
+        Ok((cluster, answered)) => {
+            show_answers(answered, out, |nodes| StatusView::of(cluster, nodes))
+        }
+        Err(CallError::NoCluster { nodes, attempts }) => {
+            Ok(out.show(&StatusView::without_cluster(nodes, attempts))?)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The cluster, and the status of its nodes.
+type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>);
+
+/// Asks the nodes that `--node` selects for their status.
+async fn fetch_selected(api: &mut Api) -> Result<Fetched, CallError> {
+    let answered = api.node_status("ask the node for its status").await?;
+    Ok((api.list_members().await?, answered))
+}
+
+/// Asks a node for the status of all.
+async fn fetch_all(api: &mut Api) -> Result<Fetched, CallError> {
+    let what = "ask the nodes for their status";
+    let StatusReply { nodes } = api
+        .call(CallKind::Idempotent, what, StatusRequest {}, async |client, request| {
+            client.status(request).await
+        })
+        .await?;
+    let answers = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
+    Ok((api.list_members().await?, NodeAnswers { answers, failures: Vec::new() }))
 }
 
 #[derive(Debug, Serialize)]
@@ -64,26 +75,37 @@ struct StatusView {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct NodeView {
+pub(super) struct NodeView {
     name: Option<String>,
     ready: bool,
     waiting_for: Option<String>,
     unreachable: Option<String>,
     version: Option<String>,
-    units: Vec<UnitView>,
+    pub(super) units: Vec<UnitView>,
     clock_ms: Option<i64>,
-    clock_offset_ms: Option<i64>,
-    leaves: Vec<LeafView>,
+    pub(super) clock_offset_ms: Option<i64>,
+    pub(super) leaves: Vec<LeafView>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct UnitView {
-    name: String,
-    phase: String,
-    pid: Option<u32>,
-    restarts: u32,
-    last_exit: Option<String>,
+pub(super) struct UnitView {
+    pub(super) name: String,
+    pub(super) phase: String,
+    pub(super) pid: Option<u32>,
+    pub(super) restarts: u32,
+    pub(super) last_exit: Option<String>,
+}
+
+impl NodeView {
+    /// The condition that the node waits for, or the reason why it could not be asked.
+    pub(super) fn waits_for(&self) -> String {
+        match (self.ready, &self.unreachable, &self.waiting_for) {
+            (true, _, _) => "nothing".to_owned(),
+            (false, Some(why), _) => format!("unreachable: {why}"),
+            (false, None, waiting) => or_dash(waiting.clone().unwrap_or_default()),
+        }
+    }
 }
 
 impl From<NodeStatusReply> for NodeView {
@@ -106,7 +128,7 @@ impl From<NodeStatusReply> for NodeView {
 
 impl From<Unit> for UnitView {
     fn from(unit: Unit) -> Self {
-        let Unit { name, phase, pid, restarts, last_exit } = unit;
+        let Unit { name, phase, pid, restarts, last_exit, .. } = unit;
         let phase = unit::Phase::word_of(phase);
         let pid = (pid != 0).then_some(pid);
         Self { name, phase, pid, restarts, last_exit: non_empty(last_exit) }
@@ -114,6 +136,14 @@ impl From<Unit> for UnitView {
 }
 
 impl StatusView {
+    fn of(cluster: MembersReply, nodes: Vec<(String, NodeStatusReply)>) -> Self {
+        Self {
+            cluster_name: non_empty(cluster.cluster_name),
+            cluster_id: non_empty(cluster.cluster_id),
+            nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
+        }
+    }
+
     fn without_cluster(nodes: Vec<UnformedNode>, attempts: Vec<Attempt>) -> Self {
         let node = |name, waiting_for, unreachable, version| NodeView {
             name,
@@ -142,20 +172,20 @@ impl StatusView {
 impl Render for StatusView {
     fn text(&self) -> String {
         let rows = self.nodes.iter().map(|node| {
-            let waits = match (node.ready, &node.unreachable, &node.waiting_for) {
-                (true, _, _) => "nothing".to_owned(),
-                (false, Some(why), _) => format!("unreachable: {why}"),
-                (false, None, waiting) => or_dash(waiting.clone().unwrap_or_default()),
-            };
             let ready = if node.ready { "yes" } else { "no" };
-            let units: Vec<String> =
-                node.units.iter().map(|unit| format!("{} {}", unit.name, unit.phase)).collect();
+            let is_running = |unit: &&UnitView| unit.phase == "running";
+            let count =
+                Some(node.units.iter().filter(is_running).count()).filter(|count| *count > 1);
+            let named = node.units.iter().filter(|unit| count.is_none() || !is_running(unit));
+            let named = named.map(|unit| format!("{} {}", unit.name, unit.phase));
+            let units: Vec<_> =
+                count.map(|count| format!("{count} running")).into_iter().chain(named).collect();
             [
                 or_dash(node.name.clone().unwrap_or_default()),
                 ready.to_owned(),
                 or_dash(node.version.clone().unwrap_or_default()),
                 or_dash(units.join(", ")),
-                waits,
+                node.waits_for(),
             ]
         });
         table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows)
@@ -183,6 +213,7 @@ mod tests {
             pid: 4711,
             restarts: 1,
             last_exit: "signal 9".to_owned(),
+            ..Unit::default()
         };
         let node = NodeStatusReply {
             name: "cp-1".to_owned(),

@@ -11,7 +11,7 @@ use muster_types::{NodeName, Role};
 use serde::Serialize;
 
 use super::failure::{CommandError, ExitCode, Failure};
-use super::parse;
+use super::{candidates, parse};
 use crate::client::{Api, CallError, CallKind};
 use crate::clock::{format_relative, now, rfc3339};
 use crate::output::{Output, Render, non_empty, or_dash, table};
@@ -25,7 +25,7 @@ pub(crate) enum TokenCommand {
     /// Revoke a token at once; members that joined with it stay
     Revoke {
         /// The part of the token before the dot
-        #[arg(value_name = "ID", value_parser = id)]
+        #[arg(value_name = "ID", value_parser = id, add = candidates::tokens())]
         id: TokenId,
     },
 }
@@ -38,7 +38,8 @@ pub(crate) enum TokenCommand {
     T=$(musterctl token create --role worker)        exactly the token, for a script")]
 pub(crate) struct Create {
     /// Role that the token admits: control-plane or worker; may be repeated
-    #[arg(long = "role", value_name = "ROLE", required = true)]
+    #[arg(long = "role", value_name = "ROLE", required = true,
+        add = candidates::words(&["control-plane", "worker"]))]
     roles: Vec<Role>,
     /// Lifetime of the token
     #[arg(long, value_name = "DURATION", value_parser = parse::duration,

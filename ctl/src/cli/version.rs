@@ -1,15 +1,16 @@
-//! `version`: versions of this program and of a node: the first that answers, or `--node`.
+//! `version`: versions of this program and of nodes: the first that answers, or those of `--node`.
 
 use clap::Args;
-use muster_messages::operator::{NodeStatusReply, NodeStatusRequest, VersionReply};
+use muster_messages::operator::{FeatureLevels, NodeStatusReply, VersionReply};
 use serde::Serialize;
 
+use super::answers::failure_of;
 use super::failure::Failure;
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{Api, CallError, NodeAnswers};
 use crate::context::ContextError;
 use crate::output::{Output, Render};
 
-/// Show the version of this program and of the node that answers (or of --node NAME)
+/// Show the version of this program and of the node that answers (or of those that --node selects)
 #[derive(Debug, Args)]
 pub(crate) struct Version {
     /// Show only this program's version and ask no node
@@ -25,60 +26,141 @@ impl Version {
     ) -> Result<(), Failure> {
         let client = muster_types::VERSION.to_owned();
         if self.client {
-            return Ok(out.show(&VersionView { client, server: None })?);
+            return Ok(out.show(&VersionView::of_client(client))?);
         }
         let asked = match api() {
             // Without a context there is no node to ask. That is not an error.
             Err(ContextError::NoContext) => {
-                return Ok(out.show(&VersionView { client, server: None })?);
+                return Ok(out.show(&VersionView::of_client(client))?);
             }
             Err(error) => return Err(error.into()),
-            Ok(mut api) => server(&mut api).await,
+            Ok(mut api) => ask(&mut api).await,
         };
-        let (server, failure) = match asked {
-            Ok(server) => (Some(server), None),
-            Err(error) => (None, Some(error)),
+        let (view, failure) = match asked {
+            Ok(Asked { servers, levels, failed }) => {
+                let feature_levels = levels.map(FeatureLevelsView::from);
+                let server = servers.first().cloned();
+                let view = VersionView { client, server, servers, feature_levels };
+                (view, failed)
+            }
+            Err(error) => (VersionView::of_client(client), Some(error.into())),
         };
         // The failure decides the exit code, even if the output cannot be written.
-        let shown = out.show(&VersionView { client, server });
-        failure.map_or_else(|| Ok(shown?), |error| Err(error.into()))
+        let shown = out.show(&view);
+        failure.map_or_else(|| Ok(shown?), Err)
     }
 }
 
-/// Asks the node that `--node` names, otherwise any node.
-async fn server(api: &mut Api) -> Result<Server, CallError> {
+/// Answers of the nodes that were asked.
+struct Asked {
+    servers: Vec<Server>,
+    levels: Option<FeatureLevels>,
+    failed: Option<Failure>,
+}
+
+/// Asks the nodes that `--node` selects, otherwise any node. Only the latter tells the feature levels.
+async fn ask(api: &mut Api) -> Result<Asked, CallError> {
     let what = "ask for the version";
     if api.has_target_node() {
-        let NodeStatusReply { name, version, .. } = api
-            .call(CallKind::Idempotent, what, NodeStatusRequest {}, async |c, r| {
-                c.node_status(r).await
-            })
-            .await?;
-        return Ok(Server { node: name, version });
+        let NodeAnswers { answers, failures } = api.node_status(what).await?;
+        let total = answers.len() + failures.len();
+        let server = |(node, status): (String, NodeStatusReply)| {
+            let version = status.version;
+            Server { node, version }
+        };
+        let servers = answers.into_iter().map(server).collect();
+        return Ok(Asked { servers, levels: None, failed: failure_of(failures, total) });
     }
-    let VersionReply { version, node } = api.fetch_version(what).await?;
-    Ok(Server { node, version })
+    let VersionReply { version, node, feature_levels } = api.fetch_version(what).await?;
+    Ok(Asked { servers: vec![Server { node, version }], levels: feature_levels, failed: None })
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct VersionView {
     client: String,
+    /// The first of `servers`.
     server: Option<Server>,
+    servers: Vec<Server>,
+    feature_levels: Option<FeatureLevelsView>,
 }
 
-#[derive(Debug, Serialize)]
+impl VersionView {
+    const fn of_client(client: String) -> Self {
+        Self { client, server: None, servers: Vec::new(), feature_levels: None }
+    }
+}
+
+#[derive(Debug, Clone, Serialize)]
 struct Server {
     node: String,
     version: String,
 }
 
+#[derive(Debug, Serialize)]
+struct FeatureLevelsView {
+    current: u32,
+    newest: u32,
+    behind: Vec<String>,
+}
+
+impl From<FeatureLevels> for FeatureLevelsView {
+    fn from(levels: FeatureLevels) -> Self {
+        let FeatureLevels { current, newest, behind } = levels;
+        Self { current, newest, behind }
+    }
+}
+
 impl Render for VersionView {
     fn text(&self) -> String {
-        match &self.server {
-            Some(Server { node, version }) => {
-                format!("musterctl {}\nmusterd   {version} ({node})", self.client)
-            }
-            None => format!("musterctl {}", self.client),
+        let mut lines = vec![format!("musterctl {}", self.client)];
+        for Server { node, version } in &self.servers {
+            lines.push(format!("musterd   {version} ({node})"));
         }
+        if let Some(levels) = &self.feature_levels {
+            lines.push(format!("cluster   feature level {}", levels.current));
+        }
+        lines.join("\n")
+    }
+
+    fn prose(&self) -> String {
+        match &self.feature_levels {
+            Some(FeatureLevelsView { current, newest, behind }) if newest > current => {
+                if behind.is_empty() {
+                    format!(
+                        "Every control-plane node supports feature level {newest}. `musterctl upgrade \
+                         finish` enables it; then none can return to an older version."
+                    )
+                } else {
+                    format!(
+                        "Feature level {newest} needs a newer musterd on {}.",
+                        behind.join(", ")
+                    )
+                }
+            }
+            _ => String::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::testing::all_formats;
+
+    #[test]
+    fn a_version_shows_what_holds_a_feature_level_back() {
+        let view = |behind: &[&str]| {
+            let behind = behind.iter().map(ToString::to_string).collect();
+            let server = Server { node: "cp-1".to_owned(), version: "0.2.0".to_owned() };
+            VersionView {
+                client: "0.2.0".to_owned(),
+                server: Some(server.clone()),
+                servers: vec![server],
+                feature_levels: Some(FeatureLevelsView { current: 1, newest: 2, behind }),
+            }
+        };
+        insta::assert_snapshot!(all_formats(&view(&["cp-2 (0.1.0)", "cp-3 (0.1.0)"])));
+        assert!(view(&[]).prose().contains("musterctl upgrade finish"));
     }
 }

@@ -1,6 +1,7 @@
 //! Calls to the first node that answers. Opens a session, tries the next endpoint, retries later; does
 //! not decide what a failure means.
 
+use std::path::Path;
 use std::time::Duration;
 
 use muster_types::wire::NODE_METADATA;
@@ -10,9 +11,10 @@ use tonic::{Request, Response, Status};
 
 use super::bootstrap;
 use super::classify::{NextStep, classify};
-use super::error::{Attempt, CallError, CallKind};
+use super::error::{Attempt, CallError, CallKind, FailureKind};
+use super::selector::NodeSelector;
 use super::session::{Client, Session};
-use crate::context::Context;
+use crate::context::{Context, ContextError};
 
 /// Default timeout of one call; `--timeout` overrides it.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,11 +25,14 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two such retries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Operator API of the cluster of one context.
+/// Operator API of the cluster of one context. Clones share the connection.
+#[derive(Clone)]
 pub(crate) struct Api {
     context: Context,
     /// Endpoints from the command line; they replace those of the context.
     endpoints: Vec<String>,
+    /// Items of `--node`.
+    pub(super) selectors: Vec<NodeSelector>,
     /// Node that the calls are about.
     pub(super) node: Option<MetadataValue<Ascii>>,
     timeout: Duration,
@@ -38,16 +43,35 @@ impl Api {
     pub(crate) fn new(
         context: Context,
         endpoints: Vec<String>,
-        node: Option<&str>,
+        selectors: Vec<NodeSelector>,
         timeout: Duration,
     ) -> Self {
-        // A node's name or id is validated when the arguments are parsed.
-        let node = node.and_then(|node| node.parse().ok());
-        Self { context, endpoints, node, timeout, session: None }
+        Self { context, endpoints, selectors, node: None, timeout, session: None }
+    }
+
+    /// Returns a client for calls about one node, which may run next to this one's. They share the
+    /// connection.
+    pub(super) fn about(&self, node: &str) -> Result<Self, CallError> {
+        let node = Some(self.parse_node(node)?);
+        let Self { context, endpoints, selectors, timeout, session, .. } = self;
+        let (context, endpoints) = (context.clone(), endpoints.clone());
+        let (selectors, session) = (selectors.clone(), session.clone());
+        Ok(Self { context, endpoints, selectors, node, timeout: *timeout, session })
+    }
+
+    /// Parses the name of a node that another one reported.
+    pub(super) fn parse_node(&self, name: &str) -> Result<MetadataValue<Ascii>, CallError> {
+        name.parse().map_err(|_| self.invalid_reply(&format!("its name is {name:?}")))
     }
 
     pub(crate) fn context(&self) -> &Context {
         &self.context
+    }
+
+    /// Calls only this endpoint from now on.
+    pub(crate) fn use_endpoint(&mut self, endpoint: String) {
+        self.endpoints = vec![endpoint];
+        self.session = None;
     }
 
     /// Timeout of one call.
@@ -65,12 +89,28 @@ impl Api {
         self.session.as_ref().map_or("", Session::endpoint)
     }
 
+    /// Error for a stream that the node has ended because the operator may not read it any more.
+    pub(crate) fn refused(&self, what: &'static str, why: &str) -> CallError {
+        let (endpoint, why) = (self.endpoint().to_owned(), why.to_owned());
+        let refusal = Attempt { endpoint, why, failure: FailureKind::Rejected };
+        CallError::Refused { what, refusals: vec![refusal] }
+    }
+
     /// Error for a reply that no correct node sends.
     pub(crate) fn invalid_reply(&self, message: &str) -> CallError {
         CallError::InvalidReply {
             endpoint: self.endpoint().to_owned(),
             message: message.to_owned(),
         }
+    }
+
+    /// Writes a context for another operator, with the endpoints of this one's calls.
+    pub(crate) fn write_context_for(
+        &self,
+        directory: &Path,
+        operator: &str,
+    ) -> Result<(), ContextError> {
+        self.context.write_for(directory, operator, self.endpoints_to_try())
     }
 
     /// Saves the control-plane addresses that the cluster reported. A failure to save is ignored.
@@ -94,6 +134,7 @@ impl Api {
             match self.try_endpoints((kind, what), &message, &call, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(error @ CallError::NotReady { .. }) => not_ready = Some(error),
+                Err(error) if error.is_without_room() => not_ready = Some(error),
                 Err(CallError::Unreachable { .. })
                     if Instant::now() + RETRY_INTERVAL > deadline
                         && let Some(error) = not_ready.take() =>
@@ -184,13 +225,14 @@ impl Api {
         endpoint: &str,
         deadline: Instant,
     ) -> Result<Result<Session, Attempt>, CallError> {
+        // First, so that a key that cannot be used is reported before anything is sent.
+        let identity = self.context.identity()?;
         if self.context.anchor()?.is_none() {
             let endpoints = self.endpoints_to_try();
             let anchor = bootstrap::learn_anchor(&self.context, &endpoints, deadline).await?;
             self.context.pin(&anchor)?;
         }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
-        let identity = self.context.identity()?;
         Ok(Session::open(endpoint, &identity, &anchor, deadline).await)
     }
 

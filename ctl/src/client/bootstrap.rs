@@ -1,6 +1,7 @@
 //! First contact with a cluster over QUIC. Both sides prove that they hold the token, then the node
 //! sends the cluster's trust anchor.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,8 @@ pub(super) async fn learn_anchor(
     deadline: Instant,
 ) -> Result<TrustAnchor, CallError> {
     let token = context.token()?.ok_or(CallError::NoToken)?;
-    let identity = Arc::new(context.identity()?);
+    // Any key will do: the token is proved, not the operator's key.
+    let identity = Arc::new(Identity::generate());
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
     let mut tasks = JoinSet::new();
     for endpoint in endpoints.iter().cloned() {
@@ -93,19 +95,36 @@ pub(super) async fn learn_anchor(
     Err(CallError::NoCluster { nodes: waiting, attempts })
 }
 
-/// Runs the whole exchange with one node, at each of its addresses in turn.
+/// Failure of the exchange at one address.
+enum QueryError {
+    Failed(FailureKind, String),
+    /// The node is a worker that does not know the token. The control plane answers at these addresses.
+    Redirected(Vec<SocketAddr>),
+}
+
+/// Runs the whole exchange with one node, at each of its addresses in turn. Follows the redirect of a
+/// worker.
 async fn query_node(
     endpoint: &str,
     identity: Arc<Identity>,
     token: &Token,
 ) -> Result<BootstrapReply, (FailureKind, String)> {
     let failed = |why: String| (FailureKind::NoAnswer, why);
+    let mut addresses = VecDeque::from(resolve(endpoint).await.map_err(failed)?);
     let mut outcome = Err(failed("has no address".to_owned()));
-    for address in resolve(endpoint).await.map_err(failed)? {
-        outcome = query_address(endpoint, address, Arc::clone(&identity), token).await;
-        // A rejection is an answer. Only a node that does not answer is tried at its next address.
-        if !matches!(outcome, Err((FailureKind::NoAnswer, _))) {
-            break;
+    let mut is_redirected = false;
+    while let Some(address) = addresses.pop_front() {
+        match query_address(endpoint, address, Arc::clone(&identity), token).await {
+            Ok(reply) => return Ok(reply),
+            Err(QueryError::Redirected(to)) if !is_redirected => {
+                is_redirected = true;
+                outcome = Err(failed("is a worker whose control plane does not answer".to_owned()));
+                addresses = to.into();
+            }
+            Err(QueryError::Redirected(_)) => {}
+            // A rejection is an answer. Only a node that does not answer is tried at its next address.
+            Err(QueryError::Failed(FailureKind::NoAnswer, why)) => outcome = Err(failed(why)),
+            Err(QueryError::Failed(failure, why)) => return Err((failure, why)),
         }
     }
     outcome
@@ -116,8 +135,8 @@ async fn query_address(
     address: SocketAddr,
     identity: Arc<Identity>,
     token: &Token,
-) -> Result<BootstrapReply, (FailureKind, String)> {
-    let failed = |why: String| (FailureKind::NoAnswer, why);
+) -> Result<BootstrapReply, QueryError> {
+    let failed = |why: String| QueryError::Failed(FailureKind::NoAnswer, why);
     let from: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -128,7 +147,8 @@ async fn query_address(
     let (quic, _listener) = Endpoint::bind(bind).map_err(|e| failed(chain(&e)))?;
     let session = quic.dial_hello(address).await.map_err(|e| failed(chain(&e)))?;
     session.prove(token).await.map_err(|error| match error {
-        ProveError::Rejected { token, .. } => (
+        ProveError::Redirected { to, .. } => QueryError::Redirected(to),
+        ProveError::Rejected { token, .. } | ProveError::Refused { token, .. } => QueryError::Failed(
             FailureKind::Rejected,
             format!(
                 "it does not accept this context's token {token}: revoked, expired, used up, or of \
@@ -136,8 +156,8 @@ async fn query_address(
                  (`musterctl token create`) into the context's file `token`"
             ),
         ),
-        ProveError::Impostor { .. } => (FailureKind::Rejected, chain(&error)),
-        ProveError::Failed { .. } => (FailureKind::NoAnswer, chain(&error)),
+        ProveError::Impostor { .. } => QueryError::Failed(FailureKind::Rejected, chain(&error)),
+        ProveError::Failed { .. } => failed(chain(&error)),
     })?;
     let reply = session.client().anchor(AnchorRequest {}).await;
     let reply = reply.map_err(|status| failed(status.message().to_owned()))?;

@@ -1,10 +1,10 @@
 //! Decides from the status of a failed call what comes next. Makes no calls.
 
 use std::error::Error;
-use std::iter;
+use std::{io, iter};
 
 use muster_types::error::chain;
-use muster_types::wire::NOT_BEGUN_METADATA;
+use muster_types::wire::{NOT_BEGUN_METADATA, SILENT_NODE_METADATA};
 use tonic::{Code, ConnectError, Status};
 
 use super::error::{Attempt, CallError, CallKind, FailureKind};
@@ -14,6 +14,18 @@ use super::error::{Attempt, CallError, CallKind, FailureKind};
 fn was_never_sent(status: &Status) -> bool {
     iter::successors(status.source(), |&error| error.source())
         .any(<dyn Error + 'static>::is::<ConnectError>)
+}
+
+/// Describes a broken connection. The TLS library's words for one that ended have a link to its own
+/// documentation.
+fn describe_break(error: &(dyn Error + 'static)) -> String {
+    let causes = iter::successors(Some(error), |&error| error.source());
+    let mut io_errors = causes.filter_map(<dyn Error + 'static>::downcast_ref::<io::Error>);
+    if io_errors.any(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
+        "closed the connection during the call".to_owned()
+    } else {
+        chain(error)
+    }
 }
 
 /// Next step after a failed call.
@@ -31,10 +43,14 @@ pub(super) fn classify(
     endpoint: &str,
 ) -> NextStep {
     let endpoint = endpoint.to_owned();
+    if status.metadata().contains_key(SILENT_NODE_METADATA) && kind == CallKind::Idempotent {
+        let message = status.message().to_owned();
+        return NextStep::Fail(CallError::SilentNode { what, message });
+    }
     // tonic's server ends a call at the same deadline, with `Cancelled`.
     let is_cut_off = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
     if status.source().is_some() || is_cut_off {
-        let why = status.source().map_or_else(|| status.message().to_owned(), chain);
+        let why = status.source().map_or_else(|| status.message().to_owned(), describe_break);
         return if kind == CallKind::Idempotent || was_never_sent(status) {
             NextStep::TryNext(Attempt { endpoint, why, failure: FailureKind::NoAnswer })
         } else {
@@ -42,6 +58,9 @@ pub(super) fn classify(
         };
     }
     let message = match status.message() {
+        _ if status.code() == Code::Unimplemented => {
+            "its musterd does not have this call; use the musterctl of its version".to_owned()
+        }
         "" => format!("{:?} without a reason", status.code()),
         message => message.to_owned(),
     };
@@ -73,12 +92,40 @@ const fn is_retryable(code: Code) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     fn broken(error: impl Error + Send + Sync + 'static) -> Status {
         Status::from_error(Box::new(error))
+    }
+
+    #[test]
+    fn a_connection_that_ended_is_described_without_a_link() {
+        let ended = io::Error::new(io::ErrorKind::UnexpectedEof, "https://docs.rs/rustls");
+        let step = classify(&broken(ended), CallKind::Idempotent, "do it", "cp-1");
+        let NextStep::TryNext(attempt) = step else { panic!("another node may answer") };
+        assert_eq!(attempt.why, "closed the connection during the call");
+    }
+
+    /// Regression: the call was sent to every node in turn, and the error said that none had answered.
+    #[test]
+    fn a_node_that_does_not_answer_another_one_is_named() {
+        let mut silent = Status::deadline_exceeded("worker-1 did not answer within 3s");
+        silent.metadata_mut().insert(SILENT_NODE_METADATA, "true".parse().unwrap());
+        let step = classify(&silent, CallKind::Idempotent, "list its units", "cp-1");
+        let NextStep::Fail(error) = step else { panic!("it is the node's failure") };
+        let text = error.to_string();
+        assert!(text.starts_with("could not list its units: worker-1 did not answer"), "{text}");
+        let step = classify(&silent, CallKind::NonIdempotent, "stop a unit", "cp-1");
+        assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
+    }
+
+    /// The server's own message for it is empty.
+    #[test]
+    fn a_call_that_a_node_of_another_version_does_not_have_says_so() {
+        let unknown = Status::unimplemented("");
+        let step = classify(&unknown, CallKind::Idempotent, "finish the upgrade", "cp-1");
+        let NextStep::Fail(error) = step else { panic!("another node may not have it either") };
+        assert!(error.to_string().contains("use the musterctl of its version"), "{error}");
     }
 
     /// Regression: the server's end of the deadline sometimes came first, and was a final answer.

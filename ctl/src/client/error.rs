@@ -27,6 +27,8 @@ pub(crate) struct Attempt {
 pub(crate) enum FailureKind {
     /// No answer, or the connection broke.
     NoAnswer,
+    /// The node closed the connection before any call: it has no room for another one, or stops.
+    Closed,
     /// The peer answers, but does not prove that it belongs to the pinned cluster.
     Untrusted,
     /// The node rejects this operator's key or token.
@@ -59,8 +61,25 @@ pub(crate) enum CallError {
          try: `musterctl context add DIR` with the directory that `musterctl init` wrote"
     )]
     NoToken,
-    #[error("no member has the name or node id {node}\ntry: `musterctl members`")]
-    NoSuchNode { node: String },
+    /// Items of `--node` select nothing.
+    #[error("{}\nmembers: {}", unmatched.join("; "), known.join(", "))]
+    NoSuchNode { unmatched: Vec<String>, known: Vec<String> },
+    #[error(
+        "could not {what}: this applies to one node, and --node selects {}: {}\n\
+         try: one of them after the other",
+        nodes.len(), nodes.join(", ")
+    )]
+    SeveralNodes { what: &'static str, nodes: Vec<String> },
+    #[error(
+        "could not {what}: --node selects {nodes} nodes, and at most {most} can be read at a time"
+    )]
+    TooManyNodes { what: &'static str, nodes: usize, most: usize },
+    /// A stream of replies has ended with an error.
+    #[error("could not {what} to its end: {message}")]
+    Interrupted { what: &'static str, message: String },
+    /// The node that the call is about did not answer the one that took the call.
+    #[error("could not {what}: {message}\ntry: `musterctl members` shows when it was last seen")]
+    SilentNode { what: &'static str, message: String },
     #[error("there is no cluster yet\n{}", format_waiting(nodes))]
     NoCluster { nodes: Vec<UnformedNode>, attempts: Vec<Attempt> },
     /// No node took the call. A call of kind [`CallKind::NonIdempotent`] was never sent in that case.
@@ -118,6 +137,13 @@ impl CallError {
                 | Self::NotReady { .. }
                 | Self::OutcomeUnknown { .. }
         )
+    }
+
+    /// Returns true if a node had no room for another connection. It may have some soon, and nothing was
+    /// sent.
+    pub(super) fn is_without_room(&self) -> bool {
+        let is_closed = |attempt: &Attempt| attempt.failure == FailureKind::Closed;
+        matches!(self, Self::Unreachable { attempts, .. } if attempts.iter().any(is_closed))
     }
 
     /// Key of a transient failure: its kind and the endpoints. The text may differ at each attempt,

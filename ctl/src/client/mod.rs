@@ -8,7 +8,9 @@ mod bootstrap;
 mod classify;
 mod endpoint;
 mod error;
+mod nodes;
 mod requests;
+mod selector;
 mod session;
 
 pub(crate) use self::api::{Api, CALL_TIMEOUT};
@@ -16,3 +18,6 @@ pub(crate) use self::endpoint::parse as parse_endpoint;
 #[cfg(test)]
 pub(crate) use self::error::FailureKind;
 pub(crate) use self::error::{Attempt, CallError, CallKind, UnformedNode};
+pub(crate) use self::nodes::NodeAnswers;
+pub(crate) use self::selector::NodeSelector;
+pub(crate) use self::session::Client;

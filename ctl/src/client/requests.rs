@@ -1,11 +1,14 @@
 //! Requests that several commands make, and the node that a command is about. Shows nothing.
 
 use muster_messages::operator::{
-    HealthReply, HealthRequest, MembersReply, MembersRequest, VersionReply, VersionRequest,
+    HealthReply, HealthRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
+    VersionReply, VersionRequest,
 };
 
 use super::api::Api;
 use super::error::{CallError, CallKind};
+use super::nodes::NodeAnswers;
+use super::selector::NodeSelector;
 
 impl Api {
     /// Asks any node for its list of members.
@@ -14,7 +17,10 @@ impl Api {
     }
 
     /// Lists the members as a part of another action. `what` completes "could not …".
-    async fn list_members_for(&mut self, what: &'static str) -> Result<MembersReply, CallError> {
+    pub(super) async fn list_members_for(
+        &mut self,
+        what: &'static str,
+    ) -> Result<MembersReply, CallError> {
         self.call(CallKind::Idempotent, what, MembersRequest {}, async |client, request| {
             client.members(request).await
         })
@@ -41,32 +47,31 @@ impl Api {
         .await
     }
 
-    /// Returns true if `--node` names a node.
-    pub(crate) fn has_target_node(&self) -> bool {
-        self.node.is_some()
+    /// Asks each node that `--node` selects for its status. `what` completes "could not …".
+    pub(crate) async fn node_status(
+        &mut self,
+        what: &'static str,
+    ) -> Result<NodeAnswers<NodeStatusReply>, CallError> {
+        self.on_each_node(what, async |api| {
+            api.call(CallKind::Idempotent, what, NodeStatusRequest::default(), async |c, r| {
+                c.node_status(r).await
+            })
+            .await
+        })
+        .await
     }
 
-    /// Keeps only the node that `--node` names; without `--node`, all of them.
-    pub(crate) async fn keep_target_node<T>(
+    /// Keeps only the nodes that `--node` selects; without `--node`, all of them.
+    pub(crate) async fn keep_target_nodes<T>(
         &mut self,
         nodes: Vec<T>,
         name_of: impl Fn(&T) -> &str,
     ) -> Result<Vec<T>, CallError> {
-        let Some(wanted) = self.target_node_name("list the members").await? else {
+        let Some(selected) = self.selected_nodes("list the members").await? else {
             return Ok(nodes);
         };
-        Ok(nodes.into_iter().filter(|node| name_of(node) == wanted).collect())
-    }
-
-    /// Resolves `--node`, a name or an id, to the member's name.
-    async fn target_node_name(&mut self, what: &'static str) -> Result<Option<String>, CallError> {
-        let wanted = self.node.as_ref().and_then(|node| node.to_str().ok()).map(str::to_owned);
-        let Some(wanted) = wanted else { return Ok(None) };
-        let members = self.list_members_for(what).await?.members;
-        match members.into_iter().find(|m| m.name == wanted || m.id == wanted) {
-            Some(member) => Ok(Some(member.name)),
-            None => Err(CallError::NoSuchNode { node: wanted }),
-        }
+        let is_selected = |node: &T| selected.iter().any(|name| name == name_of(node));
+        Ok(nodes.into_iter().filter(is_selected).collect())
     }
 
     /// Returns the target node of the next calls: what `--node` gives, otherwise the node that answers
@@ -76,26 +81,27 @@ impl Api {
         &mut self,
         what: &'static str,
     ) -> Result<String, CallError> {
-        if let Some(given) = self.node.as_ref().and_then(|node| node.to_str().ok()) {
-            return Ok(given.to_owned());
+        if let [NodeSelector::Node(given)] = self.selectors.as_slice() {
+            let given = given.clone();
+            self.node = Some(self.parse_node(&given)?);
+            return Ok(given);
         }
         self.fix_target_node(what).await
     }
 
-    /// Fixes the target node of the next calls: the one that `--node` names, otherwise the one that
+    /// Fixes the target node of the next calls: the one that `--node` selects, otherwise the one that
     /// answers now. Later calls name it, even if another node takes them. Returns its name. `what`
     /// completes "could not …".
     pub(crate) async fn fix_target_node(
         &mut self,
         what: &'static str,
     ) -> Result<String, CallError> {
-        let name = match self.target_node_name(what).await? {
-            Some(name) => name,
+        let name = match self.selected_nodes(what).await?.as_deref() {
+            Some([name]) => name.clone(),
+            Some(nodes) => return Err(CallError::SeveralNodes { what, nodes: nodes.to_vec() }),
             None => self.fetch_version(what).await?.node,
         };
-        let parsed = name.parse();
-        let node = parsed.map_err(|_| self.invalid_reply(&format!("its name is {name:?}")))?;
-        self.node = Some(node);
+        self.node = Some(self.parse_node(&name)?);
         Ok(name)
     }
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use muster_pki::identity::Identity;
 use muster_pki::leaf::CONTROL_PLANE_NAME;
+use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::operator_client_config;
 use muster_services::operator::operator_client::OperatorClient;
 use muster_types::error::chain;
@@ -38,7 +38,8 @@ const CLOSED: &str = "closed the connection; perhaps it has no room for another 
 /// Generated gRPC client over one connection.
 pub(crate) type Client = OperatorClient<Channel>;
 
-/// An established connection. When it breaks it is replaced, not repaired.
+/// An established connection. When it breaks it is replaced, not repaired. Clones share it.
+#[derive(Clone)]
 pub(super) struct Session {
     pub(super) client: Client,
     endpoint: String,
@@ -50,6 +51,8 @@ enum SessionError {
     UnknownKey,
     /// The peer answers, but does not prove that it belongs to the pinned cluster.
     Untrusted(String),
+    /// The node closed the connection after the handshake.
+    Closed,
     Failed(String),
 }
 
@@ -61,7 +64,7 @@ impl Session {
 
     pub(super) async fn open(
         endpoint: &str,
-        identity: &Identity,
+        identity: &OperatorIdentity,
         anchor: &TrustAnchor,
         deadline: Instant,
     ) -> Result<Self, Attempt> {
@@ -76,7 +79,7 @@ impl Session {
     async fn open_one_of(
         addresses: &[SocketAddr],
         endpoint: &str,
-        identity: &Identity,
+        identity: &OperatorIdentity,
         anchor: &TrustAnchor,
         deadline: Instant,
     ) -> Result<Self, Attempt> {
@@ -95,12 +98,15 @@ impl Session {
                 Err(SessionError::Failed(why)) => {
                     attempts.push(attempt(FailureKind::NoAnswer, why));
                 }
+                Err(SessionError::Closed) => {
+                    attempts.push(attempt(FailureKind::Closed, CLOSED.to_owned()));
+                }
                 Err(SessionError::Untrusted(why)) => {
                     attempts.push(attempt(FailureKind::Untrusted, why));
                 }
                 Err(SessionError::UnknownKey) => {
-                    let why = "it does not know this operator's key; compare `cluster.operators` \
-                               with `musterctl context show`";
+                    let why = "it does not know this operator's key; another operator can compare \
+                               `musterctl operator list` with your `musterctl operator keygen`";
                     attempts.push(attempt(FailureKind::Rejected, why.to_owned()));
                 }
             }
@@ -112,7 +118,7 @@ impl Session {
 
 async fn connect(
     address: SocketAddr,
-    identity: &Identity,
+    identity: &OperatorIdentity,
     anchor: &TrustAnchor,
     deadline: Instant,
 ) -> Result<TlsStream<TcpStream>, SessionError> {
@@ -178,12 +184,12 @@ fn classify_handshake_error(address: SocketAddr, error: &io::Error) -> SessionEr
 async fn channel(mut stream: TlsStream<TcpStream>) -> Result<Channel, SessionError> {
     let mut first_bytes = vec![0; 1024];
     let length = match timeout(FIRST_BYTES_TIMEOUT, stream.read(&mut first_bytes)).await {
-        Ok(Ok(0)) => return Err(SessionError::Failed(CLOSED.to_owned())),
+        Ok(Ok(0)) => return Err(SessionError::Closed),
         Ok(Ok(length)) => length,
         Ok(Err(error)) => {
             return Err(match rustls_error(&error) {
                 Some(rustls::Error::AlertReceived(_)) => SessionError::UnknownKey,
-                _ if is_end(&error) => SessionError::Failed(CLOSED.to_owned()),
+                _ if is_end(&error) => SessionError::Closed,
                 _ => SessionError::Failed(error.to_string()),
             });
         }
@@ -292,7 +298,7 @@ mod tests {
             listener.local_addr().unwrap()
         };
         let deadline = Instant::now() + Duration::from_secs(10);
-        let identity = Identity::generate();
+        let identity = OperatorIdentity::generate();
         let open = async |addresses: &[SocketAddr]| {
             let opening = Session::open_one_of(addresses, "cp-1", &identity, &anchor, deadline);
             opening.await.err().map(|attempt| attempt.failure)

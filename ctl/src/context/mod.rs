@@ -1,30 +1,34 @@
 //! Contexts: endpoints, operator key and trust anchor of one cluster.
 //!
 //! A context is a directory: `context.yaml`, `operator.key`, until the first contact `token`, and
-//! after it `authorities.pem` (the pinned trust anchor). It may be at any path. Those under the
-//! user's configuration directory have names.
+//! after it `authorities.pem` (the pinned trust anchor) and `operator.crt`, for clients in other
+//! languages. It may be at any path. Those under the user's configuration directory have names.
 
 #[cfg(test)]
 mod compat;
 mod store;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_pki::bundle::{BundleError, TrustBundle};
-use muster_pki::identity::{Identity, ReadIdentityError};
+use muster_pki::operator::{OperatorIdentity, ReadOperatorError};
 use muster_pki::token::{Token, TokenError};
 use muster_types::ClusterId;
 use muster_types::error::chain;
 use muster_types::format::{self, NewerFormat, RecordError};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::store::ContextStore;
+use crate::clock;
 use crate::files::{self, FileError};
 
 const FILE: &str = "context.yaml";
 const KEY: &str = "operator.key";
+const CERTIFICATE: &str = "operator.crt";
 const TOKEN: &str = "token";
 const AUTHORITIES: &str = "authorities.pem";
 
@@ -61,6 +65,11 @@ pub(crate) enum ContextError {
          try: another name, or `musterctl context remove {0}`"
     )]
     AlreadyExists(String),
+    #[error(
+        "the context {name} belongs to the local cluster of the same name, which finds it by that name\n\
+         nothing was changed"
+    )]
+    Local { name: String },
     #[error("no home directory\ntry: set MUSTER_CONFIG to the directory of the contexts")]
     NoHome,
     #[error(transparent)]
@@ -80,7 +89,7 @@ pub(crate) enum ContextError {
     )]
     InsecurePermissions(PathBuf),
     #[error("{} is not an operator key", path.display())]
-    Key { path: PathBuf, source: ReadIdentityError },
+    Key { path: PathBuf, source: ReadOperatorError },
     #[error("{} is not a token", path.display())]
     Token { path: PathBuf, source: TokenError },
     #[error(
@@ -140,12 +149,12 @@ impl Description {
 }
 
 /// An opened context.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Context {
     /// Name, or the path if it was opened by path.
     pub(crate) name: String,
     pub(crate) description: Description,
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
 }
 
 /// Trust anchor of a cluster: its id and its machine authorities.
@@ -181,10 +190,8 @@ impl Context {
         Ok(Self { name: name.to_owned(), description, directory: directory.to_owned() })
     }
 
-    pub(crate) fn identity(&self) -> Result<Identity, ContextError> {
-        let path = self.directory.join(KEY);
-        let text = read_secret(&path)?;
-        Identity::from_pem(&text).map_err(|source| ContextError::Key { path, source })
+    pub(crate) fn identity(&self) -> Result<OperatorIdentity, ContextError> {
+        read_identity(&self.directory.join(KEY))
     }
 
     /// Reads the shared token. `None` once the trust anchor is pinned.
@@ -209,7 +216,8 @@ impl Context {
         Ok(Some(TrustAnchor { cluster_id, authorities }))
     }
 
-    /// Saves the trust anchor and deletes the token, which is not needed any more.
+    /// Saves the trust anchor and the operator's certificate, and deletes the token, which is not needed
+    /// any more.
     pub(crate) fn pin(&mut self, anchor: &TrustAnchor) -> Result<(), ContextError> {
         self.record_anchor(anchor).map_err(|error| ContextError::NotRecorded {
             directory: self.directory.clone(),
@@ -218,17 +226,36 @@ impl Context {
     }
 
     fn record_anchor(&mut self, anchor: &TrustAnchor) -> Result<(), ContextError> {
+        let certificate = self.identity()?.certificate_pem(clock::now());
+        files::replace(&self.directory.join(CERTIFICATE), certificate.as_bytes())?;
         files::replace(&self.directory.join(AUTHORITIES), anchor.authorities.to_pem().as_bytes())?;
-        self.description.cluster_id = Some(anchor.cluster_id);
-        self.save()?;
+        self.update(|description| description.cluster_id = Some(anchor.cluster_id))?;
         files::remove(&self.directory.join(TOKEN))?;
         Ok(())
     }
 
+    /// Writes a context of this cluster for another operator into a new directory: these endpoints, the
+    /// trust anchor, and no secret. The cluster must have been contacted.
+    pub(crate) fn write_for(
+        &self,
+        directory: &Path,
+        operator: &str,
+        endpoints: Vec<String>,
+    ) -> Result<(), ContextError> {
+        let authorities = files::read(&self.directory.join(AUTHORITIES), MAX)?;
+        let operator = operator.to_owned();
+        let description =
+            Description { operator, endpoints, local: None, ..self.description.clone() };
+        let path = directory.join(FILE);
+        let text = compose(&path, &description)?;
+        files::create_private_directory(directory)?;
+        let authorities = (directory.join(AUTHORITIES), authorities.as_bytes());
+        Ok(files::create_all(&[(path, text.as_bytes()), authorities])?)
+    }
+
     /// Replaces the endpoints.
     pub(crate) fn set_endpoints(&mut self, endpoints: Vec<String>) -> Result<(), ContextError> {
-        self.description.endpoints = endpoints;
-        self.save()
+        self.update(|description| description.endpoints = endpoints)
     }
 
     /// Saves the control plane's addresses, for use when the configured endpoints do not answer.
@@ -240,11 +267,16 @@ impl Context {
         if addresses.is_empty() || addresses == self.description.learned {
             return Ok(());
         }
-        self.description.learned = addresses;
-        self.save()
+        self.update(|description| description.learned = addresses)
     }
 
-    fn save(&self) -> Result<(), ContextError> {
+    /// Changes the description on disk. Another `musterctl` may have changed it since it was read.
+    fn update(&mut self, change: impl FnOnce(&mut Description)) -> Result<(), ContextError> {
+        let failed = |error| FileError::Read(self.directory.clone(), error);
+        let locked = File::open(&self.directory).map_err(failed)?;
+        flock(&locked, FlockOperation::LockExclusive).map_err(|error| failed(error.into()))?;
+        self.description = Self::load(&self.directory, &self.name)?.description;
+        change(&mut self.description);
         let path = self.directory.join(FILE);
         let text = compose(&path, &self.description)?;
         Ok(files::replace(&path, text.as_bytes())?)
@@ -255,7 +287,7 @@ impl Context {
 pub(crate) fn new_files(
     directory: &Path,
     description: &Description,
-    identity: &Identity,
+    identity: &OperatorIdentity,
     token: &Token,
 ) -> Result<Vec<(PathBuf, zeroize::Zeroizing<String>)>, ContextError> {
     let path = directory.join(FILE);
@@ -272,6 +304,12 @@ fn compose(path: &Path, description: &Description) -> Result<String, ContextErro
         .map_err(|e| ContextError::Compose(path.to_owned(), Box::new(e)))
 }
 
+fn read_identity(path: &Path) -> Result<OperatorIdentity, ContextError> {
+    let text = read_secret(path)?;
+    OperatorIdentity::from_pem(&text)
+        .map_err(|source| ContextError::Key { path: path.to_owned(), source })
+}
+
 fn read_secret(path: &Path) -> Result<zeroize::Zeroizing<String>, ContextError> {
     let text = files::read(path, MAX)?;
     let metadata = std::fs::metadata(path).map_err(|e| FileError::Read(path.to_owned(), e))?;
@@ -283,3 +321,22 @@ fn read_secret(path: &Path) -> Result<zeroize::Zeroizing<String>, ContextError> 
 
 #[cfg(test)]
 mod fuzz;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `health --wait` took back the endpoints that were set meanwhile.
+    #[test]
+    fn a_command_keeps_what_another_one_has_changed_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "clusterName: prod\noperator: admin\nendpoints: [old]\n";
+        std::fs::write(dir.path().join(FILE), text).unwrap();
+        let open = || Context::load(dir.path(), "prod").unwrap();
+        let (mut waiting, mut other) = (open(), open());
+        other.set_endpoints(vec!["new".to_owned()]).unwrap();
+        waiting.learn(vec!["192.0.2.1:50000".to_owned()]).unwrap();
+        let Description { endpoints, learned, .. } = open().description;
+        assert_eq!((endpoints, learned), (vec!["new".into()], vec!["192.0.2.1:50000".into()]));
+    }
+}

@@ -5,7 +5,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{AUTHORITIES, Context, ContextError, FILE, KEY, MAX, TOKEN};
+use super::{AUTHORITIES, CERTIFICATE, Context, ContextError, FILE, KEY, MAX, TOKEN};
+use crate::clock;
 use crate::files::{self, FileError};
 
 const CURRENT: &str = "current";
@@ -138,14 +139,19 @@ impl ContextStore {
         Ok(directory)
     }
 
-    /// Copies a context into the store. Does not change the current one.
+    /// Copies a context into the store, with the operator key in another file if `key` is given. Does not
+    /// change the current one.
     pub(crate) fn add(
         &self,
         from: &Context,
         name: &str,
         endpoints: &[String],
+        key: Option<&Path>,
     ) -> Result<(), ContextError> {
         self.unused_directory(name)?;
+        let key = key.map_or_else(|| from.directory.join(KEY), Path::to_owned);
+        // A key that cannot be used is reported before anything is written.
+        let identity = super::read_identity(&key)?;
         self.pin_current()?;
         let directory = self.create_directory(name)?;
         let mut description = from.description.clone();
@@ -156,7 +162,11 @@ impl ContextStore {
         }
         let text = super::compose(&directory.join(FILE), &description)?;
         let mut copies = vec![(directory.join(FILE), zeroize::Zeroizing::new(text))];
-        copies.push((directory.join(KEY), super::read_secret(&from.directory.join(KEY))?));
+        copies.push((directory.join(KEY), identity.to_pem()));
+        if description.cluster_id.is_some() {
+            let certificate = identity.certificate_pem(clock::now());
+            copies.push((directory.join(CERTIFICATE), certificate.into()));
+        }
         for optional in [TOKEN, AUTHORITIES] {
             match files::read(&from.directory.join(optional), MAX) {
                 Ok(text) => copies.push((directory.join(optional), text)),
@@ -178,10 +188,25 @@ impl ContextStore {
         Err(ContextError::Unknown { name: name.to_owned(), known: self.names()?.join(", ") })
     }
 
+    /// Gives a context another name. It stays the current one if it was.
+    pub(crate) fn rename(&self, name: &str, to: &str) -> Result<(), ContextError> {
+        let directory = self.existing_directory(name)?;
+        if Context::load(&directory, name)?.description.local.is_some() {
+            return Err(ContextError::Local { name: name.to_owned() });
+        }
+        let new = self.unused_directory(to)?;
+        let is_current = self.open(None).is_ok_and(|context| context.name == name);
+        fs::rename(&directory, &new).map_err(|error| FileError::Write(new, error))?;
+        if is_current {
+            files::replace(&self.0.join(CURRENT), format!("{to}\n").as_bytes())?;
+        }
+        Ok(())
+    }
+
     /// Removes a context's own files, and its directory if nothing else is in it.
     pub(crate) fn remove(&self, name: &str) -> Result<(), ContextError> {
         let directory = self.existing_directory(name)?;
-        for file in [KEY, TOKEN, AUTHORITIES, FILE] {
+        for file in [KEY, TOKEN, CERTIFICATE, AUTHORITIES, FILE] {
             files::remove(&directory.join(file))?;
         }
         if self.current()?.as_deref() == Some(name) {
@@ -214,7 +239,7 @@ fn read_error(path: &Path) -> impl Fn(io::Error) -> ContextError {
 
 #[cfg(test)]
 mod tests {
-    use muster_pki::identity::Identity;
+    use muster_pki::operator::OperatorIdentity;
     use muster_pki::token::Token;
 
     use super::*;
@@ -233,7 +258,8 @@ mod tests {
             unknown: std::collections::BTreeMap::new(),
         };
         let files =
-            new_files(&directory, &description, &Identity::generate(), &Token::generate()).unwrap();
+            new_files(&directory, &description, &OperatorIdentity::generate(), &Token::generate())
+                .unwrap();
         let files: Vec<_> = files.iter().map(|(p, t)| (p.clone(), t.as_bytes())).collect();
         files::create_all(&files).unwrap();
     }
@@ -329,7 +355,7 @@ mod tests {
         assert_eq!(store.current().unwrap().as_deref(), Some("two"));
         let one = store.open(None).unwrap();
         assert_eq!(one.name, "one");
-        store.add(&one, "two", &[]).unwrap();
+        store.add(&one, "two", &[], None).unwrap();
         assert_eq!(store.set_current("two").unwrap().as_deref(), Some("one"));
     }
 
@@ -372,7 +398,7 @@ mod tests {
         put(&there, "one");
         let path = there.directory("one").unwrap();
         let by_path = here.open(Some(path.to_str().unwrap())).unwrap();
-        here.add(&by_path, "uno", &["10.0.0.1".to_owned()]).unwrap();
+        here.add(&by_path, "uno", &["10.0.0.1".to_owned()], None).unwrap();
         let copy = here.open(None).unwrap();
         assert_eq!(copy.description.endpoints, ["127.0.0.1", "10.0.0.1"]);
         assert_eq!(copy.identity().unwrap().public_key(), by_path.identity().unwrap().public_key());

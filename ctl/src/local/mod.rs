@@ -13,7 +13,7 @@ mod record;
 pub(crate) use self::addresses::{AddressError, LoopbackBlock};
 pub(crate) use self::log::last_log_line;
 pub(crate) use self::process::{Process, ProcessError};
-pub(crate) use self::program::{ProgramError, musterd};
+pub(crate) use self::program::{ProgramError, Programs};
 pub(crate) use self::record::{
     ClusterRecord, ClusterRecordError, FORMAT as RECORD_FORMAT, LocalNode, stop_all,
 };

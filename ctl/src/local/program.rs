@@ -1,4 +1,4 @@
-//! Locates the `musterd` program.
+//! Locates the programs of a node.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,36 @@ pub(crate) enum ProgramError {
     Missing { sibling: String },
 }
 
-/// Returns `$MUSTERD`, else the one next to this program, else the one on the PATH.
-pub(crate) fn musterd() -> Result<PathBuf, ProgramError> {
+/// Programs that run a node.
+#[derive(Debug)]
+pub(crate) struct Programs {
+    musterd: PathBuf,
+    /// `muster-init`, if it lies next to `musterd`. Without it the nodes cannot switch releases.
+    init: Option<PathBuf>,
+}
+
+impl Programs {
+    /// Finds `$MUSTERD`, else the `musterd` next to this program, else the one on the PATH.
+    pub(crate) fn find() -> Result<Self, ProgramError> {
+        let musterd = find_musterd()?;
+        // Absolute, as `muster-init` passes it on.
+        let musterd = std::path::absolute(&musterd).unwrap_or(musterd);
+        let init = Some(musterd.with_file_name("muster-init")).filter(|init| init.is_file());
+        Ok(Self { musterd, init })
+    }
+
+    /// Returns the program that runs a node, and its arguments. `arguments`: those of `musterd`.
+    pub(super) fn command(&self, state: &Path, arguments: Vec<String>) -> (&Path, Vec<String>) {
+        let Some(init) = &self.init else { return (&self.musterd, arguments) };
+        let path = |path: &Path| path.display().to_string();
+        let mut all =
+            vec!["--state-dir".to_owned(), path(state), "--".to_owned(), path(&self.musterd)];
+        all.extend(arguments);
+        (init, all)
+    }
+}
+
+fn find_musterd() -> Result<PathBuf, ProgramError> {
     if let Some(named) = env::var_os("MUSTERD").filter(|named| !named.is_empty()) {
         let named = PathBuf::from(named);
         return if named.is_file() { Ok(named) } else { Err(ProgramError::Named(named)) };

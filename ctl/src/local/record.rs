@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::process::{GRACE_PERIOD, Process, ProcessError, processes_with_open};
+use super::program::Programs;
 use crate::files::{self, FileError};
 
 const FILE: &str = "cluster.yaml";
@@ -106,8 +107,20 @@ impl LocalNode {
         self.directory(cluster).join("musterd.log")
     }
 
+    /// Starts this node with its output in `log`.
+    pub(crate) fn start(
+        &self,
+        programs: &Programs,
+        cluster: &Path,
+        log: &File,
+    ) -> Result<Process, ProcessError> {
+        let state = self.state(cluster);
+        let (program, arguments) = programs.command(&state, self.arguments(cluster));
+        Process::start(program, &arguments, log)
+    }
+
     /// Command-line arguments for this node's `musterd`.
-    pub(crate) fn arguments(&self, cluster: &Path) -> Vec<String> {
+    fn arguments(&self, cluster: &Path) -> Vec<String> {
         let path = |path: PathBuf| path.display().to_string();
         vec![
             "--config".to_owned(),

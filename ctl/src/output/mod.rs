@@ -9,16 +9,22 @@ mod table;
 pub(crate) mod testing;
 
 use std::fmt::Write as _;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 
 use clap::ValueEnum;
 use muster_types::text::{is_safe, sanitize_lines};
 use serde::Serialize;
+use terminal_size::{Height, Width, terminal_size_of};
 
 pub(crate) use self::progress::Progress;
 pub(crate) use self::redact::redact_tokens;
 pub(crate) use self::size::format_size;
-pub(crate) use self::table::{non_empty, or_dash, table};
+pub(crate) use self::table::{non_empty, or_dash, table, wide_table};
+
+/// Returns true if standard output is a terminal.
+pub(crate) fn is_terminal() -> bool {
+    io::stdout().is_terminal()
+}
 
 /// Prints a notice to standard error, in every output format.
 pub(crate) fn print_notice(text: &str) {
@@ -49,6 +55,11 @@ pub(crate) trait Render: Serialize {
         String::new()
     }
 
+    /// Returns true if lines of the text are cut at the width of a terminal. Anywhere else they stay whole.
+    fn is_cut_to_terminal(&self) -> bool {
+        false
+    }
+
     /// Sentences for people: what was done, remarks, next steps. They go to standard error, so that
     /// standard output is data only. JSON and YAML have fields instead.
     fn prose(&self) -> String {
@@ -56,27 +67,62 @@ pub(crate) trait Render: Serialize {
     }
 }
 
+/// Moves to the first line of the terminal and erases the rest. What has scrolled away stays.
+const ERASE: &[u8] = b"\x1b[H\x1b[J";
+
+/// Lines that stay free below a table that is shown again and again: for a sentence and the cursor.
+const FREE_LINES: usize = 3;
+
 /// Destination and format of the output.
 pub(crate) struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
+    repetition: Repetition,
+    /// True if sentences follow the data, instead of going to standard error.
+    has_prose: bool,
+}
+
+/// Repetition of the same output, for `--watch`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Repetition {
+    /// There is none: the command shows its output once.
+    Never,
+    /// The next output replaces the one on the terminal.
+    Replaces,
+    /// The next output follows the one on the terminal.
+    Follows,
 }
 
 impl<'a> Output<'a> {
     pub(crate) fn new(format: Format, out: &'a mut dyn Write) -> Self {
-        Self { format, out }
+        Self { format, out, repetition: Repetition::Never, has_prose: false }
     }
 
-    /// Writes the whole output in the selected format.
+    /// An output that is kept, together with the sentences for people.
+    pub(crate) fn captured(format: Format, out: &'a mut dyn Write) -> Self {
+        Self { has_prose: true, ..Self::new(format, out) }
+    }
+
+    /// Writes the whole output in the selected format. One that is repeated is an item of a stream.
     pub(crate) fn show<V: Render>(&mut self, view: &V) -> io::Result<()> {
+        if self.repetition != Repetition::Never && self.format != Format::Table {
+            self.item(view)?;
+            return self.out.flush();
+        }
         match self.format {
             Format::Table => {
-                let (data, prose) = (view.text(), view.prose());
+                let (data, prose) = (sanitize_lines(&view.text()), view.prose());
+                let width = view.is_cut_to_terminal().then(terminal_width).flatten();
+                let data = cut_lines(&data, width);
+                let data = match self.replace_last()? {
+                    Some(height) => fit(&data, height),
+                    None => data,
+                };
                 if !data.is_empty() {
-                    writeln!(self.out, "{}", sanitize_lines(&data))?;
+                    writeln!(self.out, "{data}")?;
                 }
                 self.out.flush()?;
-                print_prose(&prose);
+                self.prose(&prose)?;
             }
             Format::Json => writeln!(self.out, "{}", escape(&serde_json::to_string_pretty(view)?))?,
             Format::Yaml => {
@@ -88,11 +134,68 @@ impl<'a> Output<'a> {
         self.out.flush()
     }
 
-    /// Prints a sentence for people only; omitted with JSON and YAML output.
-    pub(crate) fn note(&self, line: &str) {
-        if self.format == Format::Table {
-            print_prose(line);
+    /// Writes one item of a stream: a line of text, a line of JSON, or a YAML document. It may be kept
+    /// until [`Self::flush`].
+    pub(crate) fn item<V: Render>(&mut self, view: &V) -> io::Result<()> {
+        match self.format {
+            Format::Table => writeln!(self.out, "{}", sanitize_lines(&view.text())),
+            Format::Json => writeln!(self.out, "{}", escape(&serde_json::to_string(view)?)),
+            Format::Yaml => {
+                let text = serde_saphyr::to_string(view).map_err(io::Error::other)?;
+                write!(self.out, "---\n{}", sanitize_lines(&text))
+            }
         }
+    }
+
+    /// Begins the next repetition of the same output: a table replaces the last one on a terminal.
+    pub(crate) fn begin_repetition(&mut self) {
+        self.repetition = Repetition::Replaces;
+    }
+
+    /// Reports a failure of one repetition on standard error: always on a terminal, where it replaces the
+    /// last output, otherwise only if it is new.
+    pub(crate) fn report_failure(&mut self, text: &str, is_new: bool) -> io::Result<()> {
+        let on_terminal = self.replace_last()?.is_some();
+        self.out.flush()?;
+        if on_terminal || is_new {
+            print_notice(text);
+        }
+        Ok(())
+    }
+
+    /// Erases the terminal if the next output replaces the last one. Returns the terminal's height for an
+    /// output that is repeated there.
+    fn replace_last(&mut self) -> io::Result<Option<usize>> {
+        let height = terminal_size_of(io::stdout()).map(|(_, Height(height))| height.into());
+        let height = height.filter(|_| self.format == Format::Table);
+        match (self.repetition, height) {
+            (Repetition::Never, _) | (_, None) => return Ok(None),
+            (Repetition::Replaces, _) => self.out.write_all(ERASE)?,
+            (Repetition::Follows, _) => {}
+        }
+        self.repetition = Repetition::Follows;
+        Ok(height)
+    }
+
+    /// Writes what is kept.
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+
+    /// Prints a sentence for people only; omitted with JSON and YAML output.
+    pub(crate) fn note(&mut self, line: &str) {
+        if self.format == Format::Table {
+            // Not worth a failure.
+            self.prose(line).ok();
+        }
+    }
+
+    fn prose(&mut self, text: &str) -> io::Result<()> {
+        if self.has_prose && !text.is_empty() {
+            return writeln!(self.out, "{}", sanitize_lines(text));
+        }
+        print_prose(text);
+        Ok(())
     }
 
     /// Writes bytes unchanged, for `completion`.
@@ -100,6 +203,29 @@ impl<'a> Output<'a> {
         self.out.write_all(bytes)?;
         self.out.flush()
     }
+}
+
+/// Width of the terminal that standard output is. `None` if it is none.
+fn terminal_width() -> Option<usize> {
+    let (Width(width), _) = terminal_size_of(io::stdout())?;
+    Some(width.into())
+}
+
+/// Cuts each line at a number of characters.
+fn cut_lines(text: &str, width: Option<usize>) -> String {
+    let Some(width) = width else { return text.to_owned() };
+    let cut = |line: &str| line.chars().take(width).collect::<String>();
+    text.lines().map(cut).collect::<Vec<_>>().join("\n")
+}
+
+/// Cuts a text at the height of a terminal. The last line then says how many are missing.
+fn fit(text: &str, height: usize) -> String {
+    let (lines, most) = (text.lines().count(), height.saturating_sub(FREE_LINES).max(2));
+    if lines <= most {
+        return text.to_owned();
+    }
+    let shown: Vec<_> = text.lines().take(most - 1).collect();
+    format!("{}\n… {} more lines", shown.join("\n"), lines - shown.len())
 }
 
 /// Escapes the characters of a JSON document that must not reach a terminal and that JSON allows
@@ -138,6 +264,35 @@ mod tests {
         let mut bytes = Vec::new();
         Output::new(format, &mut bytes).show(view).unwrap();
         String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn lines_are_cut_only_to_a_terminal() {
+        assert_eq!(cut_lines("äbcd\nef", Some(2)), "äb\nef");
+        assert_eq!(cut_lines("äbcd\nef", None), "äbcd\nef");
+    }
+
+    #[test]
+    fn a_repeated_table_fits_on_the_terminal() {
+        assert_eq!(fit("a\nb\nc", 6), "a\nb\nc");
+        assert_eq!(fit("a\nb\nc\nd", 6), "a\nb\n… 2 more lines");
+        assert_eq!(fit("a\nb\nc", 1), "a\n… 2 more lines");
+    }
+
+    #[test]
+    fn a_repeated_output_is_a_line_or_a_document_each_time() {
+        for (format, text) in [
+            (Format::Json, "{\"name\":\"a\"}\n".repeat(2)),
+            (Format::Yaml, "---\nname: a\n".repeat(2)),
+        ] {
+            let mut bytes = Vec::new();
+            let mut out = Output::new(format, &mut bytes);
+            for _ in 0..2 {
+                out.begin_repetition();
+                out.show(&Foreign { name: "a".to_owned() }).unwrap();
+            }
+            assert_eq!(String::from_utf8(bytes).unwrap(), text, "{format:?}");
+        }
     }
 
     #[test]

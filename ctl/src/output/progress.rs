@@ -3,10 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use muster_types::text::sanitize_lines;
+use muster_types::text::{sanitize, sanitize_lines};
+
+/// Time after which another text is printed although its key is the same.
+const REFRESH: Duration = Duration::from_secs(20);
 
 /// Progress display with one line per subject.
 pub(crate) struct Progress {
@@ -15,9 +18,10 @@ pub(crate) struct Progress {
 }
 
 struct Line {
-    /// Key of the text. A plain line is printed again only when this changes.
+    /// Key of the text. A plain line is printed again when this changes.
     change_key: String,
     text: String,
+    created: Instant,
     bar: Option<ProgressBar>,
 }
 
@@ -38,13 +42,22 @@ impl Progress {
     }
 
     /// Like [`Self::update`], for text that may change while its key (`change_key`) stays the same. An
-    /// animated line follows every change; a plain line is printed only for a new key.
+    /// animated line follows every change; a plain line is printed for a new key, or after [`REFRESH`].
     pub(crate) fn update_keyed(&mut self, subject: &str, change_key: &str, text: &str) {
-        let text = sanitize_lines(text);
+        // Both may be another machine's words.
+        let (subject, text) = (sanitize(subject), sanitize_lines(text));
+        let subject = subject.as_str();
         let Some(bars) = &self.bars else {
-            if self.lines.get(subject).is_none_or(|line| line.change_key != change_key) {
-                let line =
-                    Line { change_key: change_key.to_owned(), text: text.clone(), bar: None };
+            if self.lines.get(subject).is_none_or(|line| {
+                line.change_key != change_key
+                    || (line.text != text && line.created.elapsed() > REFRESH)
+            }) {
+                let line = Line {
+                    change_key: change_key.to_owned(),
+                    text: text.clone(),
+                    created: Instant::now(),
+                    bar: None,
+                };
                 self.lines.insert(subject.to_owned(), line);
                 // A closed standard error is no reason to stop waiting.
                 writeln!(io::stderr(), "{subject}: {text}").ok();
@@ -55,7 +68,12 @@ impl Progress {
             let bar = bars.add(ProgressBar::new_spinner().with_style(style()));
             bar.enable_steady_tick(Duration::from_millis(120));
             bar.set_prefix(subject.to_owned());
-            Line { change_key: change_key.to_owned(), text: String::new(), bar: Some(bar) }
+            Line {
+                change_key: change_key.to_owned(),
+                text: String::new(),
+                created: Instant::now(),
+                bar: Some(bar),
+            }
         });
         if line.text != text {
             line.text.clone_from(&text);
@@ -92,4 +110,20 @@ impl Progress {
 fn style() -> ProgressStyle {
     ProgressStyle::with_template("{spinner} {prefix:<12} {msg}")
         .unwrap_or_else(|_| ProgressStyle::default_spinner())
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::text::is_safe;
+
+    use super::*;
+
+    /// A node reports its own name, and only its text was made safe.
+    #[test]
+    fn a_node_cannot_control_the_terminal_by_its_name() {
+        let mut progress = Progress::new();
+        progress.update("cp-1\r\n\u{1b}[2J", "starts");
+        let (subject, _) = progress.lines.first_key_value().unwrap();
+        assert!(subject.starts_with("cp-1") && subject.chars().all(is_safe), "{subject:?}");
+    }
 }

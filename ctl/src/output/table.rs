@@ -8,12 +8,17 @@ pub(crate) fn table<const N: usize>(
     heads: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
+    wide_table(heads.into(), rows.into_iter().map(Vec::from))
+}
+
+/// Like [`table`], for a number of columns that only the caller knows.
+pub(crate) fn wide_table(heads: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(heads);
     for row in rows {
         // One line per row, even if a cell contains line breaks.
-        table.add_row(row.map(|cell| cell.replace(['\n', '\r'], " ")));
+        table.add_row(row.into_iter().map(|cell| cell.replace(['\n', '\r'], " ")));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use muster_kit::ports::unused_address;
+use muster_messages::operator::FeatureLevels;
 use ring::digest::{SHA256, digest};
 
-use crate::support::{Node, User, mode};
+use crate::support::{CommandOutput, Node, User, mode};
 
 #[test]
 fn a_role_that_does_not_suffice_is_refused_with_the_servers_message() {
@@ -95,7 +96,7 @@ fn a_refused_removal_says_why_and_what_to_do() {
     let cluster = user.init();
     let node = Node::start(&cluster);
     let output = user.run_at(&[node.address], &["node", "remove", "cp-1", "--yes"]);
-    assert!(output.failure(1).contains("needed for a majority; use --force"), "{output:?}");
+    assert!(output.failure(1).contains("needed for a majority; start cp-3"), "{output:?}");
     let output = user.run_at(&[node.address], &["node", "remove", "worker-1", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.err.starts_with("Removed worker-1 ("), "{output:?}");
@@ -123,6 +124,28 @@ fn a_healthy_member_is_removed_only_with_a_confirmation() {
     cluster.script(|script| script.down = Some("worker-1".to_owned()));
     let output = user.run_at(&[node.address], &["node", "remove", "worker-1"]);
     assert_eq!((output.code, removals()), (0, 1), "a member that is down: {output:?}");
+    let output = user.run_at(&[node.address], &["node", "remove", "worker-1", "--force"]);
+    let error = output.failure(2);
+    assert!(error.contains("etcd will have no majority, so this needs a confirm"), "{error}");
+    assert_eq!(removals(), 1, "what force would lose is stated first");
+}
+
+/// A control-plane node cannot return to an older version afterwards.
+#[test]
+fn an_upgrade_is_finished_only_with_a_confirmation() {
+    let user = User::new();
+    let cluster = user.init();
+    let node = Node::start(&cluster);
+    let finish =
+        |more: &[&str]| user.run_at(&[node.address], &[&["upgrade", "finish"], more].concat());
+    let mut levels = FeatureLevels { current: 1, newest: 2, behind: vec!["cp-2 (0.1.0)".into()] };
+    cluster.script(|script| script.feature_levels = levels.clone());
+    assert!(finish(&[]).failure(1).contains("needs a newer musterd"));
+    levels.behind.clear();
+    cluster.script(|script| script.feature_levels = levels);
+    assert!(finish(&[]).failure(2).contains("try: the same with --yes"));
+    assert_eq!(finish(&["--yes"]).err, "The cluster now uses feature level 2.\n");
+    assert!(finish(&[]).err.starts_with("Nothing to do: the cluster uses feature level 2"));
 }
 
 #[test]
@@ -134,11 +157,13 @@ fn a_dry_run_shows_what_a_removal_would_leave_and_changes_nothing() {
     assert_eq!(output.code, 0, "{output:?}");
     let row = output.out.lines().nth(1).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
     assert_eq!(row, "cp-1 control-plane alive 3 -> 2 1 -> 0");
-    assert!(output.err.contains("if one fails. Nothing was changed."), "{output:?}");
+    let prose = "No answer from cp-3. if one fails. Nothing was changed.";
+    assert!(output.err.contains(prose), "{output:?}");
     let args = ["node", "remove", "cp-1", "--dry-run", "-o", "json"];
     let plan = user.run_at(&[node.address], &args).json();
     assert_eq!(plan["failureTolerance"]["before"]["tolerance"], 1);
     assert_eq!(plan["failureTolerance"]["after"]["tolerance"], 0);
+    assert_eq!((&plan["answering"][0], &plan["silent"][0]), (&"cp-2".into(), &"cp-3".into()));
     let output = user.run_at(&[node.address], &["node", "remove", "cp-9", "--dry-run"]);
     assert!(output.failure(1).contains("no member has the name cp-9"), "{output:?}");
     assert!(!cluster.received.lock().unwrap().calls.contains(&"remove_node".to_owned()));
@@ -229,6 +254,34 @@ fn the_node_that_a_command_is_about_is_named_to_the_server() {
     }
     let output = user.run_at(&[node.address], &["pki", "show", "-n", "cp-9"]);
     assert!(output.failure(1).contains("no member has the name or node id cp-9"), "{output:?}");
+}
+
+#[test]
+fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
+    let user = User::new();
+    let cluster = user.init();
+    let node = Node::start(&cluster);
+    let ask = |nodes: &str| {
+        user.run_at(&[node.address], &["version", "-n", nodes, "-o", "json", "--timeout", "2s"])
+    };
+    let versions = |output: &CommandOutput| -> Vec<String> {
+        let shown: serde_json::Value = serde_json::from_str(&output.out).unwrap();
+        let servers = shown["servers"].as_array().unwrap().iter();
+        servers.map(|server| server["node"].as_str().unwrap().to_owned()).collect()
+    };
+    assert_eq!(versions(&ask("role=control-plane")), ["cp-1", "cp-2"]);
+    cluster.script(|script| script.silent_node = Some("worker-1".to_owned()));
+    let output = ask("all");
+    assert_eq!(versions(&output), ["cp-1", "cp-2"]);
+    let error = output.failure(4);
+    assert!(error.starts_with("musterctl: 1 of 3 nodes failed\nworker-1: "), "{error}");
+    assert!(error.contains("worker-1 did not answer cp-1"), "{error}");
+    let error = ask("worker-1").failure(4).to_owned();
+    assert!(error.starts_with("musterctl: could not ask for the version: worker-1 did"), "{error}");
+
+    let output = user.run_at(&[node.address], &["etcd", "defrag", "-n", "role=control-plane"]);
+    assert!(output.failure(2).contains("--node selects 2: cp-1, cp-2"), "{output:?}");
+    assert!(!cluster.received.lock().unwrap().calls.contains(&"etcd_defrag".to_owned()));
 }
 
 #[test]

@@ -64,6 +64,23 @@ fn a_context_is_imported_selected_and_removed() {
     assert_eq!(by_path["clusterName"], "one");
 }
 
+#[test]
+fn a_renamed_context_stays_the_current_one() {
+    let user = User::new();
+    user.init();
+    assert_eq!(user.run(&["init", "other"]).code, 0);
+    assert_eq!(user.run(&["context", "current"]).out, "other\n");
+    assert_eq!(user.run(&["context", "rename", "other", "staging"]).code, 0);
+    assert_eq!(user.run(&["context", "current"]).out, "staging\n");
+    assert_eq!(user.run(&["context", "rename", "demo", "prod"]).code, 0);
+    let current = user.run(&["context", "current", "-o", "json"]).json();
+    assert_eq!(current["name"], "staging", "another one was renamed");
+    let taken = user.run(&["context", "rename", "prod", "staging"]);
+    assert!(taken.failure(78).contains("context staging already exists"), "{taken:?}");
+    let unknown = user.run(&["context", "rename", "demo", "x"]);
+    assert!(unknown.failure(78).contains("available: prod, staging"), "{unknown:?}");
+}
+
 /// Regression: `init` and `cluster create` switched the context silently, even when `create`
 /// failed.
 #[test]

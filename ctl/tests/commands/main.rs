@@ -3,10 +3,14 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod bundle;
 mod calls;
+mod completion;
 mod connections;
 mod contexts;
 mod local_clusters;
 mod outputs;
+mod releases;
 mod support;
 mod usage;
+mod watch;

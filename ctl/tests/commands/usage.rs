@@ -33,7 +33,7 @@ fn a_bad_value_is_reported_in_one_line_with_an_example() {
     for (args, words) in [
         (vec!["members", "--timeout", "soon"], duration),
         (vec!["members", "--timeout", "5"], duration),
-        (vec!["members", "--timeout", "1d"], duration),
+        (vec!["members", "--timeout", "1w"], duration),
         (vec!["members", "--timeout", "-5s"], "is too short for a duration"),
         (vec!["members", "--timeout", "0s"], "is too short for a duration"),
         (vec!["members", "--timeout", "2562047788015215h"], "is too long for a duration"),
@@ -117,12 +117,12 @@ fn a_token_where_something_else_is_wanted_does_not_show_its_secret() {
 }
 
 #[test]
-fn shells_get_their_completions_and_the_version_needs_no_cluster() {
+fn the_version_needs_no_cluster() {
     let user = User::new();
-    for shell in ["bash", "zsh", "fish"] {
-        let output = user.run(&["completion", shell]);
-        assert!(output.code == 0 && output.out.contains("forfeit-leadership"), "{shell}");
-    }
     let output = user.run(&["version", "-o", "yaml"]);
-    assert_eq!(output.out, format!("client: \"{}\"\nserver: null\n", muster_types::VERSION));
+    let version = muster_types::VERSION;
+    assert_eq!(
+        output.out,
+        format!("client: \"{version}\"\nserver: null\nservers: []\nfeatureLevels: null\n")
+    );
 }

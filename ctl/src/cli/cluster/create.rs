@@ -17,7 +17,7 @@ use crate::cli::init::{InitError, NewCluster};
 use crate::cli::parse;
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
-use crate::local::{ClusterRecord, LocalNode, LoopbackBlock, musterd};
+use crate::local::{ClusterRecord, LocalNode, LoopbackBlock, Programs};
 use crate::output::{Output, Render};
 
 /// Start a cluster of processes on this machine and wait until it is healthy
@@ -57,9 +57,9 @@ impl Create {
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout.unwrap_or(HEALTHY_TIMEOUT);
         let name = self.name.to_string();
-        let program = musterd().map_err(LocalError::from)?;
+        let programs = Programs::find().map_err(LocalError::from)?;
         let (directory, mut record) = self.write(store)?;
-        run_until_healthy(&program, &directory, &mut record, (store, deadline)).await?;
+        run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await?;
         // Only now: the next command must not use the context of a cluster that failed to start.
         let previous = match store.set_current(&name) {
             Ok(previous) => previous,

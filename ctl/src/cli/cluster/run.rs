@@ -16,7 +16,7 @@ use crate::cli::health::HealthView;
 use crate::client::{Api, CallError};
 use crate::context::ContextStore;
 use crate::files;
-use crate::local::{ClusterRecord, LocalNode, Process, last_log_line, stop_all};
+use crate::local::{ClusterRecord, LocalNode, Process, Programs, last_log_line, stop_all};
 use crate::output::Progress;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
@@ -31,7 +31,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Starts the nodes that do not run, and waits until the cluster is healthy. Returns how many it
 /// started. If it fails, it stops them again.
 pub(super) async fn run_until_healthy(
-    program: &Path,
+    programs: &Programs,
     directory: &Path,
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
@@ -42,7 +42,7 @@ pub(super) async fn run_until_healthy(
         biased;
         signal = termination() => Err(format!("interrupted by {signal}")),
         outcome = bring_up(
-            program,
+            programs,
             directory,
             record,
             (store, deadline),
@@ -102,7 +102,7 @@ fn logs(directory: &Path) -> String {
 /// Starts every node that does not run, and waits until the cluster is healthy. The error is text for
 /// the operator. `started` gets the processes that it started.
 async fn bring_up(
-    program: &Path,
+    programs: &Programs,
     directory: &Path,
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
@@ -114,8 +114,7 @@ async fn bring_up(
             continue;
         }
         let log = files::open_log(&node.log(directory)).map_err(|e| chain(&e))?;
-        let arguments = node.arguments(directory);
-        let process = Process::start(program, &arguments, &log).map_err(|e| chain(&e))?;
+        let process = node.start(programs, directory, &log).map_err(|e| chain(&e))?;
         progress.update(
             node.name.as_str(),
             &format!("started on {} as process {}", node.address, process.pid),
@@ -126,7 +125,7 @@ async fn bring_up(
         record.write(directory).map_err(|e| chain(&e))?;
     }
     let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
-    let mut api = Api::new(context, Vec::new(), None, CALL_TIMEOUT);
+    let mut api = Api::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

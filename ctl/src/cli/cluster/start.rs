@@ -14,7 +14,7 @@ use super::run::{HEALTHY_TIMEOUT, run_until_healthy};
 use crate::cli::failure::Failure;
 use crate::cli::parse;
 use crate::context::ContextStore;
-use crate::local::{ClusterRecord, musterd};
+use crate::local::{ClusterRecord, Programs};
 use crate::output::{Output, Render};
 
 /// Start the nodes of a local cluster that do not run, and wait until it is healthy
@@ -34,11 +34,11 @@ impl Start {
         let deadline = Instant::now() + timeout.unwrap_or(HEALTHY_TIMEOUT);
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
-        let program = musterd().map_err(LocalError::from)?;
+        let programs = Programs::find().map_err(LocalError::from)?;
         let mut record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
         record.check_startable(&directory).map_err(LocalError::from)?;
         let started =
-            run_until_healthy(&program, &directory, &mut record, (store, deadline)).await?;
+            run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await?;
         Ok(out.show(&StartView { name, directory, nodes: record.nodes.len(), started })?)
     }
 }

@@ -20,7 +20,7 @@ impl Status {
                 client.etcd_status(request).await
             })
             .await?;
-        let members = api.keep_target_node(members, |member| &member.node).await?;
+        let members = api.keep_target_nodes(members, |member| &member.node).await?;
         let members = members.into_iter().map(MemberView::from).collect();
         Ok(out.show(&StatusView { members })?)
     }

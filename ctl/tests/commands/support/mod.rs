@@ -11,13 +11,14 @@ use std::sync::{Arc, Mutex};
 use muster_kit::ports::tcp_and_udp;
 use muster_kit::{TestHelloHandler, TestNode, now};
 use muster_messages::hello::{AnchorReply, Candidate};
+use muster_messages::operator::FeatureLevels;
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::identity::Identity;
 use muster_pki::token::Token;
-use muster_types::{ClusterId, PublicKey};
+use muster_types::{ClusterId, OperatorKey};
 use tokio::runtime::Runtime;
 
-pub(crate) use self::user::{User, mode};
+pub(crate) use self::user::{CommandOutput, User, mode};
 
 /// Scripted behaviour of a cluster's nodes.
 #[derive(Debug, Clone, Default)]
@@ -28,6 +29,8 @@ pub(crate) struct Script {
     pub(crate) unavailable_calls: usize,
     /// Call that is never answered.
     pub(crate) never_answered: Option<String>,
+    /// Member that does not answer the node that is called.
+    pub(crate) silent_node: Option<String>,
     /// The next removal or defragmentation is done, but reported as unavailable.
     pub(crate) reply_lost: bool,
     /// Member that gossip reports as down.
@@ -44,6 +47,7 @@ pub(crate) struct Script {
     pub(crate) etcd_unreachable: Option<String>,
     /// Pieces that `etcd snapshot` streams.
     pub(crate) snapshot: Vec<Vec<u8>>,
+    pub(crate) feature_levels: FeatureLevels,
 }
 
 /// Requests that the nodes received.
@@ -61,13 +65,13 @@ pub(crate) struct Cluster {
     pub(crate) etcd: Authority,
     /// Server side of the first contact, of all nodes.
     pub(crate) hello: Arc<TestHelloHandler>,
-    pub(crate) operators: Mutex<Vec<PublicKey>>,
+    pub(crate) operators: Mutex<Vec<OperatorKey>>,
     pub(crate) script: Mutex<Script>,
     pub(crate) received: Mutex<Received>,
 }
 
 impl Cluster {
-    pub(crate) fn new(token: &Token, operator: PublicKey) -> Arc<Self> {
+    pub(crate) fn new(token: &Token, operator: OperatorKey) -> Arc<Self> {
         let id = ClusterId::from_bytes(*Identity::generate().node_id().as_bytes());
         let authority = |kind| Authority::create(kind, "demo", &id, now());
         let cluster = Self {

@@ -13,7 +13,7 @@ use muster_messages::operator::{
 use muster_pki::leaf::{self, Profile, public_key_of_request};
 use muster_services::BoxStream;
 use muster_services::operator::operator_server::Operator;
-use muster_types::wire::NODE_METADATA;
+use muster_types::wire::{NODE_METADATA, SILENT_NODE_METADATA};
 use tonic::{Request, Response, Status};
 
 use super::Cluster;
@@ -93,7 +93,21 @@ impl Operator for ScriptedOperator {
     async fn version(&self, request: Request<wire::VersionRequest>) -> Reply<VersionReply> {
         self.record_call("version", &request).await?;
         let (version, node) = ("0.1.0".to_owned(), "cp-1".to_owned());
-        Ok(Response::new(VersionReply { version, node }))
+        let feature_levels = Some(self.0.script.lock().unwrap().feature_levels.clone());
+        Ok(Response::new(VersionReply { version, node, feature_levels }))
+    }
+
+    async fn finish_upgrade(
+        &self,
+        request: Request<wire::FinishUpgradeRequest>,
+    ) -> Reply<wire::FinishUpgradeReply> {
+        self.record_call("finish_upgrade", &request).await?;
+        let levels = &mut self.0.script.lock().unwrap().feature_levels;
+        if !levels.behind.is_empty() {
+            return Err(Status::failed_precondition("feature level 2 needs a newer musterd"));
+        }
+        levels.current = levels.newest;
+        Ok(Response::new(wire::FinishUpgradeReply { feature_levels: Some(levels.clone()) }))
     }
 
     async fn members(&self, request: Request<wire::MembersRequest>) -> Reply<MembersReply> {
@@ -122,7 +136,15 @@ impl Operator for ScriptedOperator {
         request: Request<wire::NodeStatusRequest>,
     ) -> Reply<NodeStatusReply> {
         self.record_call("node_status", &request).await?;
-        Ok(Response::new(NodeStatusReply { name: "cp-2".to_owned(), ..Default::default() }))
+        let node = request.metadata().get(NODE_METADATA);
+        let name = node.map_or("cp-1", |node| node.to_str().unwrap()).to_owned();
+        if self.0.script.lock().unwrap().silent_node.as_ref() == Some(&name) {
+            let why = format!("{name} did not answer cp-1 within 3s");
+            let mut silent = Status::deadline_exceeded(why);
+            silent.metadata_mut().insert(SILENT_NODE_METADATA, "true".parse().unwrap());
+            return Err(silent);
+        }
+        Ok(Response::new(NodeStatusReply { name, ..Default::default() }))
     }
 
     async fn health(&self, request: Request<wire::HealthRequest>) -> Reply<HealthReply> {
@@ -147,7 +169,7 @@ impl Operator for ScriptedOperator {
         self.record_call("remove_node", &request).await?;
         let id = request.into_inner().node;
         if id == id_of("cp-1") {
-            return Err(Status::failed_precondition("cp-1 is needed for a majority; use --force"));
+            return Err(Status::failed_precondition("cp-1 is needed for a majority; start cp-3"));
         }
         assert_eq!(id, id_of("worker-1"), "a removal uses the id");
         self.lose_reply()?;
@@ -159,7 +181,7 @@ impl Operator for ScriptedOperator {
         request: Request<wire::PlanRemovalRequest>,
     ) -> Reply<wire::PlanRemovalReply> {
         self.record_call("plan_removal", &request).await?;
-        let node = request.into_inner().node;
+        let wire::PlanRemovalRequest { node, force: request_force } = request.into_inner();
         let tolerance = |control_planes, tolerance, warning: &str| {
             let (answering, warning) = (control_planes, warning.to_owned());
             Some(wire::FailureTolerance { control_planes, answering, tolerance, warning })
@@ -180,6 +202,13 @@ impl Operator for ScriptedOperator {
             state: state.into(),
             before: tolerance(3, 1, ""),
             after,
+            answering: vec!["cp-2".to_owned()],
+            silent: vec!["cp-3".to_owned()],
+            loss: if request_force {
+                "etcd will have no majority".to_owned()
+            } else {
+                String::new()
+            },
         }))
     }
 

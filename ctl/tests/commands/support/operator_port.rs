@@ -7,12 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use muster_kit::now;
-use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::Identity;
-use muster_pki::leaf::{self, Profile};
-use muster_pki::tls::{Credentials, TrustSource, operator_server_config};
+use muster_pki::tls::{ServerCertificate, operator_server_config};
 use muster_services::operator::operator_server::OperatorServer;
-use muster_types::{NodeId, Role};
+use muster_types::OperatorKey;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -28,34 +25,11 @@ use tonic::transport::server::Connected;
 use super::Cluster;
 use super::operator::ScriptedOperator;
 
-/// Credentials of a control-plane node.
-struct Certified(Arc<Credentials>);
-
-impl TrustSource for Certified {
-    fn is_member(&self, _: &NodeId) -> bool {
-        true
-    }
-
-    fn credentials(&self) -> Option<Arc<Credentials>> {
-        Some(Arc::clone(&self.0))
-    }
-}
-
-fn certify(cluster: &Cluster) -> Certified {
-    let identity = Identity::generate();
-    let profile = Profile::Node { id: identity.node_id(), role: Role::ControlPlane };
-    let key = identity.public_key().into();
-    let leaf = leaf::issue(&cluster.machine, &profile, &key, now()).unwrap();
-    let bundle = TrustBundle::new(vec![cluster.machine.certificate().clone()]).unwrap();
-    Certified(Arc::new(Credentials::new(&identity, leaf.chain, bundle).unwrap()))
-}
-
 pub(super) fn serve(runtime: &Runtime, listener: TcpListener, cluster: Arc<Cluster>) {
-    let trust_source = Arc::new(certify(&cluster));
+    let certificate = ServerCertificate::issue(&cluster.machine, now()).unwrap();
     let known = Arc::clone(&cluster);
-    let config = operator_server_config(trust_source, move |key| {
-        known.operators.lock().unwrap().contains(key)
-    });
+    let is_operator = move |key: &OperatorKey| known.operators.lock().unwrap().contains(key);
+    let config = operator_server_config(move || Some(certificate.clone()), is_operator);
     let acceptor = TlsAcceptor::from(Arc::new(config));
     listener.set_nonblocking(true).unwrap();
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
-use muster_pki::identity::Identity;
+use muster_pki::operator::OperatorIdentity;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -96,7 +96,8 @@ impl User {
         assert_eq!(output.code, 0, "{output:?}");
         let read = |name: &str| std::fs::read_to_string(self.path("demo").join(name)).unwrap();
         let token = read("token").parse().unwrap();
-        Cluster::new(&token, Identity::from_pem(&read("operator.key")).unwrap().public_key())
+        let operator = OperatorIdentity::from_pem(&read("operator.key")).unwrap();
+        Cluster::new(&token, operator.public_key())
     }
 
     /// Like [`Self::run`], against these nodes.

@@ -1,0 +1,257 @@
+//! `config apply`, `confirm` and `rollback`: changes of the current version.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use muster_config::ConfigFiles;
+use muster_messages::operator::{
+    ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfirmConfigRequest,
+};
+use muster_types::time::whole_millis;
+use serde::Serialize;
+
+use super::fetch::{Secrets, fetch};
+use super::files;
+use crate::cli::failure::Failure;
+use crate::cli::{candidates, parse};
+use crate::client::{Api, CallError, CallKind};
+use crate::output::{Output, Render};
+
+/// Names of nodes in one line.
+const MAX_NAMES: usize = 8;
+
+/// Make a file, or a directory of files, the configuration of the cluster
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config apply -f cluster.yaml --dry-run   what would change, on which nodes\n  \
+    musterctl config apply -f cluster.yaml --try 5m    returns to the version before unless confirmed\n  \
+    musterctl config apply -f settings                 the files of a directory count as one document")]
+pub(crate) struct Apply {
+    /// File, directory, or - for standard input. Replaces the whole configuration
+    #[arg(short, long, value_name = "PATH")]
+    file: PathBuf,
+    #[command(flatten)]
+    options: ApplyOptions,
+}
+
+/// Options of every command that makes a new version.
+#[derive(Debug, Args)]
+pub(crate) struct ApplyOptions {
+    /// Fail if another version is current
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    pub(super) if_version: Option<u64>,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Return to the version before after this time, unless `config confirm` comes first
+    #[arg(long = "try", value_name = "DURATION", value_parser = parse::duration, allow_hyphen_values = true)]
+    pub(super) trial: Option<Duration>,
+    /// Reason, for the history
+    #[arg(short, long, value_name = "TEXT", default_value = "", value_parser = parse::description)]
+    pub(super) message: String,
+}
+
+/// Keep the configuration that is on trial
+#[derive(Debug, Args)]
+pub(crate) struct Confirm {
+    /// Version to keep [default: the current one]
+    #[arg(value_name = "VERSION", value_parser = version, add = candidates::versions())]
+    version: Option<u64>,
+}
+
+/// Make an earlier version the configuration again, as a new version
+#[derive(Debug, Args)]
+pub(crate) struct Rollback {
+    /// Version, as `config history` lists it
+    #[arg(value_name = "VERSION", value_parser = version, add = candidates::versions())]
+    version: u64,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Parses the number of a version.
+pub(super) fn version(text: &str) -> Result<u64, String> {
+    parse::number(text, 1..=u32::MAX, 3).map(u64::from)
+}
+
+impl Apply {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let files = files::read_checked(&self.file)?;
+        Ok(out.show(&apply(api, files, &self.options).await?)?)
+    }
+}
+
+impl Confirm {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "confirm the configuration";
+        let version = match self.version {
+            Some(version) => version,
+            None => fetch(api, what, 0, Secrets::Redacted).await?.version,
+        };
+        let message = ConfirmConfigRequest { version };
+        api.call(CallKind::Idempotent, what, message, async |client, request| {
+            client.confirm_config(request).await
+        })
+        .await?;
+        Ok(out.show(&Confirmed { version })?)
+    }
+}
+
+impl Rollback {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "read the versions of the configuration";
+        let current = fetch(api, what, 0, Secrets::Redacted).await?.version;
+        let earlier = fetch(api, what, self.version, Secrets::Shown).await?;
+        let options = ApplyOptions {
+            if_version: Some(current),
+            dry_run: self.dry_run,
+            trial: None,
+            message: format!("version {} again", self.version),
+        };
+        let applied = apply(api, files::from_messages(earlier.files), &options).await?;
+        Ok(out.show(&applied)?)
+    }
+}
+
+/// Sends a new version.
+pub(super) async fn apply(
+    api: &mut Api,
+    files: ConfigFiles,
+    options: &ApplyOptions,
+) -> Result<Applied, CallError> {
+    let message = ApplyConfigRequest {
+        files: files::to_messages(files),
+        if_version: options.if_version.unwrap_or(0),
+        dry_run: options.dry_run,
+        trial_ms: options.trial.map(whole_millis).unwrap_or_default(),
+        message: options.message.clone(),
+    };
+    let what = "apply the configuration";
+    let reply = api
+        .call(CallKind::Idempotent, what, message, async |client, request| {
+            client.apply_config(request).await
+        })
+        .await?;
+    let ApplyConfigReply { version, changed, changes, unused_patches } = reply;
+    Ok(Applied {
+        version,
+        changed,
+        dry_run: options.dry_run,
+        confirm_within_ms: options.trial.filter(|_| changed).map(whole_millis),
+        changes: changes.into_iter().map(ChangesView::from).collect(),
+        unused_patches,
+    })
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Applied {
+    version: u64,
+    changed: bool,
+    dry_run: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    confirm_within_ms: Option<u64>,
+    changes: Vec<ChangesView>,
+    unused_patches: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct ChangesView {
+    nodes: Vec<String>,
+    settings: Vec<ChangeView>,
+}
+
+#[derive(Debug, Serialize)]
+struct ChangeView {
+    path: String,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl From<ConfigChanges> for ChangesView {
+    fn from(changes: ConfigChanges) -> Self {
+        let setting = |ConfigChange { path, before, after }| ChangeView { path, before, after };
+        Self { nodes: changes.nodes, settings: changes.changes.into_iter().map(setting).collect() }
+    }
+}
+
+impl ChangesView {
+    fn text(&self) -> String {
+        let (count, mut names) = (self.nodes.len(), self.nodes.clone());
+        names.truncate(MAX_NAMES);
+        let rest = if count > MAX_NAMES {
+            format!(" and {} more", count - MAX_NAMES)
+        } else {
+            String::new()
+        };
+        let settings = self.settings.iter().map(ChangeView::text).collect::<Vec<_>>().join("\n");
+        format!("{}{rest}:\n{settings}", names.join(", "))
+    }
+}
+
+impl ChangeView {
+    fn text(&self) -> String {
+        let Self { path, before, after } = self;
+        match (before.as_deref().map(one_line), after.as_deref().map(one_line)) {
+            (None, Some(after)) => format!("  + {path}: {after}"),
+            (Some(before), None) => format!("  - {path}: {before}"),
+            (before, after) => {
+                let [before, after] = [before, after].map(Option::unwrap_or_default);
+                format!("  ~ {path}: {before} -> {after}")
+            }
+        }
+    }
+}
+
+/// The value, or the size of a text of several lines.
+fn one_line(value: &str) -> String {
+    match value.lines().count() {
+        0 | 1 => value.to_owned(),
+        lines => format!("{lines} lines"),
+    }
+}
+
+impl Render for Applied {
+    fn text(&self) -> String {
+        self.changes.iter().map(ChangesView::text).collect::<Vec<_>>().join("\n")
+    }
+
+    fn prose(&self) -> String {
+        let Self { version, changed, dry_run, confirm_within_ms, changes, unused_patches } = self;
+        let mut lines = Vec::new();
+        if !unused_patches.is_empty() {
+            lines.push(format!(
+                "No node is selected by the patch at {}.",
+                unused_patches.join(", ")
+            ));
+        }
+        lines.push(match (dry_run, changed) {
+            (true, _) if changes.is_empty() => "No node would change.".to_owned(),
+            (true, _) => format!("Nothing was changed; version {version} is current."),
+            (false, false) => format!("Nothing to do: this is version {version}, the current one."),
+            (false, true) => {
+                format!("Version {version} is current; see `musterctl config status`.")
+            }
+        });
+        if let Some(time) = confirm_within_ms {
+            let time = crate::clock::format_span(*time);
+            lines.push(format!(
+                "It is reverted in {time} unless you run `musterctl config confirm {version}`."
+            ));
+        }
+        lines.join("\n")
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Confirmed {
+    version: u64,
+}
+
+impl Render for Confirmed {
+    fn prose(&self) -> String {
+        format!("Version {} stays.", self.version)
+    }
+}

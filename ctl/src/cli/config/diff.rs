@@ -1,0 +1,111 @@
+//! `config diff`: the differences between two versions, or between a version and files.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_config::{ConfigFiles, redact};
+use serde::Serialize;
+use similar::TextDiff;
+
+use super::fetch::{Secrets, fetch};
+use super::{apply, files};
+use crate::cli::candidates;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::client::Api;
+use crate::output::{Output, Render};
+
+/// Show the differences between two versions, or to files; exit code 2 if there are any
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config diff 3             from version 3 to the current one\n  \
+    musterctl config diff 3 5\n  \
+    musterctl config diff -f settings   what `apply` of this directory would change")]
+pub(crate) struct Diff {
+    /// Older version [default: the current one with -f, otherwise the one before it]
+    #[arg(value_name = "FROM", value_parser = apply::version, add = candidates::versions())]
+    from: Option<u64>,
+    /// Newer version [default: the current one]
+    #[arg(value_name = "TO", value_parser = apply::version, conflicts_with = "file",
+        add = candidates::versions())]
+    to: Option<u64>,
+    /// Compare with a file, a directory, or - for standard input
+    #[arg(short, long, value_name = "PATH")]
+    file: Option<PathBuf>,
+    /// Compare comments and values that may be secrets too; only for admins, and audited
+    #[arg(long)]
+    show_secrets: bool,
+}
+
+/// There are differences. They are the output, so the text only says so.
+#[derive(Debug, thiserror::Error)]
+#[error("the configurations differ")]
+struct Differs;
+
+impl CommandError for Differs {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+impl Diff {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "compare the configurations";
+        let secrets = Secrets::of_option(self.show_secrets);
+        let (from, to, after) = if let Some(path) = &self.file {
+            let after = files::read_checked(path)?;
+            let after = if self.show_secrets { after } else { redact(&after) };
+            (self.from.unwrap_or(0), path.display().to_string(), after)
+        } else {
+            let newer = fetch(api, what, self.to.unwrap_or(0), secrets).await?;
+            let from = self.from.unwrap_or(newer.version.saturating_sub(1).max(1));
+            (from, format!("version {}", newer.version), files::from_messages(newer.files))
+        };
+        let older = fetch(api, what, from, secrets).await?;
+        let (from, before) =
+            (format!("version {}", older.version), files::from_messages(older.files));
+        let diff = diff(&before, &after);
+        let is_equal = diff.is_empty();
+        out.show(&DiffView { is_redacted: !self.show_secrets, from, to, diff })?;
+        if is_equal { Ok(()) } else { Err(Differs.into()) }
+    }
+}
+
+/// Unified diffs of the files that differ.
+pub(super) fn diff(before: &ConfigFiles, after: &ConfigFiles) -> String {
+    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let mut text = String::new();
+    for name in names {
+        let [old, new] = [before, after].map(|files| files.get(name).map_or("", String::as_str));
+        if old != new {
+            let diff = TextDiff::from_lines(old, new);
+            text.push_str(&diff.unified_diff().header(name, name).to_string());
+        }
+    }
+    text
+}
+
+#[derive(Debug, Serialize)]
+struct DiffView {
+    #[serde(skip)]
+    is_redacted: bool,
+    from: String,
+    to: String,
+    /// Unified diff; empty for equal configurations.
+    diff: String,
+}
+
+impl Render for DiffView {
+    fn text(&self) -> String {
+        self.diff.trim_end().to_owned()
+    }
+
+    fn prose(&self) -> String {
+        let Self { is_redacted, from, to, diff } = self;
+        let equal = diff.is_empty().then(|| format!("No difference between {from} and {to}."));
+        let hidden =
+            "Comments, and values that may be secrets, are not compared: `--show-secrets` does it.";
+        let hidden = is_redacted.then(|| hidden.to_owned());
+        equal.into_iter().chain(hidden).collect::<Vec<_>>().join("\n")
+    }
+}

@@ -1,0 +1,115 @@
+//! `config edit`: the current version in an editor, then a new version.
+
+use std::io::{self, IsTerminal as _};
+use std::process::Command;
+
+use clap::Args;
+use muster_config::ClusterConfig;
+
+use super::apply::{ApplyOptions, apply};
+use super::fetch::{Secrets, fetch};
+use super::files;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::client::Api;
+use crate::output::Output;
+
+/// First lines of a configuration without files.
+const FIRST: &str = "\
+# Settings of all nodes; `musterctl config explain` describes them, docs/guide/config.md has examples.
+# machine:
+#   sysctls: {vm.max_map_count: 262144}
+# patches:
+#   - match: {role: worker}
+#     patch: {machine: {nodeLabels: {zone: a}}}
+";
+
+/// Edit the configuration with $EDITOR, then apply it
+#[derive(Debug, Args)]
+pub(crate) struct Edit {
+    #[command(flatten)]
+    options: ApplyOptions,
+}
+
+/// Error of editing.
+#[derive(Debug, thiserror::Error)]
+enum EditError {
+    #[error("write the files to edit; nothing was changed")]
+    Write(#[source] io::Error),
+    #[error(
+        "there is no terminal for the editor vi; nothing was changed\n\
+         try: musterctl config patch, or musterctl config get --show-secrets and then config apply -f FILE"
+    )]
+    NoTerminal,
+    #[error(
+        "start the editor {editor:?}; nothing was changed\ntry: EDITOR=vi musterctl config edit"
+    )]
+    Start { editor: String, source: io::Error },
+    #[error("the editor {editor:?} ended with {status}; nothing was changed")]
+    Failed { editor: String, status: std::process::ExitStatus },
+    #[error(
+        "{error}\nnothing was changed; your text is kept in {path}\ntry: musterctl config apply -f {path}"
+    )]
+    Kept { error: String, path: String, exit_code: ExitCode },
+}
+
+impl CommandError for EditError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Kept { exit_code, .. } => *exit_code,
+            Self::NoTerminal => ExitCode::Usage,
+            Self::Write(_) | Self::Start { .. } | Self::Failed { .. } => ExitCode::Failed,
+        }
+    }
+}
+
+impl Edit {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
+        let mut texts = files::from_messages(current.files);
+        if texts.is_empty() {
+            texts.insert(files::SINGLE_FILE.to_owned(), FIRST.to_owned());
+        }
+        let directory = tempfile::Builder::new().prefix("muster-config-").tempdir();
+        let directory = directory.map_err(EditError::Write)?;
+        let paths: Vec<_> = texts.keys().map(|name| directory.path().join(name)).collect();
+        for (path, text) in paths.iter().zip(texts.values()) {
+            std::fs::write(path, text).map_err(EditError::Write)?;
+        }
+        edit(&paths)?;
+        let options = ApplyOptions {
+            if_version: Some(self.options.if_version.unwrap_or(current.version)),
+            ..self.options
+        };
+        // A mistake must not cost the text.
+        let kept = |directory: tempfile::TempDir, error: String, exit_code| {
+            let path = directory.keep().display().to_string();
+            EditError::Kept { error, path, exit_code }
+        };
+        let edited = match files::read_checked(directory.path()) {
+            Ok(edited) => edited,
+            Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
+        };
+        debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
+        match apply(api, edited, &options).await {
+            Ok(applied) => Ok(out.show(&applied)?),
+            Err(error) => Err(kept(directory, error.to_string(), error.exit_code()).into()),
+        }
+    }
+}
+
+/// Runs the user's editor on the files. `$EDITOR` may have arguments.
+fn edit(paths: &[std::path::PathBuf]) -> Result<(), EditError> {
+    let set = |name| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
+    let editor = match set("VISUAL").or_else(|| set("EDITOR")) {
+        Some(editor) => editor,
+        None if io::stdin().is_terminal() => "vi".to_owned(),
+        None => return Err(EditError::NoTerminal),
+    };
+    let mut words = editor.split_whitespace();
+    let program = words.next().unwrap_or("vi");
+    match Command::new(program).args(words).args(paths).status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(EditError::Failed { editor, status }),
+        Err(source) => Err(EditError::Start { editor, source }),
+    }
+}

@@ -1,0 +1,83 @@
+//! The files of a configuration on this machine: one file, a directory, or standard input.
+
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use muster_config::{ClusterConfig, ConfigFiles, ConfigFilesError, MAX_BYTES};
+use muster_messages::operator::ConfigFile;
+
+use crate::cli::failure::{CommandError, ExitCode};
+use crate::files::{self, FileError};
+
+/// Name of a configuration that is not a directory, so that the same text is always the same version.
+pub(super) const SINGLE_FILE: &str = "cluster.yaml";
+
+/// Error of reading the files.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigInputError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("read the directory {}", .0.display())]
+    Directory(PathBuf, #[source] io::Error),
+    #[error(
+        "{} has no file that ends in .yaml or .yml\n\
+         try: for a configuration without settings, an empty file cluster.yaml",
+        .0.display()
+    )]
+    NoFiles(PathBuf),
+    #[error("read the standard input")]
+    Input(#[source] io::Error),
+    #[error("the configuration has mistakes; nothing was changed\n{0}")]
+    Invalid(ConfigFilesError),
+}
+
+impl CommandError for ConfigInputError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Invalid(_) => ExitCode::Config,
+            _ => ExitCode::Failed,
+        }
+    }
+}
+
+/// Reads and checks the configuration at `path`; `-` is the standard input.
+pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
+    let files = read(path)?;
+    ClusterConfig::parse(&files).map_err(ConfigInputError::Invalid)?;
+    Ok(files)
+}
+
+fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
+    if path == Path::new("-") {
+        let mut text = String::new();
+        let input = io::stdin().take(MAX_BYTES as u64 + 1).read_to_string(&mut text);
+        input.map_err(ConfigInputError::Input)?;
+        return Ok([(SINGLE_FILE.to_owned(), text)].into());
+    }
+    if !path.is_dir() {
+        return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
+    }
+    let failed = |error| ConfigInputError::Directory(path.to_owned(), error);
+    let mut files = ConfigFiles::new();
+    for entry in path.read_dir().map_err(failed)? {
+        let entry = entry.map_err(failed)?.path();
+        let is_yaml = entry.extension().is_some_and(|end| end == "yaml" || end == "yml");
+        let name = entry.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if is_yaml && !name.starts_with('.') {
+            files.insert(name.to_owned(), read_text(&entry)?);
+        }
+    }
+    if files.is_empty() { Err(ConfigInputError::NoFiles(path.to_owned())) } else { Ok(files) }
+}
+
+fn read_text(path: &Path) -> Result<String, FileError> {
+    files::read(path, MAX_BYTES).map(|text| text.to_string())
+}
+
+pub(super) fn from_messages(files: Vec<ConfigFile>) -> ConfigFiles {
+    files.into_iter().map(|file| (file.name, file.text)).collect()
+}
+
+pub(super) fn to_messages(files: ConfigFiles) -> Vec<ConfigFile> {
+    files.into_iter().map(|(name, text)| ConfigFile { name, text }).collect()
+}

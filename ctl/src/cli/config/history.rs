@@ -1,0 +1,72 @@
+//! `config history`: the versions that the cluster keeps.
+
+use clap::Args;
+use muster_messages::operator::{ConfigHistoryRequest, ConfigRevision};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::client::{Api, CallKind};
+use crate::clock::{format_span, rfc3339};
+use crate::output::{Output, Render, or_dash, table};
+
+/// List the versions of the configuration, oldest first
+#[derive(Debug, Args)]
+pub(crate) struct History {}
+
+impl History {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "list the versions of the configuration";
+        let reply = api
+            .call(CallKind::Idempotent, what, ConfigHistoryRequest {}, async |client, request| {
+                client.config_history(request).await
+            })
+            .await?;
+        let versions = reply.revisions.into_iter().map(VersionView::from).collect();
+        Ok(out.show(&HistoryView { versions })?)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct HistoryView {
+    versions: Vec<VersionView>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct VersionView {
+    version: u64,
+    time: Option<String>,
+    by: String,
+    message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reverted_in_ms: Option<u64>,
+}
+
+impl From<ConfigRevision> for VersionView {
+    fn from(revision: ConfigRevision) -> Self {
+        Self {
+            version: revision.version,
+            time: rfc3339(revision.created_ms),
+            by: revision.created_by,
+            message: revision.message,
+            reverted_in_ms: revision.trial.map(|trial| trial.left_ms),
+        }
+    }
+}
+
+impl Render for HistoryView {
+    fn text(&self) -> String {
+        let rows = self.versions.iter().map(|version| {
+            let trial =
+                version.reverted_in_ms.map(|left| format!("reverted in {}", format_span(left)));
+            [
+                version.version.to_string(),
+                or_dash(version.time.clone().unwrap_or_default()),
+                or_dash(&version.by),
+                or_dash(&version.message),
+                or_dash(trial.unwrap_or_default()),
+            ]
+        });
+        table(["VERSION", "TIME", "BY", "MESSAGE", "TRIAL"], rows)
+    }
+}

@@ -1,0 +1,78 @@
+//! `config`: the configuration that all nodes of the cluster agree on.
+
+mod apply;
+mod diff;
+mod edit;
+mod explain;
+mod fetch;
+mod files;
+mod history;
+mod patch;
+mod schema;
+mod show;
+mod status;
+mod validate;
+
+use clap::Subcommand;
+
+pub(crate) use self::apply::Apply;
+use self::apply::{Confirm, Rollback};
+use self::diff::Diff;
+use self::edit::Edit;
+use self::explain::Explain;
+use self::history::History;
+use self::patch::Patch;
+use self::schema::Schema;
+pub(crate) use self::show::Get;
+use self::status::Status;
+use self::validate::Validate;
+use super::failure::Failure;
+use crate::client::Api;
+use crate::output::Output;
+
+/// Change the settings of all nodes: versions, differences, rollback
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    Get(Get),
+    Apply(Apply),
+    Patch(Patch),
+    Confirm(Confirm),
+    Diff(Diff),
+    Edit(Edit),
+    History(History),
+    Rollback(Rollback),
+    Status(Status),
+    Validate(Validate),
+    Explain(Explain),
+    Schema(Schema),
+}
+
+impl ConfigCommand {
+    /// Returns true if `--node` applies to this command.
+    pub(super) fn takes_node(&self) -> bool {
+        matches!(self, Self::Get(_))
+    }
+
+    /// `api` connects to the cluster. Some commands need none.
+    pub(crate) async fn run<E: Into<Failure>>(
+        self,
+        api: impl FnOnce() -> Result<Api, E>,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        let api = || api().map_err(Into::into);
+        match self {
+            Self::Get(get) => get.run(&mut api()?, out).await,
+            Self::Apply(apply) => apply.run(&mut api()?, out).await,
+            Self::Patch(patch) => patch.run(&mut api()?, out).await,
+            Self::Confirm(confirm) => confirm.run(&mut api()?, out).await,
+            Self::Diff(diff) => diff.run(&mut api()?, out).await,
+            Self::Edit(edit) => edit.run(&mut api()?, out).await,
+            Self::History(history) => history.run(&mut api()?, out).await,
+            Self::Rollback(rollback) => rollback.run(&mut api()?, out).await,
+            Self::Status(status) => status.run(&mut api()?, out).await,
+            Self::Validate(validate) => validate.run(out),
+            Self::Explain(explain) => explain.run(out),
+            Self::Schema(schema) => schema.run(out),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! `config patch`: merges some values into the current version.
+
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_config::{ClusterConfig, ConfigError, MAX_BYTES, merge_patch};
+
+use super::apply::{ApplyOptions, apply};
+use super::fetch::{Secrets, fetch};
+use super::files::{self, ConfigInputError};
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::client::Api;
+use crate::files::read;
+use crate::output::Output;
+
+/// Change some values of the configuration, and keep the others and the comments
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config patch -p 'machine: {sysctls: {vm.swappiness: 10}}' --dry-run\n  \
+    musterctl config patch -p '{\"machine\": {\"nodeLabels\": {\"zone\": null}}}'     null removes a value\n  \
+    musterctl config patch -f patch.yaml --try 5m")]
+#[group(id = "change", required = true, multiple = false, args = ["values", "file"])]
+pub(crate) struct Patch {
+    /// New values, as YAML or JSON (JSON merge patch: mappings are merged, lists are replaced, null removes)
+    #[arg(short = 'p', long = "patch", value_name = "YAML", allow_hyphen_values = true)]
+    values: Option<String>,
+    /// File with them, or - for standard input
+    #[arg(short, long, value_name = "PATH")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    options: ApplyOptions,
+}
+
+/// Error of a patch.
+#[derive(Debug, thiserror::Error)]
+#[error("the patch cannot be used; nothing was changed\n{}", .0.in_file("patch"))]
+struct PatchError(ConfigError);
+
+impl CommandError for PatchError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Config
+    }
+}
+
+impl Patch {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { values, file, options } = self;
+        let patch = match (values, file) {
+            (Some(values), _) => values,
+            (None, file) => read_patch(&file.unwrap_or_else(|| "-".into()))?,
+        };
+        let what = "read the configuration";
+        let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
+        let patched = merge_patch(&files::from_messages(current.files), &patch);
+        let patched = patched.map_err(PatchError)?;
+        ClusterConfig::parse(&patched).map_err(ConfigInputError::Invalid)?;
+        // A version that another operator has made meanwhile must not be lost.
+        let options = ApplyOptions { if_version: Some(current.version), ..options };
+        Ok(out.show(&apply(api, patched, &options).await?)?)
+    }
+}
+
+fn read_patch(path: &Path) -> Result<String, ConfigInputError> {
+    if path != Path::new("-") {
+        return Ok(read(path, MAX_BYTES)?.to_string());
+    }
+    let mut text = String::new();
+    let input = io::stdin().take(MAX_BYTES as u64).read_to_string(&mut text);
+    input.map_err(ConfigInputError::Input)?;
+    Ok(text)
+}

@@ -1,0 +1,33 @@
+//! `config schema`: the fields as a JSON Schema.
+
+use clap::Args;
+use muster_config::{CLUSTER_CONFIG, NODE_FILE, json_schema};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::output::{Output, Render};
+
+/// Print the JSON Schema of the configuration, for editors
+#[derive(Debug, Args)]
+pub(crate) struct Schema {
+    /// The one of node.yaml instead
+    #[arg(long)]
+    node_yaml: bool,
+}
+
+impl Schema {
+    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+        let schema = json_schema(if self.node_yaml { &NODE_FILE } else { &CLUSTER_CONFIG });
+        Ok(out.show(&SchemaView(schema))?)
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+struct SchemaView(serde_json::Value);
+
+impl Render for SchemaView {
+    fn text(&self) -> String {
+        format!("{:#}", self.0)
+    }
+}

@@ -1,0 +1,115 @@
+//! `config get`: one version, or the settings of one node.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use muster_config::ConfigFiles;
+use muster_messages::operator::{EffectiveConfigReply, EffectiveConfigRequest};
+use serde::Serialize;
+
+use super::fetch::{Secrets, fetch};
+use super::{apply, files};
+use crate::cli::candidates;
+use crate::cli::failure::Failure;
+use crate::client::{Api, CallKind};
+use crate::output::{Output, Render};
+
+/// Show the configuration, or with --node the settings of one node
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config get\n  \
+    musterctl config get --node worker-1\n  \
+    musterctl config get 3 --show-secrets      as it was written, for `config apply`")]
+pub(crate) struct Get {
+    /// Version [default: the current one]
+    #[arg(value_name = "VERSION", value_parser = apply::version, add = candidates::versions())]
+    version: Option<u64>,
+    /// Show comments and values that may be secrets too; only for admins, and audited
+    #[arg(long)]
+    show_secrets: bool,
+}
+
+impl Get {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "read the configuration";
+        if api.has_target_node() {
+            let message = EffectiveConfigRequest { show_secrets: self.show_secrets };
+            let reply = api
+                .call(CallKind::Idempotent, what, message, async |client, request| {
+                    client.effective_config(request).await
+                })
+                .await?;
+            return Ok(out.show(&NodeView::from(reply))?);
+        }
+        let secrets = Secrets::of_option(self.show_secrets);
+        let revision = fetch(api, what, self.version.unwrap_or(0), secrets).await?;
+        let (version, files) = (revision.version, files::from_messages(revision.files));
+        Ok(out.show(&ConfigView { is_redacted: !self.show_secrets, version, files })?)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ConfigView {
+    #[serde(skip)]
+    is_redacted: bool,
+    version: u64,
+    files: ConfigFiles,
+}
+
+impl Render for ConfigView {
+    fn text(&self) -> String {
+        if self.files.len() == 1 {
+            return self.files.values().map(|text| text.trim_end()).collect();
+        }
+        let file = |(name, text): (&String, &String)| format!("# {name}\n{}", text.trim_end());
+        self.files.iter().map(file).collect::<Vec<_>>().join("\n\n")
+    }
+
+    fn prose(&self) -> String {
+        if self.files.is_empty() {
+            let version = self.version;
+            return format!(
+                "Version {version} has no settings; `musterctl config edit` begins one."
+            );
+        }
+        if self.is_redacted {
+            return "Shown without comments and values that may be secrets: `--show-secrets` shows the \
+                    files as they were written."
+                .to_owned();
+        }
+        String::new()
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct NodeView {
+    node: String,
+    version: u64,
+    settings: BTreeMap<String, String>,
+}
+
+impl From<EffectiveConfigReply> for NodeView {
+    fn from(reply: EffectiveConfigReply) -> Self {
+        let settings = reply.values.into_iter().map(|value| (value.path, value.value)).collect();
+        Self { node: reply.node, version: reply.version, settings }
+    }
+}
+
+impl Render for NodeView {
+    fn text(&self) -> String {
+        let setting = |(path, value): (&String, &String)| match value.split_once('\n') {
+            None => format!("{path}: {value}"),
+            Some(_) => format!("{path}:\n  {}", value.trim_end().replace('\n', "\n  ")),
+        };
+        self.settings.iter().map(setting).collect::<Vec<_>>().join("\n")
+    }
+
+    fn prose(&self) -> String {
+        let Self { node, version, settings } = self;
+        if settings.is_empty() {
+            format!("Version {version} has no settings for {node}.")
+        } else {
+            String::new()
+        }
+    }
+}

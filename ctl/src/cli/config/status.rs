@@ -1,0 +1,103 @@
+//! `config status`: which node has applied the configuration, and what it could not do.
+
+use clap::Args;
+use muster_messages::operator::{ConfigStatusRequest, NodeConfigStatus};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::cli::watch::Watch;
+use crate::client::{Api, CallKind};
+use crate::clock::{format_span, rfc3339};
+use crate::output::{Output, Render, table};
+
+/// Show which nodes have applied the current version, and which settings they could not make
+#[derive(Debug, Args)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    watch: Watch,
+}
+
+impl Status {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        self.watch.run(out, async |out| show(api, out).await).await
+    }
+}
+
+async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let what = "show the state of the configuration";
+    let reply = api
+        .call(CallKind::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
+            client.config_status(request).await
+        })
+        .await?;
+    let current = reply.version;
+    let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, current)).collect();
+    let reverted_in_ms = reply.trial.map(|trial| trial.left_ms);
+    Ok(out.show(&StatusView { version: current, reverted_in_ms, nodes })?)
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusView {
+    version: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reverted_in_ms: Option<u64>,
+    nodes: Vec<NodeView>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeView {
+    node: String,
+    version: u64,
+    /// `applied`, `behind`, `problems` or `unreachable`.
+    state: &'static str,
+    problems: Vec<String>,
+    /// Settings that something else changed, and that the node restored.
+    restored: Vec<String>,
+}
+
+impl NodeView {
+    fn new(status: NodeConfigStatus, current: u64) -> Self {
+        let NodeConfigStatus { node, version, problems, drift, unreachable } = status;
+        let state = if !unreachable.is_empty() {
+            "unreachable"
+        } else if version != current {
+            "behind"
+        } else if problems.is_empty() {
+            "applied"
+        } else {
+            "problems"
+        };
+        let problem = |path: String, why: String| {
+            if path.is_empty() { why } else { format!("{path}: {why}") }
+        };
+        let mut problems: Vec<_> =
+            problems.into_iter().map(|one| problem(one.path, one.message)).collect();
+        problems.extend((!unreachable.is_empty()).then_some(unreachable));
+        let restored = drift.into_iter().map(|drift| {
+            format!("{} at {}", drift.path, rfc3339(drift.time_ms).unwrap_or_default())
+        });
+        Self { node, version, state, problems, restored: restored.collect() }
+    }
+}
+
+impl Render for StatusView {
+    fn text(&self) -> String {
+        let rows = self.nodes.iter().map(|node| {
+            let restored = node.restored.iter().map(|one| format!("restored: {one}"));
+            let remarks: Vec<_> = node.problems.iter().cloned().chain(restored).collect();
+            let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };
+            [node.node.clone(), node.version.to_string(), node.state.to_owned(), remarks]
+        });
+        table(["NODE", "VERSION", "STATE", "REMARKS"], rows)
+    }
+
+    fn prose(&self) -> String {
+        let version = self.version;
+        self.reverted_in_ms.map_or_else(String::new, |left| {
+            let left = format_span(left);
+            format!("Version {version} is reverted in {left} unless you run `musterctl config confirm {version}`.")
+        })
+    }
+}

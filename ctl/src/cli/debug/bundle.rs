@@ -1,0 +1,240 @@
+//! `debug bundle`: the state of the cluster and of every node in one file.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use futures::StreamExt as _;
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::Member;
+use muster_types::error::chain;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use super::age::{Recipient, encrypt};
+use super::archive::Archive;
+use super::capture::{Captured, RunLine};
+use super::contents::{CLUSTER, Item, NODE, SUMMARY, clean, read_me};
+use crate::cli::failure::{CommandError, ExitCode, Failure, summary};
+use crate::cli::parse;
+use crate::client::{Api, CallError};
+use crate::clock::{now, rfc3339};
+use crate::files::PendingFile;
+use crate::output::{Output, Progress, Render, format_size};
+
+/// Nodes that are asked at a time.
+const MAX_NODES: usize = 8;
+
+/// Time limit for all that one node has, and for what the cluster has.
+const TIME_LIMIT: Duration = Duration::from_mins(1);
+
+/// Write the state of the cluster and of every node to one file (tar.gz), without secrets
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl debug bundle\n  \
+    musterctl debug bundle case-42.tar.gz\n  \
+    musterctl debug bundle --recipient age1… --recipient age1…     only they can read it")]
+pub(crate) struct Bundle {
+    /// Path of the new file [default: muster-CLUSTER-TIME.tar.gz]
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: Option<PathBuf>,
+    /// Encrypt it with age for this public key; may be repeated
+    #[arg(long = "recipient", value_name = "AGE_KEY")]
+    recipients: Vec<Recipient>,
+}
+
+impl Bundle {
+    pub(super) async fn run(
+        self,
+        api: &mut Api,
+        out: &mut Output<'_>,
+        run: RunLine,
+    ) -> Result<(), Failure> {
+        let time = now();
+        let cluster = api.context().description.cluster_name.clone();
+        let seconds = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |past| past.as_secs());
+        let name = format!("muster-{cluster}-{seconds}");
+        let file = self.file.unwrap_or_else(|| default_file(&name, !self.recipients.is_empty()));
+        // A path that cannot be written is reported before anything is collected.
+        let mut pending = PendingFile::create(&file)?;
+        let members = match api.list_members().await {
+            Ok(reply) => reply.members,
+            // Then `status` has what each machine waits for.
+            Err(CallError::NoCluster { .. }) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let mut bundle = Collected::new(Archive::new(name, seconds));
+        let mut progress = Progress::new();
+        collect(api, &members, run, &mut bundle, &mut progress).await?;
+        progress.finish();
+        let at = rfc3339(i64::try_from(seconds).unwrap_or(0) * 1000).unwrap_or_default();
+        let Collected { mut archive, missing, failed } = bundle;
+        archive.add("README.txt", &read_me(&cluster, &at, &missing))?;
+        let mut bytes = archive.finish()?;
+        if !self.recipients.is_empty() {
+            bytes = encrypt(&self.recipients, &bytes)?;
+        }
+        pending.write(&bytes)?;
+        pending.commit()?;
+        let nodes = members.into_iter().map(|member| member.name).collect();
+        Ok(out.show(&Written { file, bytes: bytes.len() as u64, nodes, failed })?)
+    }
+}
+
+fn default_file(name: &str, is_encrypted: bool) -> PathBuf {
+    let end = if is_encrypted { ".age" } else { "" };
+    Path::new(&format!("{name}.tar.gz{end}")).to_owned()
+}
+
+/// The archive, and what is not in it.
+struct Collected {
+    archive: Archive,
+    /// Files that could not be collected, each with the reason.
+    missing: Vec<String>,
+    failed: Vec<FailedNode>,
+}
+
+#[derive(Debug, Serialize)]
+struct FailedNode {
+    node: String,
+    reason: String,
+}
+
+impl Collected {
+    fn new(archive: Archive) -> Self {
+        Self { archive, missing: Vec::new(), failed: Vec::new() }
+    }
+
+    /// Adds an output. One of a command that failed may be incomplete, or empty.
+    fn add(&mut self, name: &str, captured: Captured) -> Result<(), Failure> {
+        let text = clean(&captured.output.into_text());
+        // An unhealthy cluster is an answer.
+        let is_answer =
+            |failure: &&Failure| !text.is_empty() && failure.exit_code() == ExitCode::NotReady;
+        if let Some(failure) = captured.failure.as_ref().filter(|failure| !is_answer(failure)) {
+            self.missing.push(format!("{name}: {}", summary(failure)));
+        }
+        if !text.is_empty() {
+            self.archive.add(name, &text)?;
+        }
+        Ok(())
+    }
+}
+
+/// Collects everything. A part that fails does not stop the others.
+async fn collect(
+    api: &Api,
+    members: &[Member],
+    run: RunLine,
+    bundle: &mut Collected,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    progress.update("cluster", "collecting");
+    let mut first = String::new();
+    for (item, captured) in run_items(api, SUMMARY.iter(), run).await {
+        let failure = captured.failure.as_ref().map(|failure| format!("{}\n", chain(failure)));
+        let text = clean(&captured.output.into_text());
+        let failure = failure.unwrap_or_default();
+        writeln!(first, "$ musterctl {}\n{text}{failure}", item.line).expect("memory takes it");
+    }
+    bundle.archive.add("summary.txt", &first)?;
+    for (item, captured) in run_items(api, CLUSTER.iter(), run).await {
+        bundle.add(item.name, captured)?;
+    }
+    progress.update("cluster", "collected");
+    let nodes =
+        members.iter().map(|member| async move { (member, of_node(api, member, run).await) });
+    let mut nodes = futures::stream::iter(nodes).buffer_unordered(MAX_NODES);
+    while let Some((member, items)) = nodes.next().await {
+        let name = &member.name;
+        let silent = items.first().and_then(|(_, captured)| unreachable(captured));
+        progress.update(name, silent.as_deref().unwrap_or("collected"));
+        if let Some(reason) = silent {
+            bundle.failed.push(FailedNode { node: name.clone(), reason });
+        }
+        for (item, captured) in items {
+            bundle.add(&format!("nodes/{name}/{}", item.name), captured)?;
+        }
+    }
+    Ok(())
+}
+
+/// Collects what a node has. If the node that takes the calls cannot reach it, it is asked itself.
+async fn of_node(api: &Api, member: &Member, run: RunLine) -> Vec<(&'static Item, Captured)> {
+    let is_control_plane = member.role() == NodeRole::ControlPlane;
+    let items = || NODE.iter().filter(move |item| is_control_plane || !item.is_of_control_plane);
+    let mut api = api.clone();
+    api.select_node(member.name.clone());
+    let found = run_items(&api, items(), run).await;
+    if !is_control_plane || found.first().and_then(|(_, captured)| unreachable(captured)).is_none()
+    {
+        return found;
+    }
+    api.use_endpoint(member.address.clone());
+    let direct = run_items(&api, items(), run).await;
+    let is_better = direct.first().is_some_and(|(_, captured)| unreachable(captured).is_none());
+    if is_better { direct } else { found }
+}
+
+/// The time limit ended the collection.
+#[derive(Debug, thiserror::Error)]
+#[error("not collected within {} s, nor the files after it", TIME_LIMIT.as_secs())]
+struct TooSlow;
+
+impl CommandError for TooSlow {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+/// Runs commands one after the other, or only the first if no node answers it.
+async fn run_items(
+    api: &Api,
+    items: impl Iterator<Item = &'static Item>,
+    run: RunLine,
+) -> Vec<(&'static Item, Captured)> {
+    let deadline = Instant::now() + TIME_LIMIT;
+    let mut outputs = Vec::new();
+    for item in items {
+        let captured = timeout_at(deadline, run(item.line, item.format, api.clone())).await;
+        let is_late = captured.is_err();
+        let captured = captured.unwrap_or_else(|_| Captured::failed(TooSlow.into()));
+        let is_silent = outputs.is_empty() && unreachable(&captured).is_some();
+        outputs.push((item, captured));
+        if is_late || is_silent {
+            break;
+        }
+    }
+    outputs
+}
+
+/// Returns the reason if a node did not answer.
+fn unreachable(captured: &Captured) -> Option<String> {
+    let failure = captured.failure.as_ref()?;
+    (failure.exit_code() == ExitCode::Unreachable).then(|| summary(failure))
+}
+
+#[derive(Debug, Serialize)]
+struct Written {
+    file: PathBuf,
+    bytes: u64,
+    nodes: Vec<String>,
+    failed: Vec<FailedNode>,
+}
+
+impl Render for Written {
+    fn prose(&self) -> String {
+        let Self { file, bytes, nodes, failed } = self;
+        let mut lines = vec![format!(
+            "Wrote {} ({}): the cluster, and {} of {} nodes.",
+            file.display(),
+            format_size(*bytes),
+            nodes.len() - failed.len(),
+            nodes.len()
+        )];
+        lines.extend(failed.iter().map(|one| format!("{} is missing: {}", one.node, one.reason)));
+        lines.push("It has no secrets; its README.txt lists what was left out.".to_owned());
+        lines.join("\n")
+    }
+}

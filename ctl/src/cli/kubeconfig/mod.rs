@@ -1,0 +1,261 @@
+//! `kubeconfig`: access for a stock kubectl.
+
+mod merge;
+
+use std::env;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use data_encoding::{BASE64, HEXLOWER};
+use muster_messages::operator::kubeconfig_request::Role;
+use muster_messages::operator::{KubeconfigReply, KubeconfigRequest};
+use muster_pki::leaf::KeyPair;
+use muster_types::UnixMillis;
+use muster_types::time::whole_millis;
+use ring::digest::{SHA256, digest};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use self::merge::{Entries, MergeError};
+use super::failure::{CommandError, ExitCode, Failure};
+use super::parse;
+use crate::client::{Api, CallError, CallKind};
+use crate::clock::{now, rfc3339};
+use crate::files::{self, FileError};
+use crate::output::{Output, Render};
+
+/// Largest kubeconfig that is read, in bytes.
+const MAX_FILE: usize = 16 << 20;
+
+/// The protocol of credential plugins that every kubectl since 1.11 has.
+const EXEC_API: &str = "client.authentication.k8s.io/v1beta1";
+
+/// Add the cluster to a kubeconfig. kubectl then gets short-lived certificates through musterctl
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl kubeconfig                                         then: kubectl get nodes\n  \
+    musterctl kubeconfig ci.yaml --embed --role view --ttl 8h    for a machine without musterctl")]
+pub(crate) struct Kubeconfig {
+    /// File to add it to, or - for standard output [default: the first of $KUBECONFIG, or ~/.kube/config]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Rights in all namespaces
+    #[arg(long, value_enum, default_value = "admin")]
+    role: KubernetesRole,
+    /// Lifetime of a certificate. Kubernetes cannot revoke one
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "1h")]
+    ttl: Duration,
+    /// Put one certificate and its key into the file; it is not renewed
+    #[arg(long)]
+    embed: bool,
+    /// URL of the API [default: that of the node that answers]
+    #[arg(long, value_name = "URL", value_parser = server_url)]
+    server: Option<String>,
+    /// Name of the context [default: role and cluster]
+    #[arg(long)]
+    name: Option<String>,
+    /// Replace a context of this name that is for another cluster
+    #[arg(long)]
+    force: bool,
+    /// Print a credential for kubectl, which calls this
+    #[arg(long, hide = true)]
+    credential: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum KubernetesRole {
+    Admin,
+    View,
+}
+
+impl KubernetesRole {
+    /// Its word on the command line, and its value in the call.
+    const fn parts(self) -> (&'static str, Role) {
+        match self {
+            Self::Admin => ("admin", Role::Admin),
+            Self::View => ("view", Role::View),
+        }
+    }
+}
+
+/// Error of `kubeconfig`. The file is unchanged.
+#[derive(Debug, thiserror::Error)]
+enum KubeconfigError {
+    #[error("cannot add the cluster to {}: {why}", path.display())]
+    Merge { path: PathBuf, why: MergeError },
+    #[error("neither KUBECONFIG nor HOME is set\ntry: musterctl kubeconfig FILE")]
+    NoFile,
+    #[error("cannot find the paths of musterctl and its context")]
+    Path(#[from] io::Error),
+}
+
+impl CommandError for KubeconfigError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+impl Kubeconfig {
+    /// `endpoints` are those of the command line.
+    pub(crate) async fn run(
+        self,
+        api: &mut Api,
+        endpoints: &[String],
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        if self.credential {
+            return Ok(out.raw(self.exec_credential(api).await?.to_string().as_bytes())?);
+        }
+        let path = self.file.clone().or_else(default_file).ok_or(KubeconfigError::NoFile)?;
+        let (reply, key) = self.request(api).await?;
+        let encoded = |text: &str| BASE64.encode(text.as_bytes());
+        let user = if self.embed {
+            json!({"client-certificate-data": encoded(&reply.certificate_pem), "client-key-data": encoded(&key.to_pem())})
+        } else {
+            json!({"exec": self.exec_config(api, endpoints)?})
+        };
+        let server = self.server.unwrap_or(reply.server);
+        let entries = Entries {
+            name: self.name.unwrap_or_else(|| {
+                format!("{}@{}", self.role.parts().0, api.context().description.cluster_name)
+            }),
+            cluster: json!({"server": server, "certificate-authority-data": encoded(&reply.authority_pem)}),
+            user,
+        };
+        let merged = |text: &str| -> Result<String, Failure> {
+            let config = entries
+                .merge_into(text, self.force)
+                .map_err(|why| KubeconfigError::Merge { path: path.clone(), why })?;
+            Ok(serde_saphyr::to_string(&config).map_err(io::Error::other)?)
+        };
+        if path == Path::new("-") {
+            return Ok(out.raw(merged("")?.as_bytes())?);
+        }
+        let text = match files::read(&path, MAX_FILE) {
+            Err(error) if error.is_missing() => merged("")?,
+            known => merged(&known?)?,
+        };
+        write(&path, &text)?;
+        let expires = rfc3339(reply.expires_ms).filter(|_| self.embed);
+        Ok(out.show(&KubeconfigView { file: path, context: entries.name, server, expires })?)
+    }
+
+    async fn request(&self, api: &mut Api) -> Result<(KubeconfigReply, KeyPair), CallError> {
+        let key = KeyPair::generate();
+        let message = KubeconfigRequest {
+            certificate_request: key.request(),
+            ttl_ms: whole_millis(self.ttl),
+            role: self.role.parts().1.into(),
+        };
+        let what = "get a client certificate for Kubernetes";
+        let reply = api.call(CallKind::Idempotent, what, message, async |client, request| {
+            client.kubeconfig(request).await
+        });
+        Ok((reply.await?, key))
+    }
+
+    /// Returns the command by which kubectl gets its credential, in any directory and environment.
+    fn exec_config(&self, api: &Api, endpoints: &[String]) -> Result<Value, KubeconfigError> {
+        let context = std::path::absolute(&api.context().directory)?;
+        let mut arguments = vec![
+            "kubeconfig".to_owned(),
+            "--credential".to_owned(),
+            format!("--context={}", context.display()),
+            format!("--role={}", self.role.parts().0),
+            format!("--ttl={}s", self.ttl.as_secs().max(1)),
+        ];
+        arguments.extend(endpoints.iter().map(|endpoint| format!("--endpoint={endpoint}")));
+        Ok(
+            json!({"apiVersion": EXEC_API, "command": env::current_exe()?.to_string_lossy(), "args": arguments}),
+        )
+    }
+
+    /// Returns an `ExecCredential`. kubectl asks at each of its runs, and each certificate is an entry of the
+    /// audit log. So one is kept for most of its lifetime.
+    async fn exec_credential(&self, api: &mut Api) -> Result<Value, Failure> {
+        let context = api.context();
+        let inputs = format!(
+            "{:?}",
+            (
+                context.description.cluster_id.map(|id| id.to_string()),
+                context.identity()?.public_key().to_string(),
+                self.role,
+                self.ttl
+            )
+        );
+        let name = HEXLOWER.encode(digest(&SHA256, inputs.as_bytes()).as_ref());
+        let path = env::home_dir().map(|home| home.join(".kube/cache/muster").join(name));
+        let kept = path.as_ref().and_then(|path| {
+            serde_json::from_str::<Value>(&files::read(path, MAX_FILE).ok()?).ok()
+        });
+        // Times of one form compare as text.
+        let needed = rfc3339(UnixMillis::from(now()).saturating_add(self.ttl / 10).as_millis());
+        if let Some(kept) =
+            kept.filter(|kept| kept["status"]["expirationTimestamp"].as_str() > needed.as_deref())
+        {
+            return Ok(kept);
+        }
+        let (reply, key) = self.request(api).await?;
+        let credential = json!({
+            "apiVersion": EXEC_API,
+            "kind": "ExecCredential",
+            "status": {
+                "clientCertificateData": reply.certificate_pem,
+                "clientKeyData": *key.to_pem(),
+                "expirationTimestamp": rfc3339(reply.expires_ms),
+            },
+        });
+        if let Some(path) = path {
+            // Without the file the next run asks the cluster.
+            write(&path, &credential.to_string()).ok();
+        }
+        Ok(credential)
+    }
+}
+
+fn server_url(text: &str) -> Result<String, &'static str> {
+    text.starts_with("https://")
+        .then(|| text.to_owned())
+        .ok_or("expected a URL such as https://10.0.0.11:6443")
+}
+
+fn default_file() -> Option<PathBuf> {
+    let listed = env::var_os("KUBECONFIG").unwrap_or_default();
+    let first = env::split_paths(&listed).find(|path| !path.as_os_str().is_empty());
+    first.or_else(|| Some(env::home_dir()?.join(".kube/config")))
+}
+
+/// Replaces a file, or the one that it links to.
+fn write(path: &Path, text: &str) -> Result<(), FileError> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    path.parent().map_or(Ok(()), files::create_private_directory)?;
+    files::replace(&path, text.as_bytes())
+}
+
+#[derive(Debug, Serialize)]
+struct KubeconfigView {
+    file: PathBuf,
+    context: String,
+    server: String,
+    /// `None` if kubectl gets new certificates by itself.
+    expires: Option<String>,
+}
+
+impl Render for KubeconfigView {
+    fn prose(&self) -> String {
+        let Self { file, context, server, expires } = self;
+        let until =
+            expires.as_ref().map(|time| format!(" It is valid until {time}.")).unwrap_or_default();
+        let option = if default_file().as_ref() == Some(file) {
+            String::new()
+        } else {
+            format!(" --kubeconfig {}", file.display())
+        };
+        format!(
+            "The current context of {} is now {context}, at {server}.{until}\n\nTry:\n  kubectl{option} get pods -A",
+            file.display()
+        )
+    }
+}

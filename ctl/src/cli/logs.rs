@@ -1,0 +1,74 @@
+//! `logs`: the log of a unit or of `musterd`, of one or several nodes.
+
+use std::time::Duration;
+
+use clap::Args;
+use muster_messages::operator::{LogsReply, LogsRequest};
+
+use super::failure::Failure;
+use super::streams::{LinePrinter, show_streams};
+use super::{candidates, parse};
+use crate::client::{Api, CallKind};
+use crate::output::{Output, print_notice};
+
+/// Lines that are shown without `--tail` and `--since`.
+const DEFAULT_TAIL: u32 = 100;
+
+/// Show the log of a unit, or of musterd
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl logs etcd -n cp-2\n  \
+    musterctl logs musterd -n all -f               follow every node's musterd\n  \
+    musterctl logs etcd -n all --since 10m --grep error")]
+pub(crate) struct Logs {
+    /// Name of the unit, as `musterctl services` lists it
+    #[arg(value_name = "UNIT", add = candidates::units())]
+    unit: String,
+    /// Continue with new lines, across restarts of the unit
+    #[arg(short, long)]
+    follow: bool,
+    /// Only the last N lines, or `all` [default: 100 without --since]
+    #[arg(long, value_name = "N", value_parser = parse::tail)]
+    tail: Option<parse::Tail>,
+    /// Only lines of the last time, such as 10m, by the times that the lines state
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    since: Option<Duration>,
+    /// Only lines that contain this text
+    #[arg(long, value_name = "TEXT")]
+    grep: Option<String>,
+}
+
+impl Logs {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { unit, follow, tail, since, grep } = self;
+        let request = LogsRequest {
+            unit,
+            follow,
+            tail: parse::Tail::lines(tail, since, DEFAULT_TAIL),
+            since_ms: since.map(parse::milliseconds).unwrap_or_default(),
+            contains: grep.unwrap_or_default(),
+        };
+        let what = "read the log";
+        let mut printer = LinePrinter::new(!api.names_one_node());
+        let opened = api
+            .open_on_each_node(what, async |api| {
+                api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
+                    client.logs(request).await
+                })
+                .await
+            })
+            .await?;
+        let shown = show_streams(opened, what, out, |out, node, reply: LogsReply| {
+            let LogsReply { skipped_lines, text } = reply;
+            if skipped_lines > 0 {
+                print_notice(&format!(
+                    "{node}: {skipped_lines} lines skipped: they were deleted before they were read"
+                ));
+            }
+            printer.add(out, node, &text)
+        })
+        .await;
+        printer.finish(out)?;
+        shown
+    }
+}

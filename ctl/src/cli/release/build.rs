@@ -1,0 +1,172 @@
+//! `release build`: a release file from built programs.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use muster_release::{
+    Architecture, CHUNK, ChunkHasher, Component, Manifest, SignedManifest, Version, write_archive,
+};
+use muster_types::FeatureLevel;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::error::ReleaseError;
+use super::view::ReleaseView;
+use crate::cli::failure::Failure;
+use crate::cli::parse;
+use crate::files::PendingFile;
+use crate::output::Output;
+
+/// Programs that a release can have. The first one is required.
+const PROGRAMS: [&str; 3] = ["musterd", "musterctl", "etcd"];
+
+/// Time limit for `musterd --version`.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Build the release FILE from the programs in DIR: musterd, and musterctl and etcd if they are there
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl release build dist muster-0.2.0.release\n  \
+    musterctl release build dist muster-0.2.0.release --upgrade-from 0.1.0 --block 0.1.2,0.1.3")]
+pub(crate) struct Build {
+    /// Directory with the programs
+    #[arg(value_name = "DIR", value_parser = parse::path)]
+    directory: PathBuf,
+    /// Path of the new release
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+    /// Version of the release [default: that of musterd]
+    #[arg(long, value_name = "VERSION")]
+    release_version: Option<Version>,
+    /// Highest feature level that its musterd supports [default: as musterd says]
+    #[arg(long, value_name = "N", value_parser = feature_level)]
+    feature_level: Option<FeatureLevel>,
+    /// Oldest version that may be upgraded to it [default: the first one of the minor version before]
+    #[arg(long, value_name = "VERSION")]
+    upgrade_from: Option<Version>,
+    /// Versions that may not be upgraded to it
+    #[arg(long, value_name = "VERSION,…", value_delimiter = ',')]
+    block: Vec<Version>,
+}
+
+fn feature_level(text: &str) -> Result<FeatureLevel, String> {
+    parse::number(text, 1..=255, 2).map(FeatureLevel::from)
+}
+
+impl Build {
+    pub(super) async fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { directory, file, upgrade_from, block, .. } = &self;
+        let paths = PROGRAMS.map(|name| directory.join(name));
+        if !paths[0].is_file() {
+            return Err(ReleaseError::NoMusterd(directory.clone()).into());
+        }
+        let pending = PendingFile::create(file)?;
+        let present: Vec<_> = paths.iter().filter(|path| path.is_file()).collect();
+        let architecture = architecture(&present)?;
+        let (version, feature_level) = self.version(&paths[0]).await?;
+        let upgrade_from = match (upgrade_from, version.major, version.minor) {
+            (Some(from), _, _) => from.clone(),
+            (None, 1.., 0) => return Err(ReleaseError::NoUpgradeFrom(version).into()),
+            (None, major, minor) => Version::new(major, minor.saturating_sub(1), 0),
+        };
+        let components = present.iter().map(|path| describe(path)).collect::<Result<_, _>>()?;
+        let of = (version, architecture);
+        let mut manifest = Manifest::new(of, feature_level, upgrade_from, components);
+        manifest.blocked.clone_from(block);
+        let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
+        let mut program: Option<File> = None;
+        let read = |chunk: &muster_release::Chunk<'_>, bytes: &mut Vec<u8>| {
+            if chunk.offset == 0 {
+                program = Some(File::open(directory.join(chunk.component.name.as_str()))?);
+            }
+            let program = program.as_mut().ok_or(io::ErrorKind::NotFound)?;
+            program.take(CHUNK as u64).read_to_end(bytes).map(drop)
+        };
+        let written = write_archive(&mut pending.as_file(), &signed, read);
+        written.map_err(ReleaseError::archive(file))?;
+        pending.commit()?;
+        Ok(out.show(&ReleaseView::new(file, &signed))?)
+    }
+
+    /// Returns the version and the feature level: those given, or those that `musterd` states.
+    async fn version(&self, musterd: &Path) -> Result<(Version, FeatureLevel), ReleaseError> {
+        if let (Some(version), Some(level)) = (&self.release_version, self.feature_level) {
+            return Ok((version.clone(), level));
+        }
+        let unknown = |why: String| ReleaseError::UnknownVersion { path: musterd.to_owned(), why };
+        // A name without a directory would be searched in PATH.
+        let path = std::path::absolute(musterd).map_err(ReleaseError::read(musterd))?;
+        let mut command = Command::new(path);
+        command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
+        let output = timeout(VERSION_TIMEOUT, command.output()).await;
+        let output = output.map_err(|error| unknown(error.to_string()))?;
+        let output = output.map_err(|error| unknown(error.to_string()))?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let (version, level) = parse_version(&text)
+            .ok_or_else(|| unknown("`--version` does not print it as Muster does".to_owned()))?;
+        let version = self.release_version.clone().unwrap_or(version);
+        Ok((version, self.feature_level.unwrap_or(level)))
+    }
+}
+
+/// Parses the output of `musterd --version`.
+fn parse_version(text: &str) -> Option<(Version, FeatureLevel)> {
+    let mut lines = text.lines();
+    let version = lines.next()?.strip_prefix("musterd ")?.parse().ok()?;
+    let level = lines.next()?.strip_prefix("feature level ")?;
+    Some((version, feature_level(level).ok()?))
+}
+
+/// Returns the architecture of all programs. Scripts run on each; alone they are for this machine's.
+fn architecture(programs: &[&PathBuf]) -> Result<Architecture, ReleaseError> {
+    let mut found: Option<Architecture> = None;
+    for path in programs {
+        let mut start = Vec::new();
+        let file = File::open(path).map_err(ReleaseError::read(path))?;
+        file.take(20).read_to_end(&mut start).map_err(ReleaseError::read(path))?;
+        let own = Architecture::of_program(&start);
+        let is_other =
+            |expected: String| ReleaseError::Architecture { path: (*path).clone(), expected };
+        let own = own.map_err(|_| is_other("x86_64 or aarch64".to_owned()))?;
+        match (found, own) {
+            (Some(first), Some(own)) if first != own => return Err(is_other(first.to_string())),
+            _ => found = found.or(own),
+        }
+    }
+    Ok(found.or(Architecture::of_this_build()).unwrap_or(Architecture::X86_64))
+}
+
+/// Computes the digests of a program.
+fn describe(path: &Path) -> Result<Component, ReleaseError> {
+    let failed = ReleaseError::read(path);
+    let mut file = File::open(path).map_err(&failed)?;
+    let (mut hasher, mut buffer) = (ChunkHasher::default(), vec![0; CHUNK]);
+    loop {
+        match file.read(&mut buffer).map_err(&failed)? {
+            0 => break,
+            len => hasher.update(&buffer[..len]),
+        }
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    Ok(Component::new(name.parse().expect("one of the programs"), hasher))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_is_read_as_musterd_prints_it() {
+        let parsed = parse_version("musterd 0.2.0\nfeature level 3\n");
+        assert_eq!(parsed, Some((Version::new(0, 2, 0), FeatureLevel(3))));
+        for other in
+            ["", "musterd 0.2.0\n", "etcd Version: 3.4.23\n", "musterd 0.2.0\nfeature level 0"]
+        {
+            assert_eq!(parse_version(other), None, "{other}");
+        }
+    }
+}

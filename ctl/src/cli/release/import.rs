@@ -1,0 +1,116 @@
+//! `release import`: sends a release to one node; the others fetch it from there and from each other.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_messages::operator::{
+    ImportReleaseReply, ImportReleaseRequest, UploadReleaseChunkRequest,
+};
+use muster_release::SignedManifest;
+use serde::Serialize;
+
+use super::error::ReleaseError;
+use super::file;
+use crate::cli::failure::Failure;
+use crate::cli::parse;
+use crate::client::{Api, CallError, CallKind};
+use crate::output::{Output, Progress, Render, format_size};
+
+/// Attempts to send what a node lacks. Each continues the one before, unless another node has to take over.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Give the release FILE to the cluster; every node then fetches it
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    /// Path of the release
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+}
+
+impl Import {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let signed = file::open(&self.file)?.signed().clone();
+        let mut progress = Progress::new();
+        for _ in 0..MAX_ATTEMPTS {
+            let ImportReleaseReply { missing, node } = begin(api, &signed).await?;
+            if missing.is_empty() {
+                progress.finish();
+                let version = signed.manifest().version.to_string();
+                return Ok(out.show(&Imported {
+                    version,
+                    digest: signed.digest().to_string(),
+                    node,
+                })?);
+            }
+            let missing = missing.into_iter().collect();
+            self.upload(api, &signed, &missing, &mut progress).await?;
+        }
+        Err(ReleaseError::NotImported.into())
+    }
+
+    /// Sends the chunks that the node lacks. Ends early if another node has to take the calls: it lacks
+    /// others.
+    async fn upload(
+        &self,
+        api: &mut Api,
+        signed: &SignedManifest,
+        missing: &BTreeSet<u32>,
+        progress: &mut Progress,
+    ) -> Result<(), Failure> {
+        let endpoint = api.endpoint().to_owned();
+        let release = signed.digest().as_bytes().to_vec();
+        let mut file = file::open(&self.file)?;
+        let (mut chunk, mut sent) = (Vec::new(), 0);
+        let failed = ReleaseError::archive(&self.file);
+        while let Some(number) = file.next_chunk(&mut chunk).map_err(&failed)? {
+            sent += chunk.len() as u64;
+            let number = u32::try_from(number).unwrap_or(u32::MAX);
+            if !missing.contains(&number) {
+                continue;
+            }
+            let request =
+                UploadReleaseChunkRequest { release: release.clone(), number, body: chunk.clone() };
+            let what = "send the release";
+            let uploaded = api
+                .call(CallKind::Idempotent, what, request, async |client, request| {
+                    client.upload_release_chunk(request).await
+                })
+                .await;
+            match uploaded {
+                Err(CallError::Failed { .. }) if api.endpoint() != endpoint => return Ok(()),
+                uploaded => drop(uploaded?),
+            }
+            // One plain line each time the size has doubled.
+            let magnitude = sent.checked_ilog2().unwrap_or_default().to_string();
+            progress.update_keyed("release", &magnitude, &format_size(sent));
+        }
+        Ok(())
+    }
+}
+
+async fn begin(api: &mut Api, signed: &SignedManifest) -> Result<ImportReleaseReply, CallError> {
+    let request = ImportReleaseRequest { head: signed.to_head() };
+    api.call(CallKind::Idempotent, "import the release", request, async |client, request| {
+        client.import_release(request).await
+    })
+    .await
+}
+
+#[derive(Debug, Serialize)]
+struct Imported {
+    version: String,
+    digest: String,
+    /// The node that took it.
+    node: String,
+}
+
+impl Render for Imported {
+    fn prose(&self) -> String {
+        format!(
+            "{} has release {}. The other nodes fetch it now: `musterctl release list` shows which do not have \
+             it yet.",
+            self.node, self.version
+        )
+    }
+}

@@ -1,0 +1,56 @@
+//! `release keygen`: a new key that signs releases.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use minisign::KeyPair;
+use serde::Serialize;
+
+use super::error::ReleaseError;
+use crate::cli::failure::Failure;
+use crate::cli::parse;
+use crate::files;
+use crate::output::{Output, Render};
+
+/// Write a new key that signs releases to FILE, and print its public key
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The file is a private key of minisign without a password, as `minisign -G -W` writes it."
+)]
+pub(crate) struct Keygen {
+    /// Path of the new key file
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+}
+
+impl Keygen {
+    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { file } = self;
+        let pair = KeyPair::generate_unencrypted_keypair().map_err(ReleaseError::CreateKey)?;
+        let text = pair.sk.to_box(Some("Muster release key")).map_err(ReleaseError::CreateKey)?;
+        let text = zeroize::Zeroizing::new(text.into_string());
+        files::create_all(&[(file.clone(), text.as_bytes())])?;
+        Ok(out.show(&Key { public_key: pair.pk.to_base64(), file })?)
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Key {
+    public_key: String,
+    file: PathBuf,
+}
+
+impl Render for Key {
+    fn text(&self) -> String {
+        self.public_key.clone()
+    }
+
+    fn prose(&self) -> String {
+        let file = self.file.display();
+        format!(
+            "Wrote the private key to {file}: keep it offline. Sign with `musterctl release sign RELEASE --key \
+             {file}`."
+        )
+    }
+}

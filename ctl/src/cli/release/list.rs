@@ -1,0 +1,128 @@
+//! `release list` and `release remove`: the releases that every node keeps.
+
+use muster_messages::operator::{
+    IncompleteRelease, ListReleasesReply, ListReleasesRequest, Release, RemoveReleaseReply,
+    RemoveReleaseRequest,
+};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::client::{Api, CallKind};
+use crate::output::{Output, Render, format_size, table};
+
+pub(super) async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let (what, request) = ("list the releases", ListReleasesRequest {});
+    let ListReleasesReply { releases, members } = api
+        .call(CallKind::Idempotent, what, request, async |client, request| {
+            client.list_releases(request).await
+        })
+        .await?;
+    let releases = releases.into_iter().map(|release| ReleaseView::new(release, members)).collect();
+    Ok(out.show(&Releases { releases })?)
+}
+
+pub(super) async fn remove(
+    version: String,
+    api: &mut Api,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (what, request) = ("remove the release", RemoveReleaseRequest { version: version.clone() });
+    let RemoveReleaseReply { removed } = api
+        .call(CallKind::Idempotent, what, request, async |client, request| {
+            client.remove_release(request).await
+        })
+        .await?;
+    Ok(out.show(&Removed { version, removed })?)
+}
+
+#[derive(Debug, Serialize)]
+struct Releases {
+    releases: Vec<ReleaseView>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReleaseView {
+    version: String,
+    architecture: String,
+    feature_level: u32,
+    upgrade_from: String,
+    blocked: Vec<String>,
+    size: u64,
+    digest: String,
+    /// Number of nodes that have all of it.
+    nodes: usize,
+    members: u32,
+    incomplete: Vec<Incomplete>,
+}
+
+#[derive(Debug, Serialize)]
+struct Incomplete {
+    node: String,
+    held: u64,
+    problem: Option<String>,
+}
+
+impl ReleaseView {
+    fn new(release: Release, members: u32) -> Self {
+        let incomplete = release.incomplete.into_iter();
+        let incomplete = incomplete.map(|IncompleteRelease { node, held, problem }| Incomplete {
+            node,
+            held,
+            problem: Some(problem).filter(|problem| !problem.is_empty()),
+        });
+        let incomplete: Vec<_> = incomplete.collect();
+        let all = usize::try_from(members).unwrap_or(usize::MAX);
+        Self {
+            version: release.version,
+            architecture: release.architecture,
+            feature_level: release.feature_level,
+            upgrade_from: release.upgrade_from,
+            blocked: release.blocked,
+            size: release.size,
+            digest: release.digest,
+            nodes: all.saturating_sub(incomplete.len()),
+            members,
+            incomplete,
+        }
+    }
+}
+
+impl Render for Releases {
+    fn text(&self) -> String {
+        let rows = self.releases.iter().map(|release| {
+            [
+                release.version.clone(),
+                release.architecture.clone(),
+                format_size(release.size),
+                format!("{}/{}", release.nodes, release.members),
+                release.digest.chars().take(12).collect(),
+            ]
+        });
+        table(["VERSION", "ARCHITECTURE", "SIZE", "NODES", "DIGEST"], rows)
+    }
+
+    fn prose(&self) -> String {
+        let mut lines = Vec::new();
+        for release in &self.releases {
+            for Incomplete { node, held, problem } in &release.incomplete {
+                let (has, all) = (format_size(*held), format_size(release.size));
+                let why = problem.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
+                lines.push(format!("{node} has {has} of {all} of {}{why}", release.version));
+            }
+        }
+        lines.join("\n")
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Removed {
+    version: String,
+    removed: u32,
+}
+
+impl Render for Removed {
+    fn prose(&self) -> String {
+        format!("Removed release {}. The nodes delete it within a minute.", self.version)
+    }
+}

@@ -1,0 +1,60 @@
+//! `release`: signed files with the programs of a version. Building, signing and verifying need no
+//! cluster.
+
+mod build;
+mod error;
+mod file;
+mod import;
+mod keygen;
+mod list;
+mod sign;
+mod verify;
+mod view;
+
+use clap::Subcommand;
+
+use self::build::Build;
+use self::import::Import;
+use self::keygen::Keygen;
+use self::sign::Sign;
+use self::verify::Verify;
+use super::failure::Failure;
+use crate::client::Api;
+use crate::context::ContextError;
+use crate::output::Output;
+
+/// Build, sign and verify releases of Muster, and give them to the nodes
+#[derive(Debug, Subcommand)]
+pub(crate) enum ReleaseCommand {
+    Keygen(Keygen),
+    Build(Build),
+    Sign(Sign),
+    Verify(Verify),
+    Import(Import),
+    /// List the releases that every node keeps, and the nodes that do not have all of them yet
+    List,
+    /// Remove a release from every node
+    Remove {
+        #[arg(value_name = "VERSION")]
+        version: muster_release::Version,
+    },
+}
+
+impl ReleaseCommand {
+    /// Runs the command. `api` opens the selected cluster.
+    pub(crate) async fn run(
+        self,
+        api: impl FnOnce() -> Result<Api, ContextError>,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Keygen(keygen) => keygen.run(out),
+            Self::Build(build) => build.run(out).await,
+            Self::Sign(sign) => sign.run(out),
+            Self::Verify(verify) => verify.run(out),
+            Self::Import(import) => import.run(&mut api()?, out).await,
+            Self::List => list::list(&mut api()?, out).await,
+            Self::Remove { version } => list::remove(version.to_string(), &mut api()?, out).await,
+        }
+    }
+}

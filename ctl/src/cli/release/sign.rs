@@ -1,0 +1,85 @@
+//! `release sign`: adds a signature to a release.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use data_encoding::BASE64;
+use minisign::{SecretKey, SecretKeyBox};
+use muster_release::{Signature, SignedManifest};
+use zeroize::Zeroizing;
+
+use super::error::ReleaseError;
+use super::file;
+use super::view::ReleaseView;
+use crate::cli::failure::Failure;
+use crate::cli::parse;
+use crate::files;
+use crate::output::Output;
+
+/// Bytes of a key or signature file. Those of minisign have some 200 and 400.
+const MAX_FILE: usize = 4 << 10;
+
+/// Add a signature to the release FILE; one of the same key is replaced
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl release sign muster-0.2.0.release --key release.key\n  \
+    musterctl release sign muster-0.2.0.release --signature manifest.json.minisig\n\n\
+    The second one adds a signature that minisign made of manifest.json. `tar -xf FILE manifest.json` \
+    unpacks it.")]
+pub(crate) struct Sign {
+    /// Path of the release
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+    /// File of the private key
+    #[arg(long, value_name = "KEY", value_parser = parse::path, required_unless_present = "signature")]
+    key: Option<PathBuf>,
+    /// File with a signature of the release's manifest
+    #[arg(long, value_name = "SIGNATURE", value_parser = parse::path, conflicts_with = "key")]
+    signature: Option<PathBuf>,
+}
+
+impl Sign {
+    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { file, key, signature } = self;
+        let mut signed = file::open(&file)?.signed().clone();
+        let (path, text) = match (key, signature) {
+            (Some(key), _) => {
+                let text = sign(&key, &signed)?;
+                (key, text)
+            }
+            (None, signature) => {
+                let path = signature.unwrap_or_default();
+                let text = files::read(&path, MAX_FILE)?.to_string();
+                (path, text)
+            }
+        };
+        let failed = |source| ReleaseError::Signature { path: path.clone(), source };
+        signed.add(Signature::parse(text.as_bytes()).map_err(failed)?).map_err(failed)?;
+        file::replace(&file, &signed)?;
+        Ok(out.show(&ReleaseView::new(&file, &signed))?)
+    }
+}
+
+/// Signs the manifest. The comment, which is signed too, names the release.
+fn sign(key: &Path, signed: &SignedManifest) -> Result<String, Failure> {
+    let text = files::read(key, MAX_FILE)?;
+    let secret = secret_key(&text).ok_or_else(|| ReleaseError::PrivateKey(key.to_owned()))?;
+    let manifest = signed.manifest();
+    let comment = format!("Muster {} for {}", manifest.version, manifest.architecture);
+    let signature = minisign::sign(None, &secret, signed.as_bytes(), Some(&comment), None);
+    Ok(signature.map_err(ReleaseError::Sign)?.into_string())
+}
+
+/// Reads a private key without a password.
+fn secret_key(text: &str) -> Option<SecretKey> {
+    let checked =
+        SecretKeyBox::from_string(text).and_then(SecretKeyBox::into_unencrypted_secret_key);
+    if let Ok(key) = checked {
+        return Some(key);
+    }
+    // minisign 0.11 leaves the last 32 bytes, the checksum, empty if there is no password, and the library
+    // refuses that. The third and fourth byte name the cipher: none.
+    let bytes = Zeroizing::new(BASE64.decode(text.lines().nth(1)?.as_bytes()).ok()?);
+    let is_plain = bytes.len() == 158 && bytes.starts_with(b"Ed\0\0") && bytes.ends_with(&[0; 32]);
+    is_plain.then(|| SecretKey::from_bytes(&bytes).ok())?
+}

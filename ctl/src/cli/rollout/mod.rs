@@ -1,0 +1,99 @@
+//! `rollout`: what the cluster does to one node after the other. `restart` starts one.
+
+mod can_go;
+mod restart;
+mod start;
+mod view;
+mod watch;
+
+use clap::{Args, Subcommand};
+use muster_messages::operator::control_rollout_request::Action;
+use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest};
+
+use self::view::{RolloutListView, RolloutView};
+use self::watch::{follow, list_rollouts};
+use super::failure::Failure;
+use super::{candidates, parse};
+use crate::client::{Api, CallKind};
+use crate::output::Output;
+
+pub(crate) use self::can_go::CanGo;
+pub(crate) use self::restart::Restart;
+pub(crate) use self::start::Start;
+
+/// Show and control rollouts: the cluster restarts one node after the other
+#[derive(Debug, Subcommand)]
+pub(crate) enum RolloutCommand {
+    Status(Status),
+    /// List the last rollouts
+    List,
+    /// Disrupt no further node until the rollout is resumed
+    Pause,
+    /// Continue a paused rollout; nodes that have failed stay as they are
+    Resume,
+    /// Continue a paused rollout, and disrupt the nodes that have failed again
+    Retry,
+    Skip(Skip),
+    Abort(Abort),
+}
+
+/// Show the current rollout, or the last one: each node, and what the rollout waits for
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl rollout status              the state now\n  \
+    musterctl rollout status --watch      until the rollout is over or paused")]
+pub(crate) struct Status {
+    /// Show it again each second, until it is over or paused; then exit with 0 if all nodes are done
+    #[arg(long, short)]
+    watch: bool,
+}
+
+/// Leave a node out that waits or has failed
+#[derive(Debug, Args)]
+pub(crate) struct Skip {
+    /// Name or node id
+    #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
+    name: String,
+}
+
+/// End the rollout; a node that is disrupted now still returns
+#[derive(Debug, Args)]
+pub(crate) struct Abort {
+    /// Do not wait for nodes that have not returned: another rollout may then disrupt a second node
+    #[arg(long)]
+    force: bool,
+}
+
+impl RolloutCommand {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let (action, node, force) = match self {
+            Self::Status(Status { watch: true }) => return follow(api, out).await,
+            Self::Status(Status { watch: false }) => {
+                let mut reply = list_rollouts(api).await?;
+                let last = reply.rollouts.pop();
+                return Ok(out.show(&RolloutView::new(last, reply.waiting_for, reply.now_ms))?);
+            }
+            Self::List => {
+                let reply = list_rollouts(api).await?;
+                return Ok(out.show(&RolloutListView::from(reply))?);
+            }
+            Self::Pause => (Action::Pause, String::new(), false),
+            Self::Resume => (Action::Resume, String::new(), false),
+            Self::Retry => (Action::Retry, String::new(), false),
+            Self::Skip(Skip { name }) => (Action::Skip, name, false),
+            Self::Abort(Abort { force }) => (Action::Abort, String::new(), force),
+        };
+        // With its id, the request can be repeated: it never means a later rollout.
+        let last = list_rollouts(api).await?.rollouts.pop();
+        let id = last.map_or(0, |rollout| rollout.id);
+        let request = ControlRolloutRequest { id, action: action.into(), node, force };
+        let what = "control the rollout";
+        let ControlRolloutReply { rollout } = api
+            .call(CallKind::Idempotent, what, request, async |client, request| {
+                client.control_rollout(request).await
+            })
+            .await?;
+        let now = rollout.as_ref().map_or(0, view::last_change);
+        Ok(out.show(&RolloutView::new(rollout, Vec::new(), now))?)
+    }
+}

@@ -1,0 +1,144 @@
+//! Rollouts as tables.
+
+use muster_messages::operator::disruption::Kind;
+use muster_messages::operator::rollout::{Node, Phase, Progress};
+use muster_messages::operator::{ListRolloutsReply, Rollout};
+use serde::Serialize;
+
+use crate::clock::{format_span, rfc3339};
+use crate::output::{Render, non_empty, or_dash, table};
+
+/// One rollout; `None` if there was none.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RolloutView {
+    rollout: Option<RolloutData>,
+    /// Reasons why the rollout waits.
+    waiting_for: Vec<String>,
+    #[serde(skip)]
+    now: i64,
+}
+
+/// A rollout with its nodes.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RolloutData {
+    /// `None` for one that is only planned.
+    id: Option<u64>,
+    action: String,
+    phase: String,
+    reason: Option<String>,
+    started_by: String,
+    started_at: Option<String>,
+    nodes: Vec<NodeData>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeData {
+    name: String,
+    progress: String,
+    failure: Option<String>,
+    #[serde(skip)]
+    since: i64,
+}
+
+impl From<Node> for NodeData {
+    fn from(node: Node) -> Self {
+        let progress = Progress::word_of(node.progress);
+        Self { name: node.name, progress, failure: non_empty(node.failure), since: node.since_ms }
+    }
+}
+
+impl From<Rollout> for RolloutData {
+    fn from(rollout: Rollout) -> Self {
+        let Rollout { id, disruption, created_ms, created_by, phase, reason, nodes, .. } = rollout;
+        let action = match disruption.and_then(|disruption| disruption.kind) {
+            Some(Kind::RestartNode(_)) => "restart musterd".to_owned(),
+            Some(Kind::RestartUnit(restart)) => format!("restart {}", restart.unit),
+            Some(Kind::Upgrade(upgrade)) => format!("upgrade to {}", upgrade.version),
+            Some(Kind::RestartMachine(_)) => "restart the machine".to_owned(),
+            None => "unknown to this musterctl".to_owned(),
+        };
+        Self {
+            id: (id != 0).then_some(id),
+            action,
+            phase: Phase::word_of(phase),
+            reason: non_empty(reason),
+            started_by: created_by,
+            started_at: rfc3339(created_ms),
+            nodes: nodes.into_iter().map(NodeData::from).collect(),
+        }
+    }
+}
+
+/// Returns the time of the last change of any node.
+pub(super) fn last_change(rollout: &Rollout) -> i64 {
+    rollout.nodes.iter().map(|node| node.since_ms).max().unwrap_or_default()
+}
+
+impl RolloutView {
+    /// `now`: the cluster's time, in milliseconds since 1970.
+    pub(super) fn new(rollout: Option<Rollout>, waiting_for: Vec<String>, now: i64) -> Self {
+        Self { rollout: rollout.map(RolloutData::from), waiting_for, now }
+    }
+}
+
+impl Render for RolloutView {
+    fn text(&self) -> String {
+        let Some(rollout) = &self.rollout else { return String::new() };
+        let rows = rollout.nodes.iter().map(|node| {
+            let since = u64::try_from(self.now.saturating_sub(node.since)).unwrap_or(0);
+            let failure = or_dash(node.failure.clone().unwrap_or_default());
+            [node.name.clone(), node.progress.clone(), format_span(since), failure]
+        });
+        table(["NODE", "PROGRESS", "FOR", "FAILURE"], rows)
+    }
+
+    fn prose(&self) -> String {
+        let Some(rollout) = &self.rollout else { return "There was no rollout yet.".to_owned() };
+        let RolloutData { id, action, phase, reason, .. } = rollout;
+        let reason = reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+        let mut text = match id {
+            Some(id) => format!("Rollout {id} ({action}) is {phase}{reason}."),
+            None => {
+                format!("Plan: {action} on these nodes, one after the other. Nothing was started.")
+            }
+        };
+        if !self.waiting_for.is_empty() {
+            text.push_str("\nIt waits: ");
+            text.push_str(&self.waiting_for.join("; "));
+        }
+        text
+    }
+}
+
+/// The rollouts that the cluster keeps.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RolloutListView {
+    rollouts: Vec<RolloutData>,
+}
+
+impl From<ListRolloutsReply> for RolloutListView {
+    fn from(reply: ListRolloutsReply) -> Self {
+        Self { rollouts: reply.rollouts.into_iter().map(RolloutData::from).collect() }
+    }
+}
+
+impl Render for RolloutListView {
+    fn text(&self) -> String {
+        let rows = self.rollouts.iter().map(|rollout| {
+            let done = rollout.nodes.iter().filter(|node| node.progress == Progress::Done.word());
+            [
+                rollout.id.unwrap_or_default().to_string(),
+                rollout.action.clone(),
+                rollout.phase.clone(),
+                format!("{} of {}", done.count(), rollout.nodes.len()),
+                rollout.started_by.clone(),
+                or_dash(rollout.started_at.clone().unwrap_or_default()),
+            ]
+        });
+        table(["ID", "ACTION", "PHASE", "DONE", "STARTED BY", "STARTED"], rows)
+    }
+}

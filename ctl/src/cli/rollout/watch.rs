@@ -1,0 +1,95 @@
+//! Following a rollout until it needs no more time, or a person.
+
+use std::time::Duration;
+
+use muster_messages::operator::rollout::{Phase, Progress};
+use muster_messages::operator::{ListRolloutsReply, ListRolloutsRequest, Rollout};
+use tokio::time::{Instant, sleep};
+
+use super::view::RolloutView;
+use crate::cli::failure::{CommandError, ExitCode, Failure, summary};
+use crate::client::{Api, CallError, CallKind};
+use crate::output::Output;
+
+/// Interval between two looks.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which the cluster may not answer: the default deadline of a node.
+const OUTAGE_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Error of a rollout that has not done what it should.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RolloutError {
+    #[error(
+        "the rollout is paused: {reason}\n\
+         try: musterctl rollout status; then musterctl rollout resume, retry, skip NAME or abort"
+    )]
+    Paused { reason: String },
+    #[error("the rollout has ended without {}", .nodes.join(", "))]
+    Incomplete { nodes: Vec<String> },
+}
+
+impl CommandError for RolloutError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+pub(super) async fn list_rollouts(api: &mut Api) -> Result<ListRolloutsReply, CallError> {
+    let what = "list the rollouts";
+    api.call(CallKind::Idempotent, what, ListRolloutsRequest {}, async |client, request| {
+        client.list_rollouts(request).await
+    })
+    .await
+}
+
+/// Shows the last rollout until it is over or paused. No node may answer for a while: during an election,
+/// or while the only one restarts.
+pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let mut failing_since = None;
+    loop {
+        let ListRolloutsReply { mut rollouts, waiting_for, now_ms } = match list_rollouts(api).await
+        {
+            Err(error)
+                if error.is_transient()
+                    && failing_since
+                        .is_none_or(|since: Instant| since.elapsed() < OUTAGE_TIMEOUT) =>
+            {
+                out.begin_repetition();
+                out.report_failure(
+                    &format!("{}; trying again", summary(&error)),
+                    failing_since.is_none(),
+                )?;
+                failing_since.get_or_insert_with(Instant::now);
+                sleep(INTERVAL).await;
+                continue;
+            }
+            reply => reply?,
+        };
+        failing_since = None;
+        let last = rollouts.pop();
+        let end = last.as_ref().map_or(Some(Ok(())), end);
+        out.begin_repetition();
+        out.show(&RolloutView::new(last, waiting_for, now_ms))?;
+        if let Some(end) = end {
+            return Ok(end?);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns the result of a rollout that is over or paused.
+fn end(rollout: &Rollout) -> Option<Result<(), RolloutError>> {
+    let is_away = rollout.nodes.iter().any(|node| node.progress() == Progress::Disrupted);
+    match rollout.phase() {
+        Phase::Unspecified | Phase::Running => return None,
+        Phase::Paused => {
+            return Some(Err(RolloutError::Paused { reason: rollout.reason.clone() }));
+        }
+        Phase::Aborted if is_away => return None,
+        Phase::Aborted | Phase::Finished => {}
+    }
+    let left = rollout.nodes.iter().filter(|node| node.progress() != Progress::Done);
+    let nodes: Vec<_> = left.map(|node| node.name.clone()).collect();
+    Some(if nodes.is_empty() { Ok(()) } else { Err(RolloutError::Incomplete { nodes }) })
+}

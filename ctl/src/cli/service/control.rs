@@ -1,0 +1,108 @@
+//! `service start`, `stop` and `restart`.
+
+use clap::Args;
+use muster_messages::operator::control_unit_request::Action;
+use muster_messages::operator::{ControlUnitReply, ControlUnitRequest, ListUnitsReply};
+
+use super::etcd_loss::EtcdLoss;
+use super::view::UnitsView;
+use crate::cli::answers::show_answers;
+use crate::cli::candidates;
+use crate::cli::confirm::confirm;
+use crate::cli::failure::Failure;
+use crate::client::{Api, CallKind, NodeAnswers};
+use crate::output::Output;
+
+/// Name of the unit whose loss can stop the whole cluster.
+const ETCD: &str = "etcd";
+
+/// Start a stopped unit
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl service start etcd -n cp-2")]
+pub(crate) struct Start {
+    /// Name of the unit, as `musterctl services` lists it
+    #[arg(value_name = "UNIT", add = candidates::units())]
+    unit: String,
+}
+
+/// Stop a unit until it is started again, or musterd restarts
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl service stop etcd -n cp-2            asks, and says what is lost\n  \
+    musterctl service stop etcd -n cp-2 --yes      in a script")]
+pub(crate) struct Stop {
+    /// Name of the unit, as `musterctl services` lists it
+    #[arg(value_name = "UNIT", add = candidates::units())]
+    unit: String,
+    /// Stop it without a question
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Restart a unit
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl service restart etcd -n cp-2")]
+pub(crate) struct Restart {
+    /// Name of the unit, as `musterctl services` lists it
+    #[arg(value_name = "UNIT", add = candidates::units())]
+    unit: String,
+    /// Restart it without a question, even if etcd has no majority meanwhile
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Start {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        control(api, out, "start the unit", (self.unit, Action::Start)).await
+    }
+}
+
+impl Stop {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "stop the unit";
+        if self.unit == ETCD && !self.yes {
+            let loss = EtcdLoss::ask(api, what).await?;
+            let question = format!("{loss}\nStop etcd on {}?", loss.nodes());
+            confirm(false, &loss.to_string(), &question)?;
+        }
+        control(api, out, what, (self.unit, Action::Stop)).await
+    }
+}
+
+impl Restart {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "restart the unit";
+        if self.unit == ETCD && !self.yes {
+            let loss = EtcdLoss::ask(api, what).await?;
+            if !loss.leaves_majority() {
+                let question = format!("{loss}\nRestart etcd on {}?", loss.nodes());
+                confirm(false, &loss.to_string(), &question)?;
+            }
+        }
+        control(api, out, what, (self.unit, Action::Restart)).await
+    }
+}
+
+/// Orders an action at each selected node, and shows the unit as it is then.
+async fn control(
+    api: &mut Api,
+    out: &mut Output<'_>,
+    what: &'static str,
+    (unit, action): (String, Action),
+) -> Result<(), Failure> {
+    // A second restart of a unit is harmless, and the others change nothing.
+    let request = ControlUnitRequest { unit, action: action.into() };
+    let NodeAnswers { answers, failures } = api
+        .on_each_node(what, async |api| {
+            api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
+                client.control_unit(request).await
+            })
+            .await
+        })
+        .await?;
+    let listed = |(node, ControlUnitReply { unit })| {
+        (node, ListUnitsReply { units: unit.into_iter().collect() })
+    };
+    let answers = answers.into_iter().map(listed).collect();
+    show_answers(NodeAnswers { answers, failures }, out, UnitsView::of)
+}

@@ -1,0 +1,96 @@
+//! The loss when etcd stops on some nodes: members that remain, and the majority.
+
+use std::fmt;
+
+use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusRequest};
+
+use crate::client::{Api, CallError, CallKind};
+
+/// etcd without the members of some nodes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct EtcdLoss {
+    /// Nodes whose etcd stops.
+    stopping: Vec<String>,
+    voters: usize,
+    /// Voters that answer now and remain.
+    remaining: usize,
+}
+
+impl EtcdLoss {
+    /// Asks etcd's members for their status. The selected nodes, or the one that answers, are those that
+    /// stop. Later calls name the same nodes.
+    pub(super) async fn ask(api: &mut Api, what: &'static str) -> Result<Self, CallError> {
+        let stopping = api.fix_selected_nodes(what).await?;
+        let EtcdStatusReply { members } = api
+            .call(CallKind::Idempotent, what, EtcdStatusRequest {}, async |client, request| {
+                client.etcd_status(request).await
+            })
+            .await?;
+        Ok(Self::of(stopping, &members))
+    }
+
+    fn of(stopping: Vec<String>, members: &[EtcdMemberStatus]) -> Self {
+        let voters = members.iter().filter(|member| !member.learner);
+        let remains = |member: &&EtcdMemberStatus| {
+            member.unreachable.is_empty() && !stopping.contains(&member.node)
+        };
+        let remaining = voters.clone().filter(remains).count();
+        Self { voters: voters.count(), remaining, stopping }
+    }
+
+    pub(super) fn nodes(&self) -> String {
+        self.stopping.join(", ")
+    }
+
+    pub(super) fn leaves_majority(&self) -> bool {
+        self.remaining > self.voters / 2
+    }
+}
+
+impl fmt::Display for EtcdLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { voters, remaining, .. } = self;
+        if !self.leaves_majority() {
+            return write!(
+                f,
+                "etcd will have no majority ({remaining} of {voters} members): it serves no reads and no \
+                 writes until enough members run again"
+            );
+        }
+        match remaining - voters / 2 - 1 {
+            0 => write!(
+                f,
+                "{remaining} of {voters} members of etcd remain: if one more fails, etcd serves nothing"
+            ),
+            more => {
+                write!(f, "{remaining} of {voters} members of etcd remain: {more} more may fail")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_loss_counts_what_remains_and_answers() {
+        let member = |node: &str, unreachable: &str| EtcdMemberStatus {
+            node: node.to_owned(),
+            unreachable: unreachable.to_owned(),
+            ..EtcdMemberStatus::default()
+        };
+        let learner = EtcdMemberStatus { learner: true, ..member("cp-4", "") };
+        let mut members = vec![member("cp-1", ""), member("cp-2", ""), member("cp-3", ""), learner];
+        let loss = |members: &[_], nodes: &[&str]| {
+            EtcdLoss::of(nodes.iter().map(ToString::to_string).collect(), members)
+        };
+        let one = loss(&members, &["cp-1"]);
+        assert!(one.leaves_majority() && one.to_string().contains("2 of 3"), "{one}");
+        assert!(one.to_string().contains("if one more fails"), "{one}");
+        let two = loss(&members, &["cp-1", "cp-2"]);
+        assert!(!two.leaves_majority() && two.to_string().contains("(1 of 3 members)"), "{two}");
+        members[2].unreachable = "no answer".to_owned();
+        assert!(!loss(&members, &["cp-1"]).leaves_majority(), "cp-3 is down");
+    }
+}

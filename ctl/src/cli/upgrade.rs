@@ -1,0 +1,107 @@
+//! `upgrade`: a rollout of a release, and the last step afterwards.
+
+use clap::{Args, Subcommand};
+use muster_messages::operator::disruption::{Kind, Upgrade as ToRelease};
+use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgradeRequest};
+use serde::Serialize;
+
+use super::confirm::confirm;
+use super::failure::Failure;
+use super::rollout::Start;
+use crate::client::{Api, CallKind};
+use crate::output::{Output, Render};
+
+/// Upgrade nodes to a release, one after the other; a node on which it fails returns to the last good one
+#[derive(Debug, Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    after_help = "Examples:\n  \
+    musterctl upgrade --release 0.2.0 --dry-run            the order, and what it would wait for\n  \
+    musterctl upgrade --release 0.2.0 --canary 1 --watch   the first node, until `rollout resume`\n  \
+    musterctl upgrade finish                               enable what is new, once all nodes are upgraded"
+)]
+pub(crate) struct Upgrade {
+    #[command(subcommand)]
+    command: Option<UpgradeCommand>,
+    /// Version of a release that the cluster keeps, as `musterctl release list` shows it
+    #[arg(long, value_name = "VERSION", required = true)]
+    release: Option<String>,
+    #[command(flatten)]
+    start: Start,
+}
+
+#[derive(Debug, Subcommand)]
+enum UpgradeCommand {
+    Finish(Finish),
+}
+
+/// Enable the features of a new version, once every control-plane node runs it
+#[derive(Debug, Args)]
+pub(crate) struct Finish {
+    /// Do it without a question
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Upgrade {
+    /// Returns true if `--node` applies: it selects the nodes to upgrade.
+    pub(crate) fn takes_node(&self) -> bool {
+        self.command.is_none()
+    }
+
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        match self.command {
+            Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
+            None => {
+                // clap requires it.
+                let version = self.release.unwrap_or_default();
+                self.start.run(Kind::Upgrade(ToRelease { version }), api, out).await
+            }
+        }
+    }
+}
+
+impl Finish {
+    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { yes } = self;
+        let (what, message) = ("finish the upgrade", FinishUpgradeRequest {});
+        let before = api.fetch_version(what).await?.feature_levels.unwrap_or_default();
+        if before.newest > before.current && before.behind.is_empty() {
+            let question = format!(
+                "Enable feature level {} for good? Then no control-plane node can return to an older \
+                 version.",
+                before.newest
+            );
+            confirm(yes, "no control-plane node can go back afterwards", &question)?;
+        }
+        let FinishUpgradeReply { feature_levels } = api
+            .call(CallKind::Idempotent, what, message, async |client, request| {
+                client.finish_upgrade(request).await
+            })
+            .await?;
+        let FeatureLevels { current, .. } = feature_levels.unwrap_or_default();
+        Ok(out.show(&Finished { feature_level: current, raised: current > before.current })?)
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Finished {
+    feature_level: u32,
+    raised: bool,
+}
+
+impl Render for Finished {
+    fn prose(&self) -> String {
+        let Self { feature_level, raised } = self;
+        if *raised {
+            format!("The cluster now uses feature level {feature_level}.")
+        } else {
+            format!(
+                "Nothing to do: the cluster uses feature level {feature_level}, the highest that its \
+                 control-plane nodes support."
+            )
+        }
+    }
+}

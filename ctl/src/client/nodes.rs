@@ -1,0 +1,105 @@
+//! Calls to all nodes that `--node` selects, in parallel. Shows nothing.
+
+use futures::{StreamExt as _, stream};
+use muster_messages::operator::MembersReply;
+
+use super::api::Api;
+use super::error::CallError;
+use super::selector::{NodeSelector, select};
+
+/// Calls at a time. The operator port takes 64 on one connection, streams that stay open included.
+const MAX_CALLS: usize = 48;
+
+/// Outcomes of one call to several nodes, by the nodes' names.
+#[derive(Debug)]
+pub(crate) struct NodeAnswers<T> {
+    pub(crate) answers: Vec<(String, T)>,
+    pub(crate) failures: Vec<(String, CallError)>,
+}
+
+impl Api {
+    /// Returns true if `--node` is given.
+    pub(crate) fn has_target_node(&self) -> bool {
+        !self.selectors.is_empty()
+    }
+
+    /// Selects one node by name or id, as `--node` does.
+    pub(crate) fn select_node(&mut self, node: String) {
+        self.selectors = vec![NodeSelector::Node(node)];
+    }
+
+    /// Returns the names of the nodes that `--node` selects; `None` without `--node`. `what` completes
+    /// "could not …".
+    pub(crate) async fn selected_nodes(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Option<Vec<String>>, CallError> {
+        if self.selectors.is_empty() {
+            return Ok(None);
+        }
+        let MembersReply { members, .. } = self.list_members_for(what).await?;
+        select(&self.selectors, &members).map(Some)
+    }
+
+    /// Returns the names of the nodes that `--node` selects; without `--node`, of the one that answers
+    /// now. Later calls are about the same nodes.
+    pub(crate) async fn fix_selected_nodes(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Vec<String>, CallError> {
+        let nodes = match self.selected_nodes(what).await? {
+            Some(nodes) => nodes,
+            None => vec![self.fetch_version(what).await?.node],
+        };
+        self.selectors = nodes.iter().cloned().map(NodeSelector::Node).collect();
+        Ok(nodes)
+    }
+
+    /// Makes a call about each node that `--node` selects, in parallel; without `--node`, about the
+    /// node that answers. A node that fails does not hide the others. The failure of an only node is
+    /// the error.
+    pub(crate) async fn on_each_node<T>(
+        &mut self,
+        what: &'static str,
+        call: impl AsyncFn(&mut Self) -> Result<T, CallError>,
+    ) -> Result<NodeAnswers<T>, CallError> {
+        let nodes = self.fix_selected_nodes(what).await?;
+        let is_only = nodes.len() == 1;
+        let mut calls = Vec::new();
+        for node in nodes {
+            let mut api = self.about(&node)?;
+            let call = &call;
+            calls.push(async move { (node, call(&mut api).await) });
+        }
+        let mut outcomes = stream::iter(calls).buffered(MAX_CALLS);
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        while let Some((node, outcome)) = outcomes.next().await {
+            match outcome {
+                Ok(answer) => answers.push((node, answer)),
+                Err(error) if is_only => return Err(error),
+                Err(error) => failures.push((node, error)),
+            }
+        }
+        Ok(NodeAnswers { answers, failures })
+    }
+}
+
+impl Api {
+    /// Returns true if `--node` is the name or id of one node.
+    pub(crate) fn names_one_node(&self) -> bool {
+        matches!(self.selectors.as_slice(), [NodeSelector::Node(_)])
+    }
+
+    /// Like [`Self::on_each_node`], for calls whose replies stay open: all at a time.
+    pub(crate) async fn open_on_each_node<T>(
+        &mut self,
+        what: &'static str,
+        call: impl AsyncFn(&mut Self) -> Result<T, CallError>,
+    ) -> Result<NodeAnswers<T>, CallError> {
+        let nodes = self.fix_selected_nodes(what).await?.len();
+        if nodes > MAX_CALLS {
+            return Err(CallError::TooManyNodes { what, nodes, most: MAX_CALLS });
+        }
+        self.on_each_node(what, call).await
+    }
+}

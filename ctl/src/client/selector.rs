@@ -1,0 +1,125 @@
+//! The nodes that `--node` selects. Makes no calls.
+
+use std::str::FromStr;
+
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::Member;
+use muster_types::{NodeId, NodeName, Role};
+
+use super::error::CallError;
+
+/// One item of `--node`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NodeSelector {
+    /// `all`. A node of this name is selected by its id.
+    All,
+    /// `role=worker`.
+    Role(Role),
+    /// The name or the id of a node.
+    Node(String),
+}
+
+impl FromStr for NodeSelector {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "all" {
+            return Ok(Self::All);
+        }
+        if let Some(role) = text.strip_prefix("role=") {
+            let role: Result<Role, _> = role.parse();
+            return role.map(Self::Role).map_err(|error| format!("role: {error}"));
+        }
+        if text.parse::<NodeId>().is_ok() {
+            return Ok(Self::Node(text.to_owned()));
+        }
+        let name = text.parse::<NodeName>();
+        let name = name.map_err(|error| format!("{error}, such as cp-1, all or role=worker"))?;
+        Ok(Self::Node(name.into()))
+    }
+}
+
+impl NodeSelector {
+    fn selects(&self, member: &Member) -> bool {
+        match self {
+            Self::All => true,
+            Self::Role(role) => NodeRole::role_of(member.role) == Some(*role),
+            Self::Node(node) => member.name == *node || member.id == *node,
+        }
+    }
+
+    /// Returns the reason why it selects nothing.
+    fn unmatched(&self) -> String {
+        match self {
+            Self::All => "the cluster has no member".to_owned(),
+            Self::Role(role) => format!("no member has the role {role}"),
+            Self::Node(node) => format!("no member has the name or node id {node}"),
+        }
+    }
+}
+
+/// Returns the names of the selected members, each once, in the order of the list.
+pub(super) fn select(
+    selectors: &[NodeSelector],
+    members: &[Member],
+) -> Result<Vec<String>, CallError> {
+    let is_unmatched = |selector: &&NodeSelector| !members.iter().any(|m| selector.selects(m));
+    let unmatched: Vec<_> =
+        selectors.iter().filter(is_unmatched).map(NodeSelector::unmatched).collect();
+    if !unmatched.is_empty() {
+        let known = members.iter().map(|member| member.name.clone()).collect();
+        return Err(CallError::NoSuchNode { unmatched, known });
+    }
+    let is_selected = |member: &&Member| selectors.iter().any(|one| one.selects(member));
+    Ok(members.iter().filter(is_selected).map(|member| member.name.clone()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(name: &str, letter: &str, role: NodeRole) -> Member {
+        let id = letter.repeat(52);
+        Member { name: name.to_owned(), id, role: role.into(), ..Member::default() }
+    }
+
+    fn selected(text: &str) -> Result<Vec<String>, String> {
+        let members = [
+            member("cp-1", "a", NodeRole::ControlPlane),
+            member("worker-1", "b", NodeRole::Worker),
+            member("worker-2", "c", NodeRole::Worker),
+        ];
+        let selectors: Vec<NodeSelector> =
+            text.split(',').map(str::parse).collect::<Result<_, _>>()?;
+        select(&selectors, &members).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn names_ids_roles_and_all_select_each_member_once() {
+        let id = "c".repeat(52);
+        for (text, names) in [
+            ("cp-1", &["cp-1"][..]),
+            (&id, &["worker-2"]),
+            ("worker-1,cp-1,worker-1", &["cp-1", "worker-1"]),
+            ("role=worker", &["worker-1", "worker-2"]),
+            ("role=worker,all", &["cp-1", "worker-1", "worker-2"]),
+        ] {
+            assert_eq!(selected(text).unwrap(), names, "{text}");
+        }
+    }
+
+    #[test]
+    fn everything_that_selects_nothing_is_reported_with_the_known_names() {
+        let error = selected("cp-8,cp-1,cp-9").unwrap_err();
+        assert!(error.contains("id cp-8; no member has the name or node id cp-9\n"), "{error}");
+        assert!(error.contains("members: cp-1, worker-1, worker-2"), "{error}");
+        for (wrong, words) in [
+            ("role=boss", "role: \"boss\" is not one of control-plane, worker"),
+            ("UPPER", "is not a node name"),
+            ("", "such as cp-1, all or role=worker"),
+        ] {
+            let error = selected(wrong).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! `debug bundle`: a part that is missing is named, and does not stop it.
+
+use std::process::Command;
+
+use crate::support::{Node, User, mode};
+
+fn tar(user: &User, arguments: &[&str]) -> String {
+    let output = Command::new("tar").args(arguments).current_dir(user.path("")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_bundle_has_what_answers_and_names_what_does_not() {
+    let user = User::new();
+    let cluster = user.init();
+    let node = Node::start(&cluster);
+    let bundle = ["debug", "bundle", "case.tar.gz", "-o", "json"];
+    let written = user.run_at(&[node.address], &bundle).json();
+    assert_eq!(written["nodes"], serde_json::json!(["cp-1", "worker-1", "cp-2"]));
+    assert_eq!(mode(&user.path("case.tar.gz")), 0o600);
+
+    let files = tar(&user, &["-tzf", "case.tar.gz"]);
+    let directory = files.split('/').next().unwrap();
+    assert!(files.lines().all(|file| file.starts_with(directory)), "{files}");
+    assert!(!files.contains("etcd-members.json/") && files.contains("/members.json"), "{files}");
+    let read = |name: &str| tar(&user, &["-xzOf", "case.tar.gz", &format!("{directory}/{name}")]);
+    let summary = read("summary.txt");
+    assert!(
+        summary.contains("$ musterctl members\nNAME") && summary.contains("worker-1"),
+        "{summary}"
+    );
+    // The scripted nodes have no units.
+    let read_me = read("README.txt");
+    assert!(read_me.contains("nodes/cp-2/services.json: could not list the units"), "{read_me}");
+
+    let again = user.run_at(&[node.address], &bundle);
+    assert!(again.failure(1).contains("case.tar.gz already exists"), "{again:?}");
+    let wrong = user.run(&["debug", "bundle", "--recipient", "age1x"]);
+    assert!(wrong.failure(2).contains("is not a public key of age"), "{wrong:?}");
+    let encrypted = ["debug", "bundle", "--recipient"];
+    let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    let output = user.run_at(&[node.address], &[&encrypted[..], &[key]].concat());
+    assert!(output.err.contains(".tar.gz.age ("), "{output:?}");
+}

@@ -1,0 +1,126 @@
+//! `release` without a cluster, next to a stock minisign and tar.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::{CommandOutput, User, mode};
+
+/// The file that the tests build.
+const FILE: &str = "muster.release";
+
+/// Writes programs of some MiB. `musterd` is a script that states its version.
+fn programs(user: &User) {
+    std::fs::create_dir(user.path("dist")).unwrap();
+    let script = "printf 'musterd 0.2.0\\nfeature level 2\\n'";
+    std::fs::rename(user.fake_musterd(script), user.path("dist/musterd")).unwrap();
+    let etcd: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
+    std::fs::write(user.path("dist/etcd"), etcd).unwrap();
+    std::fs::write(user.path("dist/BUILD.txt"), "not a program").unwrap();
+}
+
+fn ok(output: &CommandOutput) -> String {
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out.trim().to_owned()
+}
+
+/// Runs another program in the user's directory; returns whether it succeeded, and its output.
+fn run(user: &User, program: &str, args: &[&str]) -> (bool, String) {
+    let output = Command::new(program).args(args).current_dir(user.path("")).output().unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8(text).unwrap())
+}
+
+fn build(user: &User) -> String {
+    programs(user);
+    ok(&user.run(&["release", "build", "dist", FILE]));
+    ok(&user.run(&["release", "keygen", "release.key"]))
+}
+
+#[test]
+fn a_release_is_built_signed_and_verified_without_a_cluster() {
+    let user = User::new();
+    let public = build(&user);
+    assert_eq!(mode(&user.path("release.key")), 0o600);
+    let verify = ["release", "verify", FILE, "--key", &public];
+    assert!(user.run(&verify).failure(1).contains("is not signed"));
+    let signed = user.run(&["release", "sign", FILE, "--key", "release.key", "-o", "json"]).json();
+    assert_eq!((&signed["version"], &signed["featureLevel"]), (&"0.2.0".into(), &2.into()));
+    assert_eq!(signed["upgradeFrom"], "0.1.0");
+    assert_eq!(signed["components"].as_array().unwrap().len(), 2);
+    assert_eq!(user.run(&[&verify[..], &["-o", "json"]].concat()).json(), signed);
+
+    let other = ok(&user.run(&["release", "keygen", "other.key"]));
+    let error = user.run(&["release", "verify", FILE, "--key", &other]);
+    assert!(error.failure(1).contains("has 0 valid signatures of trusted keys and needs 1"));
+    let both = [&verify[..], &["--key", &other, "--threshold", "2"]].concat();
+    assert!(user.run(&both).failure(1).contains("has 1 valid"));
+    ok(&user.run(&["release", "sign", FILE, "--key", "other.key"]));
+    ok(&user.run(&both));
+
+    let path = user.path(FILE);
+    let mut bytes = std::fs::read(&path).unwrap();
+    let last = bytes.len() - 2000;
+    bytes[last] ^= 1;
+    std::fs::write(&path, &bytes).unwrap();
+    assert!(user.run(&verify).failure(1).contains("etcd is damaged"));
+    std::fs::write(&path, &bytes[..last]).unwrap();
+    assert!(user.run(&verify).failure(1).contains("truncated"));
+}
+
+#[test]
+fn a_stock_minisign_verifies_a_release() {
+    let user = User::new();
+    let public = build(&user);
+    ok(&user.run(&["release", "sign", FILE, "--key", "release.key"]));
+    let (unpacked, text) = run(&user, "tar", &["-xvf", FILE]);
+    assert!(unpacked && text.contains("musterd\netcd"), "{text}");
+    let signature = text.lines().find(|name| name.ends_with(".minisig")).unwrap();
+    let verify = ["-V", "-m", "manifest.json", "-x", signature, "-P", &public];
+    let (verified, text) = run(&user, "minisign", &verify);
+    assert!(verified && text.contains("Muster 0.2.0 for "), "{text}");
+    std::fs::write(user.path("manifest.json"), "{}").unwrap();
+    assert!(!run(&user, "minisign", &verify).0);
+}
+
+#[test]
+fn keys_and_signatures_of_a_stock_minisign_sign_a_release() {
+    let user = User::new();
+    build(&user);
+    let key = ["-G", "-W", "-p", "stock.pub", "-s", "stock.key"];
+    let (created, text) = run(&user, "minisign", &key);
+    assert!(created, "{text}");
+    let public = std::fs::read_to_string(user.path("stock.pub")).unwrap();
+    let verify = ["release", "verify", FILE, "--key", public.lines().nth(1).unwrap()];
+    let unsigned = std::fs::read(user.path(FILE)).unwrap();
+    ok(&user.run(&["release", "sign", FILE, "--key", "stock.key"]));
+    ok(&user.run(&verify));
+
+    std::fs::write(user.path(FILE), unsigned).unwrap();
+    assert!(run(&user, "tar", &["-xf", FILE, "manifest.json"]).0);
+    // Our keys work there too.
+    for key in ["release.key", "stock.key"] {
+        let (signed, text) = run(&user, "minisign", &["-S", "-m", "manifest.json", "-s", key]);
+        assert!(signed, "{key}: {text}");
+        ok(&user.run(&["release", "sign", FILE, "--signature", "manifest.json.minisig"]));
+    }
+    ok(&user.run(&verify));
+}
+
+#[test]
+fn a_directory_that_is_no_release_is_refused_with_the_next_step() {
+    let user = User::new();
+    std::fs::create_dir(user.path("dist")).unwrap();
+    let build = ["release", "build", "dist", FILE];
+    assert!(user.run(&build).failure(1).contains("dist has no musterd\ntry: "));
+    std::fs::rename(user.fake_musterd("exit 1"), user.path("dist/musterd")).unwrap();
+    assert!(user.run(&build).failure(1).contains("--release-version and --feature-level"));
+    let stated = ["--release-version", "1.0.0", "--feature-level", "2"];
+    let stated = [&build[..], &stated].concat();
+    assert!(user.run(&stated).failure(2).contains("needs --upgrade-from"));
+    assert!(!Path::new(&user.path(FILE)).exists());
+    ok(&user.run(&[&stated[..], &["--upgrade-from", "0.9.0"]].concat()));
+    assert!(user.run(&stated).failure(1).contains("already exists"));
+    std::fs::write(user.path("wrong.key"), "x\ny\n").unwrap();
+    let sign = user.run(&["release", "sign", FILE, "--key", "wrong.key"]);
+    assert!(sign.failure(1).contains("is no private key of minisign"));
+}
