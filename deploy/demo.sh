@@ -6,12 +6,19 @@
 #   deploy/demo.sh --check    builds, creates the cluster, checks it, destroys it
 #   deploy/demo.sh --destroy  destroys the cluster of an earlier run
 #
+# --upgrade, before --check or alone, also upgrades the cluster, first with a release that does not start.
+# --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
+#
 # MUSTER_BIN=DIR takes musterd and musterctl from DIR instead of building them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 name=demo
-check=
+check='' upgrade='' kubernetes=''
+case "${1:-}" in
+  --upgrade) upgrade=1 && shift ;;
+  --kubernetes) kubernetes=1 && shift ;;
+esac
 # Directory of the key for etcdctl, next to the cluster's directory.
 state=${XDG_STATE_HOME:-}
 [[ $state == /* ]] || state=${HOME:-}/.local/state
@@ -23,7 +30,7 @@ case "${1:-}" in
     rm -rf "$credentials"
     exec "${MUSTER_BIN:-target/debug}/musterctl" cluster destroy "$name"
     ;;
-  *) sed -n '2,10s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,12s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
@@ -36,10 +43,17 @@ else
     { echo "demo.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
   deploy/prerequisites.sh etcd-server etcd-client gcc libc6-dev
   say 'building (takes minutes the first time)'
-  cargo build --locked --quiet -p musterd -p musterctl
+  cargo build --locked --quiet -p musterd -p musterctl -p muster-boot
   bin=$PWD/target/debug
 fi
 muster=$bin/musterctl
+
+if [[ $kubernetes ]]; then
+  deploy/kubernetes/prepare.sh
+  as_root=()
+  ((EUID == 0)) || as_root=(sudo)
+  exec "${as_root[@]}" unshare --net --mount deploy/kubernetes/demo.sh "$bin" "$@"
+fi
 
 if [[ $check ]]; then
   home=$(mktemp -d)
@@ -77,6 +91,37 @@ set -a
 set +a
 etcdctl endpoint health --cluster
 etcdctl member list -w table
+
+# Makes a release of this program, signed with the demo's key, and gives it to the cluster.
+release() {
+  mkdir "$releases/$1"
+  cp "$2" "$releases/$1/musterd"
+  "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" --feature-level 2 \
+    --upgrade-from 0.1.0
+  "$muster" release sign "$releases/$1.release" --key "$releases/key"
+  "$muster" release import "$releases/$1.release"
+}
+
+if [[ $upgrade ]]; then
+  releases=$(mktemp -d)
+  say 'a key for releases, which the cluster trusts from now on (musterctl release keygen, config apply)'
+  key=$("$muster" release keygen "$releases/key")
+  echo "cluster: {releases: {keys: [$key]}}" >"$releases/config.yaml"
+  "$muster" config apply --file "$releases/config.yaml"
+
+  say 'a release that does not start: the first node returns to its old one, the others are not touched'
+  release 0.2.0 /bin/false
+  if "$muster" upgrade --release 0.2.0 --settle 2s --watch; then
+    echo 'demo.sh: a broken release was accepted' >&2
+    exit 1
+  fi
+  "$muster" rollout abort
+
+  say 'a good release reaches every node, one after the other'
+  release 0.3.0 "$bin/musterd"
+  "$muster" upgrade --release 0.3.0 --settle 2s --watch
+  rm -rf "$releases"
+fi
 
 if [[ $check ]]; then
   say 'checking'

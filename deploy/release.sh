@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The files of a release, below dist/: builds musterd and musterctl twice, in two clones at different
-# paths, compares the results, and adds an SBOM for each binary and the checksums. Signs nothing.
+# The files of a release, below dist/: builds musterd, musterctl and muster-init twice, in two clones at
+# different paths, compares the results, and adds an SBOM for each binary and the checksums. Signs nothing.
 #
 #   deploy/release.sh VERSION [REF]    REF: what to build, a tag or commit (default: the tag vVERSION)
 #
@@ -37,12 +37,12 @@ build() {
   (cd "$1" && CARGO_TARGET_DIR=$1/target \
     CARGO_ENCODED_RUSTFLAGS="--remap-path-prefix=$1=/muster"$'\x1f'"--remap-path-prefix=$cargo_home=/cargo" \
     CFLAGS="-ffile-prefix-map=$1=/muster -ffile-prefix-map=$cargo_home=/cargo" \
-    cargo auditable build --locked --release --quiet -p musterd -p musterctl)
+    cargo auditable build --locked --release --quiet -p musterd -p musterctl -p muster-boot)
 }
 
 step "build, first of two" build "$work/a"
 step "build, second of two" build "$work/another/clone"
-for binary in musterd musterctl; do
+for binary in musterd musterctl muster-init; do
   cmp "$work/a/target/release/$binary" "$work/another/clone/target/release/$binary" ||
     { echo "release.sh: two builds of $binary differ" >&2; exit 1; }
   ! strings "$work/a/target/release/$binary" | grep -F -m 3 -e "$work" -e "$cargo_home" ||
@@ -50,15 +50,16 @@ for binary in musterd musterctl; do
 done
 
 cd "$work/a"
-for crate in daemon:musterd ctl:musterctl; do
+for crate in daemon:musterd ctl:musterctl init/boot:muster-init; do
   cargo cyclonedx --quiet --format json --spec-version 1.5 --manifest-path "${crate%:*}/Cargo.toml" \
     --override-filename "${crate#*:}.cdx"
 done
 # As in the binaries: the same document on every machine.
-sed -i "s|$work/a|/muster|g" daemon/musterd.cdx.json ctl/musterctl.cdx.json
+sed -i "s|$work/a|/muster|g" daemon/musterd.cdx.json ctl/musterctl.cdx.json init/boot/muster-init.cdx.json
 mkdir "$dist"
-cp target/release/musterd target/release/musterctl daemon/musterd.cdx.json ctl/musterctl.cdx.json \
-  deploy/musterd.service deploy/muster.sysctl.conf LICENSE "$dist"
+cp target/release/{musterd,musterctl,muster-init} daemon/musterd.cdx.json ctl/musterctl.cdx.json \
+  init/boot/muster-init.cdx.json deploy/musterd.service deploy/muster.sysctl.conf \
+  deploy/kubernetes/{musterd.conf,download.sh} LICENSE "$dist"
 {
   printf 'Muster %s, commit %s\n' "$version" "$commit"
   rustc -vV

@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Prepares Kubernetes for the demo and the tests: Debian's packages, the programs in target/kubernetes, and an
+# image of BusyBox next to them. MUSTER_KUBERNETES=DIR takes the programs, kubectl included, from DIR.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+version=1.34.3 to=target/kubernetes
+packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-static curl ca-certificates)
+# Debian's would replace the one of Docker's own packages.
+command -v containerd >/dev/null || packages+=(containerd)
+deploy/prerequisites.sh "${packages[@]}"
+source=${MUSTER_KUBERNETES:-$version}
+[[ $(cat $to/source 2>/dev/null) != "$source" ]] || exit 0
+rm -rf $to
+install -d -m 0755 $to $to/images
+if [[ ${MUSTER_KUBERNETES:-} ]]; then
+  find -L "$MUSTER_KUBERNETES" -maxdepth 1 -type f -executable -exec install -m 0755 -t $to {} +
+else
+  deploy/kubernetes/download.sh $version $to
+fi
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+install -D /bin/busybox "$work/root/bin/busybox"
+for name in $(busybox --list | grep -vx busybox); do ln -s busybox "$work/root/bin/$name"; done
+tar -C "$work/root" -cf "$work/layer.tar" bin
+read -r digest _ < <(sha256sum "$work/layer.tar")
+printf '{"architecture": "%s", "os": "linux", "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
+  "$(uname -m)" "$digest" >"$work/config.json"
+echo '[{"Config": "config.json", "RepoTags": ["muster.internal/busybox:1"], "Layers": ["layer.tar"]}]' \
+  >"$work/manifest.json"
+tar -C "$work" -cf $to/images/busybox.tar layer.tar config.json manifest.json
+echo "$source" >$to/source
