@@ -13,6 +13,7 @@ cd "$(dirname "$0")/.."
 command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
 # Standard output has the measurements only.
 deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps >&2
+deploy/kubernetes/prepare.sh >&2
 cargo build --locked --release --quiet -p musterd -p musterctl -p muster-bench \
   --bin musterd --bin musterctl --bin bench --bin gossip-scale >&2
 # Every host has open files and sockets, and the benchmarks read all logs.

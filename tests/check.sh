@@ -12,9 +12,12 @@ cd "$(dirname "$0")/.."
 need_cargo
 # Root is asked for only if a package is missing.
 step 'prerequisites' deploy/prerequisites.sh \
-  etcd-server etcd-client openssl gcc libc6-dev procps strace util-linux
+  age etcd-server etcd-client minisign openssl gcc libc6-dev procps strace util-linux
 step 'tools' tools
-static_checks
+format_check
+step 'clippy' cargo clippy --locked --workspace --all-targets -- -D warnings
+step 'rustdoc' cargo doc --locked --workspace --no-deps --document-private-items --quiet
+advisories
 # The whole workspace at once, as everything else builds it: a part of it would choose other features of
 # the dependencies and build them again.
 step 'build' cargo build --locked --workspace --all-targets

@@ -37,14 +37,20 @@ cargo_tool() {
 
 tools() {
   cargo_tool cargo-nextest "$nextest_version" "$nextest_minimum"
-  cargo_tool cargo-deny "$deny_version" "$deny_minimum"
 }
 
-# What needs no test binary.
-static_checks() {
-  step 'format' cargo fmt --all --check
-  step 'clippy' cargo clippy --locked --workspace --all-targets -- -D warnings
-  step 'rustdoc' cargo doc --locked --workspace --no-deps --document-private-items --quiet
-  step 'dependencies' cargo deny --locked --workspace check bans licenses sources
-  step 'advisories' tests/advisories.sh --if-reachable
+format_check() { step 'format' cargo fmt --all --check; }
+
+advisories() { step 'advisories' tests/advisories.sh --if-reachable; }
+
+# Runs a command with its temporary files in memory. Otherwise all nodes of all tests share one disk, whose stalls
+# cause elections and errors that no test asked for. Tests of disks make their own file systems.
+in_memory() {
+  local directory status=0
+  directory=$(mktemp -d /tmp/m.XXXX)
+  # shellcheck disable=SC2016 # the inner shell expands it
+  MUSTER_LAB_LOGS=${MUSTER_LAB_LOGS:-/tmp} TMPDIR=$directory \
+    unshare --mount sh -c 'mount -t tmpfs tmpfs "$TMPDIR" && exec "$@"' sh "$@" || status=$?
+  rmdir "$directory"
+  return "$status"
 }

@@ -24,8 +24,8 @@ export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-co
 
 # Crate and kind of test binary of all targets.
 parts=("muster-config --lib" "muster-pki --lib" "muster-transport --lib" "muster-sources --lib"
-  "muster-formation --lib" "muster-gossip --lib" "muster-init --lib" "muster-state --lib"
-  "muster-storage --lib" "musterd --lib" "musterctl --bins")
+  "muster-formation --lib" "muster-gossip --lib" "muster-boot --lib" "muster-init --lib" "muster-kubernetes --lib"
+  "muster-machine --lib" "muster-release --lib" "muster-state --lib" "muster-storage --lib" "musterd --lib" "musterctl --bins")
 cargo_test="cargo test --locked --target $host --target-dir target/fuzz"
 # shellcheck disable=SC2086 # each part is two words and more
 run() { $cargo_test --quiet -p $1 -- "${@:2}"; }

@@ -10,10 +10,10 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
 
-rounds=5 model=600 matrix=1 births='every fail point, every founder, every way' cuts=5000 seeds=1..300 cases=20000 fuzz=120
+rounds=5 members=10000 model=600 matrix=1 births='every fail point, every founder, every way' cuts=5000 seeds=1..300 rollouts=1..1000 cases=20000 fuzz=120
 case ${1-} in
   '') ;;
-  --short) rounds=0 model=20 matrix=0 births='as in every run of the tests' cuts=300 seeds=11..14 cases=2000 fuzz=2 ;;
+  --short) rounds=0 members=2000 model=20 matrix=0 births='as in every run of the tests' cuts=300 seeds=11..14 rollouts=1..14 cases=2000 fuzz=2 ;;
   *[!0-9]*) echo "soak.sh: $1 is not a number of rounds" >&2; exit 64 ;;
   *) rounds=$1 ;;
 esac
@@ -29,12 +29,17 @@ step() {
 need_root
 need_cargo
 deploy/prerequisites.sh \
-  etcd-server etcd-client openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-  e2fsprogs mount curl faketime nmap ngtcp2-client g++
+  age etcd-server etcd-client openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
+  e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git g++
+tests/newer-etcd.sh
+deploy/kubernetes/prepare.sh
 tools
 cargo build --locked --workspace --all-targets --quiet
+tests/other-versions.sh
 
 # Always the whole workspace, as it was built; see run.sh.
+step 'Kubernetes until its first certificates have expired' \
+  in_memory env MUSTER_CERTIFICATES_EXPIRE=1 cargo test --locked --workspace --test kubernetes one_node
 step "birth, one more of every fault, each search at most $model s" \
   env MUSTER_MODEL_DEPTH=1 MUSTER_MODEL_SECONDS=$model timeout 3h \
   cargo test --locked --workspace --lib birth::model -- --nocapture
@@ -49,16 +54,24 @@ step "power cuts: names in any order, $cuts" \
   cargo test --locked --workspace --test disk no_cut_loses -- --nocapture
 step "seeded fault schedules: $seeds" env MUSTER_SEEDS=$seeds timeout 8h \
   cargo test --locked --workspace --test group schedules:: -- --nocapture
+step "rollouts with a fault in each: $rollouts" env MUSTER_ROLLOUTS=$rollouts timeout 10h \
+  cargo test --locked --workspace --test group rollout_faults:: -- --nocapture
+step 'upgrades in every order of the nodes' env MUSTER_UPGRADES=all timeout 1h \
+  cargo test --locked --workspace --test group versions:: -- --nocapture
 step "histories of the cluster state: $cases of each kind" \
   env MUSTER_CASES=$cases timeout 1h cargo test --locked --workspace --lib state::
+step 'defects of the past' tests/defects.sh
 step "fuzz targets, $fuzz s each" tests/fuzz.sh $fuzz
+# Optimised: it takes time with the cube of the members.
+step "gossip of $members members" env MUSTER_GOSSIP_MEMBERS=$members timeout 2h \
+  cargo test --locked --release -p muster-gossip --lib sessions_of_a_member
 for ((round = 1; round <= rounds; round++)); do
-  step "everything, round $round of $rounds" cargo nextest run --locked --workspace --profile ci
+  step "everything, round $round of $rounds" in_memory cargo nextest run --locked --workspace --profile ci
 done
 step 'advisories' tests/advisories.sh --if-reachable
 cat <<TEXT
 
 soak: births one fault deeper, each search for $model s at most; births by fail points: $births; $cuts power cuts a kind, fault
-schedules $seeds, $cases histories a kind, every fuzz target for $fuzz s, $rounds rounds of all tests; failed: ${#failed[@]}
+schedules $seeds, rollouts $rollouts, $cases histories a kind, gossip of $members members, every fuzz target for $fuzz s, $rounds rounds of all tests; failed: ${#failed[@]}
 TEXT
 ((${#failed[@]} == 0)) || { printf 'soak: FAILED: %s\n' "${failed[@]}" >&2; exit 1; }

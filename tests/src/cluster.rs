@@ -13,10 +13,12 @@ use crate::cluster_id_on_disk;
 use crate::ctl::{CommandOutput, binary, output_of};
 use crate::dns::Dns;
 use crate::lab::{Host, Lab, Process};
+use crate::machines::{Machines, PROGRAMS};
+use crate::version::Version;
 use crate::wait::until;
 
-/// Timeout for a cluster on a busy two-core machine to become healthy.
-pub const HEALTHY: Duration = Duration::from_mins(1);
+/// Timeout for a cluster on a busy and slow two-core machine to become healthy.
+pub const HEALTHY: Duration = Duration::from_mins(4);
 
 /// Discovery source of all nodes. Exactly one is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,12 +37,41 @@ pub struct Plan {
     pub workers: u8,
     pub expect: u8,
     pub discovery: Discovery,
+    /// Nodes that run [`newer_etcd`] instead of the installed etcd.
+    pub newer_etcd: &'static [&'static str],
+    /// Every node runs Kubernetes.
+    pub has_kubernetes: bool,
+}
+
+/// Returns the path of etcd 3.5.
+pub fn newer_etcd() -> Result<PathBuf> {
+    let target = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
+    let etcd = target.join("etcd-3.5/usr/bin/etcd");
+    ensure!(etcd.exists(), "{} is missing: run tests/newer-etcd.sh", etcd.display());
+    Ok(etcd)
 }
 
 impl Plan {
     /// `control_planes` machines that are all founders, found by static addresses.
     pub fn of(control_planes: u8) -> Self {
-        Self { control_planes, workers: 0, expect: control_planes, discovery: Discovery::Static }
+        Self {
+            control_planes,
+            workers: 0,
+            expect: control_planes,
+            discovery: Discovery::Static,
+            newer_etcd: &[],
+            has_kubernetes: false,
+        }
+    }
+
+    #[must_use]
+    pub fn newer_etcd(self, nodes: &'static [&'static str]) -> Self {
+        Self { newer_etcd: nodes, ..self }
+    }
+
+    #[must_use]
+    pub fn kubernetes(self) -> Self {
+        Self { has_kubernetes: true, ..self }
     }
 
     #[must_use]
@@ -63,7 +94,17 @@ impl Plan {
 #[derive(Debug)]
 pub struct Node {
     pub host: Host,
+    /// Version of `musterd` that the next start runs.
+    pub version: Version,
+    /// `muster-init` starts `musterd`, so that the node can switch releases.
+    pub is_under_init: bool,
     pub process: Option<Process>,
+}
+
+impl Node {
+    fn new(host: Host) -> Self {
+        Self { host, version: Version::default(), is_under_init: false, process: None }
+    }
 }
 
 /// Machines with one configuration file, and an operator's machine.
@@ -76,6 +117,8 @@ pub struct Cluster {
     discovery: Discovery,
     name: &'static str,
     dns: Option<Dns>,
+    /// After `nodes`: it is dropped when their processes have ended.
+    machines: Option<Machines>,
 }
 
 impl Cluster {
@@ -86,11 +129,11 @@ impl Cluster {
         let mut nodes = BTreeMap::new();
         for number in 1..=plan.control_planes {
             let name = format!("cp-{number}");
-            nodes.insert(name.clone(), Node { host: lab.host(&name)?, process: None });
+            nodes.insert(name.clone(), Node::new(lab.host(&name)?));
         }
         for number in 1..=plan.workers {
             let name = format!("worker-{number}");
-            nodes.insert(name.clone(), Node { host: lab.host(&name)?, process: None });
+            nodes.insert(name.clone(), Node::new(lab.host(&name)?));
         }
         let addresses: BTreeMap<String, Ipv4Addr> =
             nodes.iter().map(|(name, node)| (name.clone(), node.host.address())).collect();
@@ -99,23 +142,38 @@ impl Cluster {
             Discovery::Mdns | Discovery::Static | Discovery::Off => None,
         };
         let config = operator.dir().join("node.yaml");
-        let cluster = Self { nodes, operator, config, discovery: plan.discovery, name: "lab", dns };
-        cluster.init(plan.expect)?;
+        let cluster = Self {
+            nodes,
+            operator,
+            config,
+            discovery: plan.discovery,
+            name: "lab",
+            dns,
+            machines: plan.has_kubernetes.then(Machines::new).transpose()?,
+        };
+        cluster.init(plan)?;
         Ok(cluster)
     }
 
-    fn init(&self, expect: u8) -> Result<()> {
+    fn init(&self, plan: &Plan) -> Result<()> {
         let out = self.operator.dir().join("init");
-        let expect = expect.to_string();
+        let expect = plan.expect.to_string();
         let out_text = out.display().to_string();
-        self.ctl_bare(&["init", self.name, "--control-planes", &expect, "--out", &out_text])?
-            .success()?;
+        let mut init = vec!["init", self.name, "--control-planes", &expect, "--out", &out_text];
+        if plan.has_kubernetes {
+            init.extend(["--kubernetes", PROGRAMS]);
+        }
+        self.ctl_bare(&init)?.success()?;
         let text = std::fs::read_to_string(out.join("node.yaml"))?;
         let mut document: Value = serde_saphyr::from_str(&text).context("node.yaml of init")?;
         document["machine"]["discovery"] = self.discovery_section();
-        document["patches"] = json!([
-            {"match": {"name": "worker-*"}, "patch": {"machine": {"type": "worker"}}}
-        ]);
+        let mut patches =
+            vec![json!({"match": {"name": "worker-*"}, "patch": {"machine": {"type": "worker"}}})];
+        for name in plan.newer_etcd {
+            let machine = json!({"etcd": {"binary": newer_etcd()?}});
+            patches.push(json!({"match": {"name": name}, "patch": {"machine": machine}}));
+        }
+        document["patches"] = patches.into();
         self.write_config(&self.config, &document)
     }
 
@@ -195,19 +253,37 @@ impl Cluster {
         config: &std::path::Path,
         more: &[&str],
     ) -> Result<()> {
-        let node = self.node_mut(name);
+        let node = self.node(name);
+        let on_machine = |program| match &self.machines {
+            Some(machines) => machines.command(&node.host, program),
+            None => node.host.command(program),
+        };
         ensure!(node.process.is_none(), "{name} is already running");
-        let mut command = node.host.command(binary("musterd")?);
-        command.arg("--config").arg(config);
-        command.arg("--state-dir").arg(node.host.dir().join("state"));
+        let (musterd, state_dir) = (node.version.musterd()?, node.host.dir().join("state"));
+        let mut command = if node.is_under_init {
+            let mut init = on_machine(binary("muster-init")?);
+            init.arg("--state-dir").arg(&state_dir).arg("--").arg(musterd);
+            init
+        } else {
+            on_machine(musterd)
+        };
+        command.arg("--config").arg(config).arg("--state-dir").arg(state_dir);
         command.args(more);
-        node.process = Some(node.host.spawn(command, "musterd")?);
+        self.node_mut(name).process = Some(node.host.spawn(command, "musterd")?);
         Ok(())
     }
 
     /// Starts `musterd` on every host.
     pub fn start_all(&mut self) -> Result<()> {
         self.names().iter().try_for_each(|name| self.start(name))
+    }
+
+    /// Stops `musterd` on one host, as systemd does.
+    pub fn stop(&mut self, name: &str) -> Result<()> {
+        let process = self.node_mut(name).process.take();
+        let status = process.context("the node is not running")?.stop(HEALTHY)?;
+        ensure!(status.success(), "{name} stopped with {status}");
+        Ok(())
     }
 
     /// Kills everything on one machine at once, like a power cut.
@@ -259,6 +335,15 @@ impl Cluster {
             Ok(output) => Err(format!("{}{}", output.out, output.err)),
             Err(error) => Err(format!("{error:#}")),
         })
+    }
+
+    /// Waits until every node of the plan is a member, and the cluster is healthy. It is healthy before a
+    /// worker has joined, too.
+    pub fn until_complete(&self) -> Result<()> {
+        let has_all =
+            |members: &Value| members["members"].as_array().map(Vec::len) == Some(self.nodes.len());
+        self.until_members("every node", has_all)?;
+        self.until_healthy()
     }
 
     /// Waits until `members -o json` satisfies `fits`.

@@ -1,4 +1,4 @@
-//! The commands of docs/guide/operations.md, executed by tests exactly as written.
+//! The commands of docs/guide/operations.md and README.md, executed by tests exactly as written.
 
 use anyhow::{Result, ensure};
 
@@ -6,6 +6,20 @@ use crate::Cluster;
 use crate::ctl::{CommandOutput, output_of};
 
 const OPERATIONS_GUIDE: &str = include_str!("../../docs/guide/operations.md");
+const README: &str = include_str!("../../README.md");
+
+/// Returns the commands of `musterctl` in the README's table "Without SSH", without the program's name.
+pub fn commands_without_ssh() -> Result<Vec<String>> {
+    let section = README.split_once("\n### Without SSH\n").map_or("", |(_, rest)| rest);
+    let section = section.split("\n## ").next().unwrap_or_default();
+    let command = |line: &str| {
+        let cell = line.strip_prefix("| `")?.rsplit_once("| `musterctl ")?.1;
+        Some(cell.trim_end_matches("` |").to_owned())
+    };
+    let commands: Vec<_> = section.lines().filter_map(command).collect();
+    ensure!(commands.len() > 15, "the README's table was not understood: {commands:?}");
+    Ok(commands)
+}
 
 /// Returns the commands under a heading of "What to do when", one per line, without their comments.
 pub fn commands_under(heading: &str) -> Result<Vec<String>> {

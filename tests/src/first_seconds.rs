@@ -135,6 +135,7 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
             path: "/nowhere/etcd".into(),
             version: Version { major: 3, minor: 5, patch: 0 },
         },
+        agreed_version: None,
         generation: EtcdGeneration(u32::try_from(epoch)?),
         initial: InitialCluster {
             state: InitialClusterState::New,

@@ -135,23 +135,36 @@ impl LoopbackMachine {
     /// Runs `command`, which must soon exit with code 78 and leave every file unchanged. Returns
     /// its standard error.
     pub fn assert_refused(&self, command: &mut Command) -> Result<String> {
+        self.assert_exits(command, 78)
+    }
+
+    fn assert_exits(&self, command: &mut Command, code: i32) -> Result<String> {
         let before = FileTree::of(self.files.path())?;
-        let err = within(command, REFUSAL_TIMEOUT)?.failure(78)?;
+        let err = within(command, REFUSAL_TIMEOUT)?.failure(code)?;
         FileTree::of(self.files.path())?.assert_unchanged(&before)?;
         Ok(err)
     }
 
     /// Like [`Self::assert_refused`]; the error must be one line that contains all of `words`.
     pub fn assert_refused_with(&self, command: &mut Command, words: &[&str]) -> Result<()> {
-        let err = self.assert_refused(command)?;
-        let sentence = err.strip_prefix("musterd: ").and_then(|rest| rest.strip_suffix('\n'));
-        let sentence = sentence.with_context(|| format!("not one error line: {err:?}"))?;
-        ensure!(!sentence.contains('\n'), "more than one line: {sentence}");
-        for word in words {
-            ensure!(sentence.contains(word), "{word:?} is missing: {sentence}");
-        }
-        Ok(())
+        has_sentence(&self.assert_refused(command)?, words)
     }
+
+    /// Like [`Self::assert_refused_with`], with code 75: systemd tries again.
+    pub fn assert_not_yet(&self, command: &mut Command, words: &[&str]) -> Result<()> {
+        has_sentence(&self.assert_exits(command, 75)?, words)
+    }
+}
+
+/// Fails unless standard error is one line of `musterd` with all of `words`.
+fn has_sentence(err: &str, words: &[&str]) -> Result<()> {
+    let sentence = err.strip_prefix("musterd: ").and_then(|rest| rest.strip_suffix('\n'));
+    let sentence = sentence.with_context(|| format!("not one error line: {err:?}"))?;
+    ensure!(!sentence.contains('\n'), "more than one line: {sentence}");
+    for word in words {
+        ensure!(sentence.contains(word), "{word:?} is missing: {sentence}");
+    }
+    Ok(())
 }
 
 /// Running node. Drop stops it.

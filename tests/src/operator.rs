@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result};
 use hyper_util::rt::TokioIo;
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::Identity;
 use muster_pki::leaf::CONTROL_PLANE_NAME;
+use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::operator_client_config;
 use muster_services::operator::operator_client::OperatorClient;
 use muster_types::DEFAULT_PORT;
@@ -34,7 +34,7 @@ const API: &str = "http://control-plane.muster.internal";
 /// The operator's key, and the authorities that `musterctl` has pinned.
 #[derive(Debug, Clone)]
 pub struct OperatorCredentials {
-    identity: Arc<Identity>,
+    identity: Arc<OperatorIdentity>,
     pinned: TrustBundle,
 }
 
@@ -48,21 +48,32 @@ impl OperatorCredentials {
             std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
         };
         Ok(Self {
-            identity: Arc::new(Identity::from_pem(&read("operator.key")?)?),
+            identity: Arc::new(OperatorIdentity::from_pem(&read("operator.key")?)?),
             pinned: TrustBundle::from_pem(&read("authorities.pem")?)?,
         })
+    }
+
+    /// Returns the credentials of another operator of the same cluster.
+    #[must_use]
+    pub fn with_key(&self, identity: OperatorIdentity) -> Self {
+        Self { identity: Arc::new(identity), pinned: self.pinned.clone() }
     }
 
     /// Connects to one node: TCP, TLS with both sides' keys, HTTP/2. Once the connection has ended,
     /// every call fails.
     pub async fn connect(&self, node: Ipv4Addr) -> Result<Client> {
+        Ok(Client::new(self.channel(node).await?))
+    }
+
+    /// Like [`Self::connect`], for calls without a generated client.
+    pub async fn channel(&self, node: Ipv4Addr) -> Result<Channel> {
         let stream = open(self.config(), SocketAddr::new(node.into(), DEFAULT_PORT)).await?;
         let stream = Mutex::new(Some(stream));
         let connector = service_fn(move |_| {
             let taken = stream.lock().ok().and_then(|mut stream| stream.take());
             async move { taken.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
         });
-        Ok(Client::new(Endpoint::from_static(API).connect_with_connector(connector).await?))
+        Ok(Endpoint::from_static(API).connect_with_connector(connector).await?)
     }
 
     /// Returns a client that connects to `address` on first use, and again as needed. A connection

@@ -5,8 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// Interval between two checks of a condition.
+/// Pause between two checks of a condition.
 const POLL: Duration = Duration::from_millis(50);
+
+/// Longest pause after a check that took long.
+const MAX_PAUSE: Duration = Duration::from_millis(600);
+
+/// Returns the pause after a check that took `spent`. A check by `musterctl` takes processor time from the
+/// cluster that it waits for.
+fn pause_after(spent: Duration) -> Duration {
+    (spent * 2).clamp(POLL, MAX_PAUSE)
+}
 
 /// Polls `probe` until it returns a value. On timeout the error holds the name of the condition and
 /// the last observation.
@@ -17,12 +26,13 @@ pub fn until<T, S: Debug>(
 ) -> Result<T> {
     let start = Instant::now();
     loop {
+        let checked = Instant::now();
         match probe() {
             Ok(value) => return Ok(value),
             Err(seen) if start.elapsed() > limit => {
                 bail!("waited {limit:?} for {what}; last seen: {seen:?}")
             }
-            Err(_) => std::thread::sleep(POLL),
+            Err(_) => std::thread::sleep(pause_after(checked.elapsed())),
         }
     }
 }

@@ -18,6 +18,7 @@ mod failover;
 mod growth;
 mod idle;
 mod joins;
+mod kubernetes;
 mod members;
 mod scale;
 mod state;
@@ -63,6 +64,7 @@ pub const SECTIONS: &[Section] = &[
         run: members::run,
     },
     Section { name: "growth", about: "cost by the number of nodes", run: growth::run },
+    Section { name: "kubernetes", about: "from power-on to ready nodes", run: kubernetes::run },
     Section { name: "joins", about: "joins per second", run: joins::run },
     Section {
         name: "state",

@@ -10,7 +10,7 @@ use muster_pki::token::Token;
 use muster_state::command::{Admit, FoundCluster, Founder};
 use muster_state::{Command, Outcome, TimestampedCommand};
 use muster_storage::{self, SLED, StoreIdentity};
-use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
+use muster_types::{ClusterId, FeatureLevel, NodeId, NodeName, Role, UnixMillis};
 use musterd::raft::types::{RaftStorage, TypeConfig};
 use openraft::storage::{RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftSnapshotBuilder as _};
@@ -75,7 +75,7 @@ async fn fill_and_snapshot(times: u32) -> Result<StateMeasurements> {
         let start = Instant::now();
         let made = machine.get_snapshot_builder().await.build_snapshot().await?;
         snapshot.push_millis(start.elapsed());
-        bytes = made.snapshot.0.len();
+        bytes = made.snapshot.state.len();
     }
     drop((log, machine, state));
     let mut opened = Samples::default();
@@ -120,6 +120,7 @@ fn commands() -> Result<Vec<Command>> {
             role: Role::Worker,
             addresses: vec![address(number)],
             version: muster_types::VERSION.to_owned(),
+            feature_level: FeatureLevel::FIRST,
             token: id.clone(),
             verified_by: node_id(&keys[0]),
         }));

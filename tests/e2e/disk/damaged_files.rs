@@ -16,7 +16,7 @@ use muster_tests::{Cluster, Plan, scenario, until};
 use ring::digest::{SHA256, digest};
 
 /// Timeout on a loaded machine; normally it takes a second.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 type DamageFn = fn(&Path) -> Result<()>;
 
@@ -29,20 +29,20 @@ struct Damage {
     expected: &'static [&'static str],
 }
 
-fn flip_bit(path: &Path, at: impl Fn(usize) -> usize) -> Result<()> {
+pub(super) fn flip_bit(path: &Path, at: impl Fn(usize) -> usize) -> Result<()> {
     let mut bytes = fs::read(path).with_context(|| path.display().to_string())?;
     let at = at(bytes.len());
     bytes[at] ^= 0x01;
     Ok(fs::write(path, bytes)?)
 }
 
-fn truncate_half(path: &Path) -> Result<()> {
+pub(super) fn truncate_half(path: &Path) -> Result<()> {
     let file = fs::OpenOptions::new().write(true).open(path)?;
     Ok(file.set_len(file.metadata()?.len() / 2)?)
 }
 
 /// Returns the last position in the store's file that is not zero.
-fn newest_byte(path: &Path) -> Result<usize> {
+pub(super) fn newest_byte(path: &Path) -> Result<usize> {
     let bytes = fs::read(path)?;
     bytes.iter().rposition(|byte| *byte != 0).context("an empty store")
 }

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_mins(3);
 /// Size of a disk in MiB: enough for musterd and for the log that etcd preallocates.
 const DISK: u64 = 256;
 
-fn leader(cluster: &Cluster) -> Result<String> {
+pub(super) fn leader(cluster: &Cluster) -> Result<String> {
     until("a leader", HEALTHY, || {
         let members = cluster.members().map_err(|e| format!("{e:#}"))?;
         members["leader"].as_str().map(str::to_owned).ok_or_else(|| members.to_string())
@@ -73,7 +73,7 @@ fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
     nodes.into_iter().find(|n| n["name"] == node).with_context(|| format!("no {node}: {status}"))
 }
 
-fn three_nodes_with_disks(
+pub(super) fn three_nodes_with_disks(
     lab: &muster_tests::Lab,
 ) -> Result<(Cluster, Vec<muster_tests::lab::Disk>)> {
     let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
@@ -145,7 +145,7 @@ fn a_node_whose_disk_turns_read_only_stops_and_returns_after_a_check_of_the_disk
         cluster.start(&victim)?;
         let (code, _) = write_until_it_ends(&mut cluster, &victim, "still read-only")?;
         let output = log(&cluster, &victim)?;
-        ensure!(code == Some(78), "on a read-only disk it ended with {code:?}");
+        ensure!(code == Some(75), "on a read-only disk it ended with {code:?}");
         ensure!(output.contains("Read-only file system"), "the log does not name the disk");
         disk.check_and_mount()?;
         cluster.start(&victim)?;

@@ -1,6 +1,9 @@
-//! etcd as a part of the cluster: the operator's commands and tools, restore, a founder that moves.
+//! etcd as a part of the cluster: the operator's commands and tools, restore, members that move,
+//! versions of etcd.
 
 mod audited;
 mod moved_founder;
+mod moves;
 mod operators;
 mod restore;
+mod versions;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
@@ -54,7 +53,7 @@ fn operators_look_after_etcd_and_a_new_cluster_begins_with_its_snapshot() {
     scenario("etcd", |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         cluster.until_members("the worker", |m| list(m, "members").len() == 4)?;
         commands_tell_and_do(&cluster)?;
         stock_tools_work_until_the_credentials_expire(&cluster)?;
@@ -145,7 +144,7 @@ fn stock_tools_work_until_the_credentials_expire(cluster: &Cluster) -> Result<()
         output_of(command.args(["-c", script]).arg(&short))
     };
     ensure!(by_short()?.success()?.trim() == "yes", "credentials that have not expired");
-    until("etcd to refuse expired credentials", Duration::from_secs(30), || match by_short() {
+    until("etcd to refuse expired credentials", HEALTHY, || match by_short() {
         Ok(output) if output.code != Some(0) => Ok(()),
         seen => Err(format!("{seen:?}")),
     })?;
@@ -221,7 +220,7 @@ fn openssl_accepts_every_certificate(cluster: &Cluster) -> Result<()> {
     ensure!(nodes.len() == 4, "{pki}");
     for node in nodes {
         let leaves = list(node, "leaves");
-        let wanted = if text(node, "node").starts_with("worker") { 1 } else { 3 };
+        let wanted = if text(node, "node").starts_with("worker") { 1 } else { 4 };
         ensure!(node["unreachable"].is_null() && leaves.len() == wanted, "{node}");
         for leaf in leaves {
             let file = dir.join(format!("{}.pem", text(leaf, "fingerprint")));
@@ -231,7 +230,10 @@ fn openssl_accepts_every_certificate(cluster: &Cluster) -> Result<()> {
             );
             let (file, ca) = (file.display().to_string(), authority(text(leaf, "authority"))?);
             let ca = ca.display().to_string();
-            for purpose in ["sslserver", "sslclient"] {
+            let purposes = ["sslserver", "sslclient"];
+            // The operator API's is a server's only.
+            let count = if text(leaf, "name") == "operator-api" { 1 } else { 2 };
+            for purpose in &purposes[..count] {
                 let args = ["verify", "-x509_strict", "-CAfile", &ca, "-purpose", purpose, &file];
                 openssl(cluster, &args).with_context(|| leaf.to_string())?;
             }

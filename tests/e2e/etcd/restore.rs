@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
@@ -10,7 +9,7 @@ use muster_tests::ctl::output_of;
 use muster_tests::{Cluster, Lab, PausedEtcd, PausedStep, Plan, scenario, until};
 
 /// Takes two snapshots of a cluster, with the key `kept` in both.
-fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
+pub(super) fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
     let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
     cluster.start_all()?;
     cluster.until_healthy()?;
@@ -24,7 +23,7 @@ fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
 }
 
 /// Reads a key from one member's own data, without a quorum.
-fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
+pub(super) fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
     // This call also creates the credentials.
     cluster.etcdctl(&["get", "kept"])?.success()?;
     let at = format!("https://{}:2379", cluster.node(name).host.address());
@@ -35,7 +34,7 @@ fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(output_of(&mut command)?.success()?.trim_end().to_owned())
 }
 
-fn waiting_for(cluster: &Cluster, name: &str) -> Result<String, String> {
+pub(super) fn waiting_for(cluster: &Cluster, name: &str) -> Result<String, String> {
     let output = cluster.ctl_at(name, &["status", "-n", name, "-o", "json"]);
     let status =
         output.and_then(muster_tests::ctl::CommandOutput::json).map_err(|e| format!("{e:#}"))?;
@@ -83,7 +82,7 @@ fn a_founder_killed_before_its_etcd_began_never_begins_with_nothing() {
         cluster.start_with("cp-1", &slow, &["--restore-etcd", &other])?;
         let node = cluster.node_mut("cp-1");
         let mut process = node.process.take().context("the node is not running")?;
-        let ended = process.wait_exit(Duration::from_secs(30))?;
+        let ended = process.wait_exit(HEALTHY)?;
         ensure!(ended.code() == Some(78), "{ended}");
         let log = fs::read_to_string(process.log())?;
         ensure!(log.contains("same file as on the other founders"), "{log}");

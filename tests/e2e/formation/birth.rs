@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::binary;
 use muster_tests::wait::always;
 use muster_tests::{Cluster, Discovery, Plan, scenario, until};
 use serde_json::{Value, json};
@@ -54,6 +56,30 @@ fn founders_find_each_other_by_static_peers_alone() {
     born_by(Discovery::Static, "static");
 }
 
+/// Without a DNS server. They found nobody, though every other program knew the names.
+#[test]
+fn founders_find_each_other_by_the_names_in_etc_hosts() {
+    scenario("hosts-file", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).discovery(Discovery::Off))?;
+        let (hosts, config) = (cluster.config.with_file_name("hosts"), cluster.config.clone());
+        let lines = cluster.nodes.iter();
+        let lines = lines.map(|(name, node)| format!("{} {name}.rack\n", node.host.address()));
+        std::fs::write(&hosts, lines.collect::<String>())?;
+        let mut document = cluster.document()?;
+        let names: Vec<_> = cluster.names().iter().map(|name| format!("{name}.rack")).collect();
+        document["machine"]["discovery"]["static"] = json!(names);
+        cluster.write_config(&config, &document)?;
+        for node in cluster.nodes.values_mut() {
+            let mut musterd = node.host.command("sh");
+            musterd.args(["-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);
+            musterd.arg(binary("musterd")?).arg("--config").arg(&config);
+            musterd.arg("--state-dir").arg(node.host.dir().join("state"));
+            node.process = Some(node.host.spawn(musterd, "musterd")?);
+        }
+        cluster.until_healthy()
+    });
+}
+
 #[test]
 fn founders_may_start_in_any_order_half_a_minute_apart() {
     scenario("staggered", |lab| {
@@ -78,9 +104,7 @@ fn three_of_five_candidates_found_and_two_join() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.until_members("five voters", |m| has_members(m, 5, 0))?;
-        until("five healthy etcd members", muster_tests::cluster::HEALTHY, || {
-            etcd_is_healthy(&cluster, 5)
-        })?;
+        until("five healthy etcd members", HEALTHY, || etcd_is_healthy(&cluster, 5))?;
         let ids: BTreeSet<_> = cluster
             .names()
             .iter()
@@ -106,7 +130,7 @@ fn differing_configurations_are_never_born_and_both_sides_name_the_fields() {
         cluster.start("cp-2")?;
         cluster.start_with("cp-3", &other_file, &[])?;
         for name in ["cp-1", "cp-3"] {
-            until("status to name the field that differs", Duration::from_secs(20), || {
+            until("status to name the field that differs", HEALTHY, || {
                 let output = cluster.ctl_at(name, &["status"]).map_err(|e| e.to_string())?;
                 let text = format!("{}{}", output.out, output.err);
                 if text.contains("cluster.clusterName") { Ok(()) } else { Err(text) }
@@ -134,7 +158,7 @@ fn a_node_with_a_wrong_token_is_refused_and_learns_nothing() {
         cluster.until_healthy()?;
         cluster.start_with("worker-1", &file, &[])?;
         let log = cluster.node("worker-1").host.dir().join("musterd.log");
-        until("the worker to say that its token is refused", Duration::from_secs(20), || {
+        until("the worker to say that its token is refused", HEALTHY, || {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
             if text.contains("token") && text.contains("refused") { Ok(()) } else { Err(text) }
         })?;

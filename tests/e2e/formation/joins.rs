@@ -1,10 +1,9 @@
 //! Joins, removals, and removed nodes that come back.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
+use muster_tests::cluster::HEALTHY;
 use muster_tests::{Cluster, Plan, scenario, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn voters(members: &Value) -> usize {
     members["members"]
@@ -18,7 +17,7 @@ fn find<'a>(members: &'a Value, name: &str) -> Option<&'a Value> {
 
 fn until_log(cluster: &Cluster, node: &str, words: &str) -> Result<()> {
     let log = cluster.node(node).host.dir().join("musterd.log");
-    until(&format!("{node} to log {words:?}"), Duration::from_secs(30), || {
+    until(&format!("{node} to log {words:?}"), HEALTHY, || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();
         if text.contains(words) { Ok(()) } else { Err(text.lines().last().map(str::to_owned)) }
     })
@@ -106,7 +105,7 @@ fn a_wiped_machine_under_a_taken_name_is_refused_with_the_command_that_frees_it(
     scenario("wiped", |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         let members = cluster.until_members("four", |m| find(m, "worker-1").is_some())?;
         let old = find(&members, "worker-1").map(|m| m["id"].clone());
         cluster.kill("worker-1")?;
@@ -118,6 +117,36 @@ fn a_wiped_machine_under_a_taken_name_is_refused_with_the_command_that_frees_it(
             find(m, "worker-1")
                 .is_some_and(|w| Some(&w["id"]) != old.as_ref() && w["state"] == "alive")
         })?;
+        Ok(())
+    });
+}
+
+/// The bug: a worker checked proofs of its own token only. A machine that knew no other node than such a
+/// worker waited forever, and `musterctl` could make no first contact.
+#[test]
+fn a_machine_that_knows_only_a_worker_joins_with_any_token() {
+    scenario("through-a-worker", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        for name in ["cp-1", "cp-2", "cp-3"] {
+            cluster.start(name)?;
+        }
+        cluster.until_healthy()?;
+        let first = format!("{}:50000", cluster.node("worker-1").host.address());
+        for name in ["worker-1", "worker-2"] {
+            let made = cluster.ctl(&["token", "create", "--role", "worker", "--uses", "1"])?;
+            let mut document = cluster.document()?;
+            document["machine"]["token"] = Value::String(made.success()?.trim().to_owned());
+            if name == "worker-2" {
+                document["machine"]["discovery"] = json!({"mdns": false, "static": [first]});
+            }
+            let file = cluster.node(name).host.dir().join("node.yaml");
+            cluster.write_config(&file, &document)?;
+            cluster.start_with(name, &file, &[])?;
+            cluster.until_members(name, |members| find(members, name).is_some())?;
+        }
+        // A context with the founding token, which this worker does not know either.
+        let context = cluster.operator.dir().join("init").display().to_string();
+        cluster.ctl_at("worker-1", &["members", "--context", &context])?.success()?;
         Ok(())
     });
 }

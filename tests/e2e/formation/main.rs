@@ -3,3 +3,4 @@
 mod birth;
 mod birth_faults;
 mod joins;
+mod second_cluster;

@@ -5,7 +5,7 @@ use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::{Cluster, Discovery, Plan, scenario, until};
 
-fn leader(cluster: &Cluster) -> Result<String> {
+pub(super) fn leader(cluster: &Cluster) -> Result<String> {
     until("a leader", HEALTHY, || {
         let members = cluster.members().map_err(|e| format!("{e:#}"))?;
         members["leader"].as_str().map(str::to_owned).ok_or_else(|| members.to_string())
@@ -166,7 +166,7 @@ fn a_node_whose_address_changes_is_the_same_member() {
     scenario("new-address", |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         let change = AddressChange::before(&cluster, "cp-3")?;
         let new = "10.77.0.201".parse()?;
         cluster.node_mut("cp-3").host.change_address(new)?;

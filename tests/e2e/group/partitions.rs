@@ -227,9 +227,66 @@ fn a_paused_leader_that_continues_serves_nothing_old() {
     });
 }
 
+/// A firewall between two nodes was named only as "etcd: no answer", or not at all. Every node that
+/// is asked names the pair, the port and the direction, those two included.
+#[test]
+fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
+    scenario("blocked-port", |lab| {
+        let cluster = healthy(lab, &Plan::of(3))?;
+        let (from, to) = (&cluster.node("cp-1").host, &cluster.node("cp-2").host);
+        for (port, asked) in [
+            ("tcp dport 2379", "cp-1"),
+            ("tcp dport 2380", "cp-2"),
+            ("tcp dport 50000", "cp-3"),
+            ("udp dport 50000", "cp-1"),
+            ("udp dport 50000", "cp-2"),
+            ("udp dport 50000", "cp-3"),
+        ] {
+            lab.block_port(from, to, port)?;
+            let (protocol, number) = port.split_once(" dport ").context("a protocol")?;
+            let expected =
+                format!("cp-1 cannot reach cp-2 on {} {number}", protocol.to_uppercase());
+            until(&format!("{asked} to report: {expected}"), HEALTHY, || {
+                let found = findings(&cluster, asked)?;
+                let name = "control-plane nodes reach each other's ports";
+                let detail = found.iter().find(|(check, _)| check == name).map(|found| &found.1);
+                if detail == Some(&expected) { Ok(()) } else { Err(format!("{found:?}")) }
+            })?;
+            lab.heal()?;
+            cluster.until_healthy()?;
+        }
+        Ok(())
+    });
+}
+
+/// A path that loses large packets broke etcd's writes, and every check passed: connections and
+/// heartbeats need small packets only.
+#[test]
+fn a_path_that_loses_large_packets_is_named_with_its_direction_and_size() {
+    scenario("mtu-hole", |lab| {
+        let cluster = healthy(lab, &Plan::of(3))?;
+        lab.lose_above(&cluster.node("cp-1").host, &cluster.node("cp-2").host, 1400)?;
+        let expected = "large packets from cp-1 to cp-2 are lost; those of 1400 bytes arrive";
+        for asked in ["cp-1", "cp-3"] {
+            until(&format!("{asked} to report: {expected}"), HEALTHY, || {
+                let found = findings(&cluster, asked)?;
+                let name = "large packets reach every control-plane node";
+                let detail = found.iter().find(|(check, _)| check == name).map(|found| &found.1);
+                if detail.is_some_and(|detail| detail == expected) {
+                    Ok(())
+                } else {
+                    Err(format!("{found:?}"))
+                }
+            })?;
+        }
+        lab.heal()?;
+        cluster.until_healthy()
+    });
+}
+
 /// Returns the failed checks of `health`, with their details.
-fn findings(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
-    let output = cluster.ctl_at("cp-1", &["health", "-o", "json"]).map_err(|e| format!("{e:#}"))?;
+fn findings(cluster: &Cluster, asked: &str) -> Result<Vec<(String, String)>, String> {
+    let output = cluster.ctl_at(asked, &["health", "-o", "json"]).map_err(|e| format!("{e:#}"))?;
     let health: Value =
         serde_json::from_str(&output.out).map_err(|e| format!("{e}: {output:?}"))?;
     let checks = health["checks"].as_array().ok_or("no checks")?;
@@ -240,7 +297,7 @@ fn findings(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
 
 fn until_only_the_clocks_of(cluster: &Cluster, expected: &[(&str, &str)]) -> Result<()> {
     until("health to report only the clocks", HEALTHY, || {
-        let found = findings(cluster)?;
+        let found = findings(cluster, "cp-1")?;
         match &found[..] {
             [(name, detail)] if name == "clocks agree" => {
                 let is_reported = |(node, side): &(&str, &str)| {

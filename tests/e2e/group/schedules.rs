@@ -25,7 +25,7 @@ fn the_usual_seeds_hold_every_kind_of_fault_and_of_birth() {
 
 #[test]
 fn under_any_faults_nothing_acknowledged_is_lost_and_no_read_is_stale() {
-    let seeds = run::seeds_from_env(&DEFAULT_SEEDS).expect("seeds");
+    let seeds = run::seeds_from_env("MUSTER_SEEDS", &DEFAULT_SEEDS).expect("seeds");
     let mut covered: BTreeMap<&str, usize> = BTreeMap::new();
     let mut failed = Vec::new();
     for seed in &seeds {

@@ -96,7 +96,7 @@ fn a_token_with_a_typo_is_recognised_before_any_network_use() -> Result<()> {
 
     // The trace must show sockets where there are some.
     machine.write(&original)?;
-    within(under_strace(&machine)?.arg("--check"), Duration::from_secs(20))?.success()?;
+    within(under_strace(&machine)?.arg("--check"), HEALTHY)?.success()?;
     let calls = fs::read_to_string(&trace)?;
     ensure!(calls.contains("socket("), "a trace of a whole check shows no socket:\n{calls}");
     Ok(())
@@ -113,8 +113,13 @@ fn a_configuration_that_others_can_read_or_that_is_not_there_is_refused() -> Res
             &["node.yaml", &mode_text, "chmod 0600"],
         )?;
     }
+    mode(&machine.config(), 0o600)?;
+    std::os::unix::fs::chown(machine.config(), Some(12_345), None)?;
+    let words = ["node.yaml", "belongs to user 12345", "chown 0"];
+    machine.assert_refused_with(&mut machine.musterd()?, &words)?;
+    // It may be on a disk that is mounted later.
     fs::remove_file(machine.config())?;
-    machine.assert_refused_with(&mut machine.musterd()?, &["node.yaml", "No such file"])
+    machine.assert_not_yet(&mut machine.musterd()?, &["node.yaml", "No such file"])
 }
 
 #[test]
@@ -222,7 +227,7 @@ fn a_port_of_etcd_in_use_is_waited_for_and_is_a_problem_for_the_check() -> Resul
     let machine = LoopbackMachine::new()?;
     machine.change(|document| document["machine"]["type"] = json!("worker"))?;
     let _other = TcpListener::bind((machine.address(), ETCD_CLIENT_PORT))?;
-    within(machine.musterd()?.arg("--check"), Duration::from_secs(20))?.success().map(drop)
+    within(machine.musterd()?.arg("--check"), HEALTHY)?.success().map(drop)
 }
 
 /// The etcd of a killed `musterd` is killed with it and may still hold its ports for a moment. That
@@ -259,11 +264,11 @@ fn a_missing_or_too_old_etcd_is_refused() -> Result<()> {
                   /bin; do [ -e $d/etcd ] && mount --bind /dev/null $d/etcd; done; exec \"$0\" \"$@\"";
     let mut without = Command::new("unshare");
     without.args(["--mount", "sh", "-c", hidden]).arg(binary("musterd")?).args(machine.arguments());
-    machine.assert_refused_with(&mut without, &["no etcd on PATH", "etcd-server"])?;
+    machine.assert_not_yet(&mut without, &["no etcd on PATH", "etcd-server"])?;
 
     let nowhere = machine.path("nowhere").display().to_string();
     machine.change(|document| document["machine"]["etcd"] = json!({"binary": nowhere}))?;
-    machine.assert_refused_with(&mut machine.musterd()?, &[&nowhere, "machine.etcd.binary"])?;
+    machine.assert_not_yet(&mut machine.musterd()?, &[&nowhere, "machine.etcd.binary"])?;
 
     machine.write(&original)?;
     let old = etcd_with_version(&machine, "etcd Version: 3.3.25")?;
@@ -288,7 +293,7 @@ fn a_missing_snapshot_to_restore_is_refused() -> Result<()> {
 fn check_reports_whether_the_node_can_start_and_changes_nothing() -> Result<()> {
     let machine = LoopbackMachine::new()?;
     let before = FileTree::of(&machine.path(""))?;
-    let output = within(machine.musterd()?.arg("--check"), Duration::from_secs(20))?;
+    let output = within(machine.musterd()?.arg("--check"), HEALTHY)?;
     ensure!(
         output.code == Some(0) && output.err.contains("checks passed"),
         "{}{}",
@@ -316,7 +321,7 @@ fn the_state_directory_of_the_configuration_counts_unless_another_is_given() -> 
     machine.assert_refused_with(&mut by_config, &[&state, "format 7"])?;
     let mut overridden = by_config;
     overridden.arg("--state-dir").arg(machine.path("other"));
-    within(&mut overridden, Duration::from_secs(20))?.success().map(drop)
+    within(&mut overridden, HEALTHY)?.success().map(drop)
 }
 
 /// etcd runs in another directory, so it looked for its certificates elsewhere and never started.
@@ -355,13 +360,13 @@ fn the_state_directory_of_a_member_serves_that_member_alone() -> Result<()> {
     // The running node writes to its own files meanwhile, so only exit code and error are checked.
     let in_use = "another musterd is using it";
     for address in [machine.address().to_string(), LoopbackMachine::new()?.address().to_string()] {
-        let second = within(&mut elsewhere(&machine, &address)?, Duration::from_secs(20))?;
+        let second = within(&mut elsewhere(&machine, &address)?, HEALTHY)?;
         let err = second.failure(78)?;
         ensure!(err.lines().count() == 1 && err.contains(in_use), "{err}");
     }
     let stranger = LoopbackMachine::new()?;
     let mut same_ports = elsewhere(&stranger, &machine.address().to_string())?;
-    let err = within(same_ports.arg("--check"), Duration::from_secs(20))?.failure(78)?;
+    let err = within(same_ports.arg("--check"), HEALTHY)?.failure(78)?;
     ensure!(err.contains("50000") && err.contains("in use"), "{err}");
     // A worker needs none of etcd's ports.
     stranger.change(|document| document["machine"]["type"] = json!("worker"))?;
@@ -369,7 +374,7 @@ fn the_state_directory_of_a_member_serves_that_member_alone() -> Result<()> {
     let waits = ["port in use; waiting", "UDP", "50000"];
     let waiting = RunningNode::start_with(&stranger, same_port, || has_logged(&stranger, &waits))?;
     waiting.stop()?;
-    let checked = within(machine.musterd()?.arg("--check"), Duration::from_secs(20))?;
+    let checked = within(machine.musterd()?.arg("--check"), HEALTHY)?;
     ensure!(checked.code == Some(0), "the check of a running node: {}", checked.err);
     ensure!(machine.ctl(&["health"])?.code == Some(0), "the running node was disturbed");
     node.stop()?;

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::exclusive::MachineLock;
 use muster_tests::until;
@@ -30,10 +30,7 @@ impl User {
     }
 
     fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
-        let mut command = Command::new(binary("musterctl")?);
-        command.env("MUSTER_CONFIG", self.path("config")).env("XDG_STATE_HOME", self.path("state"));
-        command.env("MUSTERD", binary("musterd")?).env_remove("MUSTER_CONTEXT");
-        output_of(command.args(args).stdin(Stdio::null()))
+        ctl_in(self.home.path(), args)
     }
 
     fn ask(&self, args: &[&str]) -> Result<Value> {
@@ -52,6 +49,14 @@ impl Drop for User {
             self.ctl(&["cluster", "destroy", text(cluster, "name")]).ok();
         }
     }
+}
+
+/// Runs `musterctl` in a user's home directory.
+fn ctl_in(home: &Path, args: &[&str]) -> Result<CommandOutput> {
+    let mut command = Command::new(binary("musterctl")?);
+    command.env("MUSTER_CONFIG", home.join("config")).env("XDG_STATE_HOME", home.join("state"));
+    command.env("MUSTERD", binary("musterd")?).env_remove("MUSTER_CONTEXT");
+    output_of(command.args(args).stdin(Stdio::null()))
 }
 
 fn list(answer: &Value, field: &str) -> Vec<Value> {
@@ -79,6 +84,12 @@ fn pid(cluster: &Value, node: &str) -> Result<i32> {
     let nodes = list(cluster, "nodes");
     let found = nodes.iter().find(|n| n["name"] == node).with_context(|| format!("no {node}"))?;
     Ok(found["pid"].as_i64().with_context(|| found.to_string())?.try_into()?)
+}
+
+/// Returns the only child of a process.
+fn child(pid: i32) -> Result<i32> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    children.trim().parse().with_context(|| format!("the children of {pid}: {children:?}"))
 }
 
 fn runs(pid: i32) -> bool {
@@ -159,13 +170,13 @@ fn a_cluster_of_one_is_created_once_and_destroyed_with_nothing_else() -> Result<
     fs::remove_file(&photo)?;
 
     let in_use = user.ctl(&["cluster", "destroy", "solo"])?.failure(1)?;
-    ensure!(in_use.contains(&format!("in use by process {worker},")), "{in_use}");
+    // Named is `musterd`, which `muster-init` has started.
+    let musterd = child(worker)?;
+    ensure!(in_use.contains(&format!("in use by process {musterd},")), "{in_use}");
     ensure!(runs(worker), "destroy has ended a process that it had no record of");
     ensure!(runs(control), "a refused destroy has stopped a node");
     kill_process(Pid::from_raw(worker).context("no process id")?, Signal::TERM)?;
-    until("the worker to end", Duration::from_secs(20), || {
-        if runs(worker) { Err(worker) } else { Ok(()) }
-    })?;
+    until("the worker to end", HEALTHY, || if runs(worker) { Err(worker) } else { Ok(()) })?;
 
     let destroyed = user.ask(&["cluster", "destroy", "solo"])?;
     ensure!(destroyed["stopped"] == 1, "{destroyed}");
@@ -187,19 +198,21 @@ fn commands_work_through_any_node_of_the_cluster_that_is_meant() -> Result<()> {
     through_a_follower(&user, &cluster)?;
     through_the_worker_alone(&user, &cluster)?;
     the_first_contact_through_the_worker(&user, &cluster)?;
+    many_at_once_through_the_worker(&user, &cluster)?;
     about_one_node(&user)?;
 
     let etcd = etcd_processes(&cluster)?;
     ensure!(etcd.len() == 3, "three nodes run {etcd:?}");
     user.ctl(&["cluster", "destroy", "four"])?.success()?;
     for pid in etcd {
-        until("etcd to end with its node", Duration::from_secs(10), || {
-            if runs(pid) { Err(pid) } else { Ok(()) }
-        })?;
+        until("etcd to end with its node", HEALTHY, || if runs(pid) { Err(pid) } else { Ok(()) })?;
     }
     let left = user.ask(&["cluster", "list"])?;
     ensure!(names(&left, "clusters") == ["solo"], "{left}");
-    ensure!(user.ctl(&["--context", "solo", "health"])?.code == Some(0), "solo was disturbed");
+    ensure!(
+        user.ctl(&["--context", "solo", "health", "--wait"])?.code == Some(0),
+        "solo was disturbed"
+    );
     Ok(())
 }
 
@@ -264,7 +277,7 @@ fn through_the_worker_alone(user: &User, cluster: &Value) -> Result<()> {
     for command in [
         &["members"][..],
         &["status"],
-        &["health"],
+        &["health", "--wait"],
         &["pki", "show"],
         &["audit"],
         &["token", "create", "--role", "worker", "--description", "relayed"],
@@ -314,6 +327,20 @@ fn the_first_contact_through_the_worker(user: &User, cluster: &Value) -> Result<
     ensure!(context.join("authorities.pem").exists(), "nothing is pinned");
     ensure!(!context.join("token").exists(), "the token is kept though it is not needed any more");
     Ok(())
+}
+
+/// More calls at the same time than one operator may have connections. The bug: most of them failed, and the
+/// error said that the worker was no member.
+fn many_at_once_through_the_worker(user: &User, cluster: &Value) -> Result<()> {
+    let (home, worker) = (user.home.path(), address(cluster, "worker-1")?);
+    let call = &|number: usize| {
+        let output = ctl_in(home, &["members", "-e", &worker])?;
+        output.success().with_context(|| format!("call {number}"))
+    };
+    std::thread::scope(|scope| {
+        let calls: Vec<_> = (0..100).map(|number| scope.spawn(move || call(number))).collect();
+        calls.into_iter().try_for_each(|call| call.join().expect("no call panics").map(drop))
+    })
 }
 
 fn about_one_node(user: &User) -> Result<()> {

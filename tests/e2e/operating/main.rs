@@ -1,8 +1,13 @@
 //! A node's start and local clusters, as an operator meets them on one machine.
 
 mod bad_input;
+mod config;
 mod local;
+mod muster_init;
 mod names;
 mod ports;
+mod python_client;
+mod releases;
 mod start;
 mod stderr;
+mod without_ssh;

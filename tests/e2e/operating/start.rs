@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
+use muster_tests::lab::fake_clock;
 use muster_tests::loopback::within;
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
 use muster_tests::until;
@@ -143,6 +143,61 @@ fn a_machine_without_an_address_waits_for_one() -> Result<()> {
     node.stop()
 }
 
+/// A machine without a battery for its clock begins in 1970. It founded a cluster whose authorities
+/// had expired once the clock was right. A new machine starts and reports it, a member waits.
+#[test]
+fn a_machine_waits_until_its_clock_is_set() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    let clock = machine.path("clock");
+    fs::write(&clock, "-20y\n")?;
+    let wrong = || -> Result<Command> {
+        let mut command = Command::new("env");
+        command.args(fake_clock(&clock)?).arg(binary("musterd")?).args(machine.arguments());
+        Ok(command)
+    };
+    let words = ["the right time", "clock"];
+    machine.assert_refused_with(wrong()?.arg("--check"), &words)?;
+    for waits in ["not a member yet", "cannot start yet"] {
+        fs::write(&clock, "-20y\n")?;
+        let waits = [waits, words[0]];
+        let node = RunningNode::start_with(&machine, wrong()?, || has_logged(&machine, &waits))?;
+        fs::write(&clock, "+0s\n")?;
+        becomes_healthy(&machine)?;
+        node.stop()?;
+    }
+    Ok(())
+}
+
+/// Also of a kernel that is too old. The limit is often 1,024 open files: too few for many sessions.
+#[test]
+fn a_low_limit_is_raised_and_a_system_call_that_a_sandbox_refuses_is_named() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    let mut musterd = Command::new("sh");
+    musterd.args(["-c", "ulimit -Sn 200 && exec \"$0\" \"$@\"", "strace", "-D", "-f", "-qq"]);
+    musterd.args([
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=pidfd_open",
+        "-e",
+        "inject=pidfd_open:error=ENOSYS",
+    ]);
+    musterd.arg(binary("musterd")?).args(machine.arguments());
+    let node = RunningNode::start_with(&machine, musterd, || {
+        let status = machine.ctl(&["status"])?.success()?;
+        ensure!(
+            status.contains("pidfd_open") && status.contains("a sandbox must allow"),
+            "{status}"
+        );
+        Ok(())
+    })?;
+    let limits = fs::read_to_string(format!("/proc/{}/limits", node.pid()))?;
+    let files = limits.lines().find(|line| line.starts_with("Max open files"));
+    let files: Vec<_> = files.context("no such limit")?.split_whitespace().skip(3).collect();
+    ensure!(files[0] == files[1] && files[0] != "200", "{files:?}");
+    node.stop()
+}
+
 /// SIGTERM ends a node that waits.
 #[test]
 fn an_address_that_the_machine_does_not_have_yet_is_waited_for() -> Result<()> {
@@ -167,7 +222,7 @@ fn an_etcd_that_is_being_replaced_is_waited_for() -> Result<()> {
 
     let writer = fs::OpenOptions::new().append(true).open(&path)?;
     let mut check = machine.musterd()?;
-    within(check.arg("--check"), Duration::from_secs(20))?.failure(78)?;
+    within(check.arg("--check"), HEALTHY)?.failure(78)?;
     let waits = ["cannot start yet", "etcd"];
     let node = RunningNode::start(&machine, || has_logged(&machine, &waits))?;
     drop(writer);

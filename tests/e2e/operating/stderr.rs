@@ -16,7 +16,7 @@ use muster_tests::until;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Time for an orderly stop, etcd included.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Standard error of a node, and the end that keeps a pipe open.
 fn bad_stderr() -> Result<[(&'static str, OwnedFd, Option<PipeReader>); 3]> {
@@ -63,7 +63,7 @@ fn the_exit_code_of_a_refused_start_does_not_depend_on_standard_error() -> Resul
         let machine = LoopbackMachine::new()?;
         std::fs::remove_file(machine.config())?;
         let status = machine.musterd()?.stdin(Stdio::null()).stderr(stderr).status()?;
-        ensure!(status.code() == Some(78), "{what}: {status}");
+        ensure!(status.code() == Some(75), "{what}: {status}");
     }
     Ok(())
 }

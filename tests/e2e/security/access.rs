@@ -164,9 +164,9 @@ fn secrets(operator: &RoleContexts, tokens: &[&str]) -> Result<Vec<(String, Vec<
     for (role, _) in ROLES {
         let pem = fs::read_to_string(operator.context(role).join("operator.key"))?;
         let body: String = pem.lines().filter(|run_line| !run_line.starts_with("-----")).collect();
-        // Bytes 18 to 44 of PKCS#8 for Ed25519 (RFC 8410): only the private half.
-        let seed = body.get(24..60).context("no key")?;
-        secrets.push((format!("the key of the operator {role}"), seed.into()));
+        // Bytes 48 to 66 of PKCS#8 for P-256: only the private half, in one line of the file.
+        let scalar = body.get(64..88).context("no key")?;
+        secrets.push((format!("the key of the operator {role}"), scalar.into()));
     }
     // Prefix of a P-256 key in PKCS#8, raw and in base64: every authority has one.
     let begin = b"\x30\x81\x87\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01";

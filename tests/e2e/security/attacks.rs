@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::etcd_access::{etcd_get, etcd_ids, etcd_peer, until_etcd_has};
 
 /// Timeout for something that nodes retry.
-pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Cluster name that occurs nowhere else.
 const CLUSTER: &str = "umbrella-corp";

@@ -29,21 +29,66 @@ const fn row(
 
 pub(super) const CREATE_TOKEN: &str = "token create --role worker";
 
+const ADD_OPERATOR: &str = "operator add guest --key ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH --role reader";
+
+const IMPORT: &str = concat!(
+    "release import ",
+    env!("CARGO_MANIFEST_DIR"),
+    "/compat/samples/release/muster.release"
+);
+
 /// Every command that calls the cluster. A call without a row fails the tests.
 pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Version, "version", 0, &[0]),
+    row(OperatorMethod::FinishUpgrade, "upgrade finish --yes", 0, &[0]),
     row(OperatorMethod::Members, "members", 0, &[0]),
+    row(OperatorMethod::Members, "node list", 0, &[0]),
+    row(OperatorMethod::Members, "get nodes", 0, &[0]),
+    row(OperatorMethod::Members, "describe cp-1", 0, &[0]),
+    row(OperatorMethod::Members, "node show cp-1", 0, &[0]),
+    row(OperatorMethod::Members, "debug bundle OUT/bundle.tar.gz", 0, &[0]),
     row(OperatorMethod::Status, "status", 0, &[0]),
     row(OperatorMethod::NodeStatus, "status -n cp-1", 0, &[0]),
     row(OperatorMethod::Health, "health", 0, &[0]),
     row(OperatorMethod::RemoveNode, "node remove cp-9 --yes", 1, &[1]),
     row(OperatorMethod::PlanRemoval, "node remove cp-9 --dry-run", 1, &[1]),
+    row(OperatorMethod::StartRollout, "restart --dry-run", 0, &[0]),
+    row(OperatorMethod::StartRollout, "upgrade --release 9.9.9", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout pause", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout resume", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout retry", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout skip cp-1", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout abort", 1, &[1]),
+    row(OperatorMethod::ListRollouts, "rollout status", 0, &[0]),
+    row(OperatorMethod::ListRollouts, "rollout list", 0, &[0]),
+    // A cluster of one needs its only node.
+    row(OperatorMethod::CheckDisruption, "node can-go cp-1", 1, &[0, 1]),
     row(OperatorMethod::CreateToken, CREATE_TOKEN, 0, &[0]),
     row(OperatorMethod::ListTokens, "token list", 0, &[0]),
+    row(OperatorMethod::ListTokens, "get tokens", 0, &[0]),
     // In a cluster of several the token may have been revoked before.
     row(OperatorMethod::RevokeToken, "token revoke TOKEN", 0, &[0, 1]),
     row(OperatorMethod::ShowPki, "pki show", 0, &[0]),
+    row(OperatorMethod::AddOperator, ADD_OPERATOR, 0, &[0]),
+    row(OperatorMethod::ChangeOperator, "operator change nobody --role reader", 1, &[1]),
+    row(OperatorMethod::RemoveOperator, "operator remove nobody", 1, &[1]),
+    row(OperatorMethod::ListOperators, "operator list", 0, &[0]),
+    row(OperatorMethod::ListOperators, "get operators", 0, &[0]),
     row(OperatorMethod::ListAudit, "audit", 0, &[0]),
+    row(OperatorMethod::ApplyConfig, "config apply -f /dev/null", 0, &[0]),
+    row(OperatorMethod::ApplyConfig, "apply -f /dev/null", 0, &[0]),
+    row(OperatorMethod::ApplyConfig, r#"config patch -p {"machine":null}"#, 0, &[0]),
+    row(OperatorMethod::ConfirmConfig, "config confirm", 0, &[0]),
+    row(OperatorMethod::GetConfig, "config get", 0, &[0]),
+    row(OperatorMethod::GetConfig, "get config", 0, &[0]),
+    row(OperatorMethod::EffectiveConfig, "config get -n cp-1", 0, &[0]),
+    row(OperatorMethod::ConfigHistory, "config history", 0, &[0]),
+    row(OperatorMethod::ConfigStatus, "config status", 0, &[0]),
+    // The cluster trusts no key.
+    row(OperatorMethod::ImportRelease, IMPORT, 1, &[1]),
+    row(OperatorMethod::UploadReleaseChunk, IMPORT, 1, &[1]),
+    row(OperatorMethod::ListReleases, "release list", 0, &[0]),
+    row(OperatorMethod::RemoveRelease, "release remove 9.9.9", 1, &[1]),
     row(OperatorMethod::EtcdMembers, "etcd members", 0, &[0]),
     row(OperatorMethod::EtcdStatus, "etcd status", 0, &[0]),
     row(OperatorMethod::EtcdSnapshot, "etcd snapshot OUT/snapshot", 0, &[0]),
@@ -52,12 +97,40 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::EtcdDefrag, "etcd defrag", 0, &[0]),
     row(OperatorMethod::EtcdForfeitLeadership, "etcd forfeit-leadership", 1, &[0]),
     row(OperatorMethod::EtcdClientConfig, "etcd client-config --out OUT/client", 0, &[0]),
+    // These clusters run no Kubernetes.
+    row(OperatorMethod::Kubeconfig, "kubeconfig OUT/kubeconfig", 1, &[1]),
+    row(OperatorMethod::ListUnits, "services", 0, &[0]),
+    row(OperatorMethod::ListUnits, "service list", 0, &[0]),
+    row(OperatorMethod::ListUnits, "get services", 0, &[0]),
+    row(OperatorMethod::ListUnits, "service status etcd", 0, &[0]),
+    row(OperatorMethod::Logs, "logs musterd --tail all", 0, &[0]),
+    row(OperatorMethod::KernelLog, "dmesg --tail 5", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "processes", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "memory", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "cpu", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "disks", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "df", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "mounts", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "interfaces", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "routes", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "netstat", 0, &[0]),
+    row(OperatorMethod::DescribeMachine, "time", 0, &[0]),
+    row(OperatorMethod::ListFiles, "ls /proc/sys/vm", 0, &[0]),
+    row(OperatorMethod::ReadFile, "read /proc/uptime", 0, &[0]),
+    row(OperatorMethod::Probe, "ping 127.0.0.1 --count 1", 0, &[0]),
+    row(OperatorMethod::Probe, "probe 127.0.0.1 --dns", 0, &[0]),
+    row(OperatorMethod::ControlUnit, "service restart etcd --yes", 0, &[0]),
+    row(OperatorMethod::ControlUnit, "service stop etcd --yes", 0, &[0]),
+    row(OperatorMethod::ControlUnit, "service start etcd", 0, &[0]),
 ];
+
+/// Calls whose command does not end by itself. The tests in tests/e2e/security/audit.rs run it.
+const ENDLESS: &[OperatorMethod] = &[OperatorMethod::WatchAudit];
 
 /// Fails when the operator API has a call without a row.
 pub(super) fn every_call_has_a_row() -> Result<()> {
     for call in OperatorMethod::ALL {
-        let has_row = CALLS.iter().any(|row| row.call == *call);
+        let has_row = CALLS.iter().any(|row| row.call == *call) || ENDLESS.contains(call);
         ensure!(has_row, "the call {} has no row in CALLS", call.as_str());
     }
     Ok(())

@@ -27,8 +27,9 @@ const PHASES: [(&str, u64); 5] = [
 /// kernel drops the rest.
 const READ: u64 = 20_000;
 
-/// Maximum number of additional handles: permits for TCP handshakes, and some for operators.
-const HANDLES: usize = 300;
+/// Maximum number of additional handles: those of 128 new TCP connections and 64 older ones, and some for
+/// operators. A worker has two for each that it relays.
+const HANDLES: usize = 420;
 
 /// Timeout of the flood on a busy machine.
 const FLOOD: Duration = Duration::from_mins(5);

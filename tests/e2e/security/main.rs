@@ -2,8 +2,10 @@
 
 mod access;
 mod attacks;
+mod audit;
 mod calls;
 mod etcd_access;
 mod floods;
+mod operators;
 mod secrets;
 mod stock_tools;

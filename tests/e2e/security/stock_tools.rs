@@ -134,7 +134,7 @@ fn over_tcp(stranger: &Host, address: &str) -> Result<Vec<u8>> {
     fs::write(&file, &text[begin..])?;
     let file = file.display().to_string();
     let printed = tool(stranger, &["openssl", "x509", "-in", &file, "-noout", "-text"])?;
-    ensure!(printed.contains("ED25519"), "not a certificate: {printed}");
+    ensure!(printed.contains("id-ecPublicKey"), "not a certificate: {printed}");
     ensure!(!printed.contains("IP Address"), "the certificate shows an address: {printed}");
     eprintln!("{printed}");
     all.extend_from_slice(printed.as_bytes());

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ pub struct Cable {
     /// Address to dial instead of the target's.
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
+    longest: Arc<AtomicUsize>,
     _tasks: JoinSet<()>,
 }
 
@@ -29,14 +30,20 @@ impl Cable {
         far.connect(target).await.unwrap();
         let address = near.local_addr().unwrap();
         let is_cut = Arc::new(AtomicBool::new(false));
+        let longest = Arc::new(AtomicUsize::new(usize::MAX));
         let mut tasks = JoinSet::new();
-        tasks.spawn(forward(near, far, Arc::clone(&is_cut)));
-        Self { address, is_cut, _tasks: tasks }
+        tasks.spawn(forward(near, far, Arc::clone(&is_cut), Arc::clone(&longest)));
+        Self { address, is_cut, longest, _tasks: tasks }
     }
 
     /// Drops all packets from now on, in both directions.
     pub fn cut(&self) {
         self.is_cut.store(true, Ordering::SeqCst);
+    }
+
+    /// Drops packets to the target with more than this number of bytes, without UDP's header.
+    pub fn lose_above(&self, bytes: usize) {
+        self.longest.store(bytes, Ordering::SeqCst);
     }
 
     /// Forwards packets again.
@@ -45,7 +52,12 @@ impl Cable {
     }
 }
 
-async fn forward(near: UdpSocket, far: UdpSocket, is_cut: Arc<AtomicBool>) {
+async fn forward(
+    near: UdpSocket,
+    far: UdpSocket,
+    is_cut: Arc<AtomicBool>,
+    longest: Arc<AtomicUsize>,
+) {
     let (mut there, mut back) = (vec![0; 2048], vec![0; 2048]);
     let mut dialler = None;
     loop {
@@ -53,7 +65,7 @@ async fn forward(near: UdpSocket, far: UdpSocket, is_cut: Arc<AtomicBool>) {
             received = near.recv_from(&mut there) => {
                 let Ok((length, from)) = received else { continue };
                 dialler = Some(from);
-                if !is_cut.load(Ordering::SeqCst) {
+                if !is_cut.load(Ordering::SeqCst) && length <= longest.load(Ordering::SeqCst) {
                     far.send(&there[..length]).await.ok();
                 }
             }

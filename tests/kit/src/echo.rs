@@ -1,20 +1,31 @@
 //! Node service for tests.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use muster_messages::hello::ProveReply;
 use muster_messages::node::{
-    ClusterView, ForwardReply, ForwardRequest, ProposeReply, ProposeRequest, RaftMessage,
-    ReadIndexReply, ReadIndexRequest, ReportReply, ReportRequest, SnapshotChunk, WatchRequest,
+    CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
+    ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
+    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
+    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, ProposeReply,
+    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply, ReportRequest,
+    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Echoes appends, counts snapshots, streams views indefinitely.
-#[derive(Debug)]
-pub struct Echo;
+/// Echoes appends, counts snapshots, streams views indefinitely. Claims to have the one chunk of any release,
+/// and sends wrong bytes.
+#[derive(Debug, Default)]
+pub struct Echo {
+    /// Number of wrong chunks that it has sent.
+    pub wrong_chunks: Arc<AtomicU32>,
+}
 
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -45,7 +56,10 @@ impl Node for Echo {
         while let Some(piece) = pieces.next().await {
             total += piece?.body.len() as u64;
         }
-        Ok(Response::new(RaftMessage { body: total.to_be_bytes().to_vec() }))
+        Ok(Response::new(RaftMessage {
+            body: total.to_be_bytes().to_vec(),
+            ..RaftMessage::default()
+        }))
     }
 
     async fn propose(&self, _: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
@@ -56,6 +70,24 @@ impl Node for Echo {
         &self,
         _: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn check_quorum(
+        &self,
+        _: Request<CheckQuorumRequest>,
+    ) -> Result<Response<CheckQuorumReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn check_health(
+        &self,
+        _: Request<CheckHealthRequest>,
+    ) -> Result<Response<CheckHealthReply>, Status> {
+        Ok(Response::new(CheckHealthReply::default()))
+    }
+
+    async fn disrupt(&self, _: Request<DisruptRequest>) -> Result<Response<DisruptReply>, Status> {
         Err(Status::unimplemented(""))
     }
 
@@ -80,5 +112,48 @@ impl Node for Echo {
         _: Request<ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         Err(Status::unimplemented(""))
+    }
+
+    async fn fetch_config(
+        &self,
+        _: Request<FetchConfigRequest>,
+    ) -> Result<Response<FetchConfigReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn join_kubernetes(
+        &self,
+        _: Request<JoinKubernetesRequest>,
+    ) -> Result<Response<JoinKubernetesReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn request_slot(
+        &self,
+        _: Request<RequestSlotRequest>,
+    ) -> Result<Response<RequestSlotReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn check_proof(
+        &self,
+        _: Request<CheckProofRequest>,
+    ) -> Result<Response<ProveReply>, Status> {
+        Err(Status::permission_denied(""))
+    }
+
+    async fn describe_release(
+        &self,
+        _: Request<DescribeReleaseRequest>,
+    ) -> Result<Response<DescribeReleaseReply>, Status> {
+        Ok(Response::new(DescribeReleaseReply { head: Vec::new(), held: vec![1] }))
+    }
+
+    async fn fetch_release_chunk(
+        &self,
+        _: Request<FetchReleaseChunkRequest>,
+    ) -> Result<Response<FetchReleaseChunkReply>, Status> {
+        self.wrong_chunks.fetch_add(1, Ordering::Relaxed);
+        Ok(Response::new(FetchReleaseChunkReply { number: 0, body: b"wrong".to_vec() }))
     }
 }

@@ -45,8 +45,8 @@ impl TestHelloHandler {
 
 #[tonic::async_trait]
 impl HelloHandler for TestHelloHandler {
-    async fn verifier(&self, token: &TokenId) -> Option<Verifier> {
-        self.tokens.lock().unwrap().get(token).cloned()
+    async fn verifier(&self, _: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
+        Ok(self.tokens.lock().unwrap().get(token).cloned())
     }
 
     async fn greet(

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use muster_messages::node::RaftMessage;
 use muster_pki::identity::Identity;
@@ -29,6 +30,8 @@ pub struct TestNode {
     pub trust: watch::Sender<Arc<Trust>>,
     pub address: SocketAddr,
     pub stop: CancellationToken,
+    /// Number of wrong chunks of releases that its [`Echo`] has sent.
+    pub wrong_chunks: Arc<AtomicU32>,
     tasks: JoinSet<()>,
     _guard: DropGuard,
 }
@@ -56,11 +59,23 @@ impl TestNode {
         let address = endpoint.local_address().unwrap();
         let stop = CancellationToken::new();
         let hello = hello::Server::new(Arc::clone(&handler) as Arc<dyn HelloHandler>).service();
-        let node = endpoint::service(NodeServer::new(Echo));
+        let echo = Echo::default();
+        let wrong_chunks = Arc::clone(&echo.wrong_chunks);
+        let node = endpoint::service(NodeServer::new(echo));
         let mut tasks = JoinSet::new();
         tasks.spawn(listener.run(hello, node, stop.clone()));
         let guard = stop.clone().drop_guard();
-        Self { identity, endpoint, handler, trust, address, stop, tasks, _guard: guard }
+        Self {
+            identity,
+            endpoint,
+            handler,
+            trust,
+            address,
+            stop,
+            wrong_chunks,
+            tasks,
+            _guard: guard,
+        }
     }
 
     pub fn id(&self) -> NodeId {
@@ -122,5 +137,5 @@ pub fn form_cluster(nodes: &[&TestNode]) {
 
 /// Returns a message of this body for [`Echo`].
 pub fn message(body: impl Into<Vec<u8>>) -> RaftMessage {
-    RaftMessage { body: body.into() }
+    RaftMessage { body: body.into(), ..RaftMessage::default() }
 }

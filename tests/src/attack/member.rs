@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use muster_messages::hello::{RenewRequest, renew_reply};
 use muster_messages::node::{
-    ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest, ReportRequest, SnapshotChunk,
-    WatchRequest,
+    CheckQuorumRequest, ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
+    ReportRequest, SnapshotChunk, WatchRequest,
 };
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::{Identity, node_id};
@@ -145,10 +145,12 @@ async fn make_every_call(endpoint: &Endpoint, id: muster_types::NodeId) -> Resul
     print_outcome("Propose", client.propose(propose).await.map(|_| "answered".to_owned()))?;
     let read = with_timeout(ReadIndexRequest {});
     print_outcome("ReadIndex", client.read_index(read).await.map(|_| "answered".to_owned()))?;
+    let check = with_timeout(CheckQuorumRequest {});
+    print_outcome("CheckQuorum", client.check_quorum(check).await.map(|_| "answered".to_owned()))?;
     let report = with_timeout(ReportRequest {
         addresses: vec!["10.77.0.250:50000".to_owned()],
         version: "6.6.6".to_owned(),
-        etcd: Vec::new(),
+        ..ReportRequest::default()
     });
     print_outcome("Report", client.report(report).await.map(|_| "answered".to_owned()))?;
     let watched = client.watch(with_timeout(WatchRequest {})).await.map(|_| "answered".to_owned());

@@ -45,13 +45,8 @@ async fn between(
     let mut streams = JoinSet::new();
     loop {
         tokio::select! {
-            stream = victim.accept_bi() => {
-                let (to_victim, from_victim) = stream?;
-                let (to_target, from_target) = onward.open_bi().await?;
-                let counts = Arc::clone(&passed);
-                streams.spawn(pass(from_victim, to_target, Arc::clone(&counts), 0));
-                streams.spawn(pass(from_target, to_victim, counts, 1));
-            }
+            // First, because no stream comes from a closed session either.
+            biased;
             why = victim.closed() => {
                 report(&passed)?;
                 onward.close(0u8.into(), b"");
@@ -65,6 +60,13 @@ async fn between(
                 };
                 victim.close(code, b"");
                 return Err(why.into());
+            }
+            stream = victim.accept_bi() => {
+                let (to_victim, from_victim) = stream?;
+                let (to_target, from_target) = onward.open_bi().await?;
+                let counts = Arc::clone(&passed);
+                streams.spawn(pass(from_victim, to_target, Arc::clone(&counts), 0));
+                streams.spawn(pass(from_target, to_victim, counts, 1));
             }
         }
     }

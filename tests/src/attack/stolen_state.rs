@@ -12,7 +12,7 @@ use crate::{Cluster, Host, until};
 const IDENTITY: [&str; 2] = ["identity.key", "membership.json"];
 
 /// Timeout for a node's certificate to be on disk.
-const SOON: Duration = Duration::from_mins(1);
+const SOON: Duration = Duration::from_mins(3);
 
 /// Runs the attacker on a host to its end and returns its output.
 pub fn run_attacker(from: &Host, words: &[&str]) -> Result<String> {

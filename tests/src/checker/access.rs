@@ -65,7 +65,7 @@ impl Access {
 
     /// Returns a client of one node's operator API. It connects on first use and reconnects as
     /// needed.
-    pub(super) fn operator(&self, node: &str) -> Client {
+    pub fn operator(&self, node: &str) -> Client {
         let (addresses, node) = (self.addresses.clone(), node.to_owned());
         self.operator.reconnecting(move || addresses.of(&node, DEFAULT_PORT), CONNECTION_TIMEOUT)
     }

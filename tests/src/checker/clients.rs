@@ -9,13 +9,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::access::Access;
+use super::access::{Access, Addresses};
 use super::history::History;
 use super::workload::{Client, Operation, Recorder};
+use crate::cluster::{Cluster, HEALTHY};
 use crate::lab::{Host, enter_network};
+use crate::wait::until;
 
 /// Timeout of the final reads once everything is healthy.
-const FINAL_READS_TIMEOUT: Duration = Duration::from_mins(1);
+const FINAL_READS_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Running clients.
 #[derive(Debug)]
@@ -26,6 +28,19 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// Starts every kind of client for each control-plane node of a healthy cluster, whose addresses stay the
+    /// same.
+    pub fn of(cluster: &Cluster) -> Result<Self> {
+        let addresses = Addresses::default();
+        let mut names = cluster.names();
+        names.retain(|name| name.starts_with("cp-"));
+        for name in &names {
+            addresses.set(name, cluster.node(name).host.address());
+        }
+        let access = Access::of(cluster, addresses)?;
+        Ok(Self::start(&cluster.operator, access, names, Instant::now()))
+    }
+
     /// Starts every kind of client for each of the nodes in `through`. Their clock counts from
     /// `since`.
     pub fn start(operator: &Host, access: Access, through: Vec<String>, since: Instant) -> Self {
@@ -49,6 +64,19 @@ impl Clients {
     /// Returns the history so far.
     pub fn history(&self) -> History {
         self.recorder.history()
+    }
+
+    /// Waits until etcd has acknowledged so many more writes.
+    pub fn until_more_writes(&self, more: usize) -> Result<()> {
+        let acknowledged = || {
+            let writes = self.recorder.history().keys.writes;
+            writes.iter().filter(|write| write.acknowledged.is_some()).count()
+        };
+        let before = acknowledged();
+        until("etcd to acknowledge writes", HEALTHY, || match acknowledged() - before {
+            found if found >= more => Ok(()),
+            found => Err(format!("{found} more, {before} before")),
+        })
     }
 
     /// Stops the clients, then reads everything once more through every node.

@@ -278,7 +278,7 @@ fn acknowledged(writes: &[Write]) -> usize {
 }
 
 /// Checks that every object has enough acknowledged writes and reads.
-fn has_enough(history: &History) -> Result<(), String> {
+pub fn has_enough(history: &History) -> Result<(), String> {
     let History { tokens, keys, register, .. } = history;
     let writes = [&tokens.writes, &keys.writes, &register.writes].map(|w| acknowledged(w));
     let reads = [tokens.reads.len(), keys.reads.len(), register.reads.len()];
@@ -289,12 +289,12 @@ fn has_enough(history: &History) -> Result<(), String> {
     }
 }
 
-/// Returns the seeds in `MUSTER_SEEDS` (`7` or `100..199`), or else `default`.
-pub fn seeds_from_env(default: &[u64]) -> Result<Vec<u64>> {
-    let Some(asked) = std::env::var_os("MUSTER_SEEDS") else { return Ok(default.to_vec()) };
-    let asked = asked.into_string().ok().context("MUSTER_SEEDS is not text")?;
+/// Returns the seeds in this variable of the environment (`7` or `100..199`), or else `default`.
+pub fn seeds_from_env(variable: &str, default: &[u64]) -> Result<Vec<u64>> {
+    let Some(asked) = std::env::var_os(variable) else { return Ok(default.to_vec()) };
+    let asked = asked.into_string().ok().with_context(|| format!("{variable} is not text"))?;
     let number = |text: &str| {
-        text.parse::<u64>().with_context(|| format!("MUSTER_SEEDS={asked}: `SEED` or `FROM..TO`"))
+        text.parse::<u64>().with_context(|| format!("{variable}={asked}: `SEED` or `FROM..TO`"))
     };
     match asked.split_once("..") {
         Some((from, to)) => Ok((number(from)?..=number(to)?).collect()),

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use super::access::{Access, CALL_TIMEOUT};
 use super::history::{ClusterIdReport, History, Read, Write};
 
-/// Pauses of a client after an answer and after a failure.
+/// Shortest pause of a client after an answer, and its pause after a failure.
 const PAUSE: Duration = Duration::from_millis(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(250);
 
@@ -102,6 +102,7 @@ impl Client {
     /// Works until `stop`. A call in progress is finished.
     pub(super) async fn work(mut self, work: Operation, stop: watch::Receiver<bool>) {
         while !*stop.borrow() {
+            let start = Instant::now();
             let done = match work {
                 Operation::WriteTokens => self.write_token().await,
                 Operation::ReadTokens => self.read_tokens().await,
@@ -113,7 +114,9 @@ impl Client {
                 // The address may have changed, and etcd's client has a fixed one.
                 self.etcd = self.access.etcd(&self.node);
             }
-            sleep(if done.is_ok() { PAUSE } else { PAUSE_AFTER_FAILURE }).await;
+            // Reads grow with the history. At a fixed rate they would take all of a slow machine.
+            let pause = (start.elapsed() * 2).clamp(PAUSE, PAUSE_AFTER_FAILURE);
+            sleep(if done.is_ok() { pause } else { PAUSE_AFTER_FAILURE }).await;
         }
     }
 
@@ -131,7 +134,7 @@ impl Client {
         let request = CreateTokenRequest {
             id: token.id().to_string(),
             verifier: token.verifier().to_bytes().to_vec(),
-            roles: vec![muster_messages::hello::NodeRole::Worker.into()],
+            roles: token_roles(),
             description: value.to_string(),
             ..CreateTokenRequest::default()
         };
@@ -171,7 +174,7 @@ impl Client {
         let began = self.recorder.now();
         let answer =
             with_timeout(self.operator.list_tokens(ListTokensRequest {})).await?.into_inner();
-        let ours = answer.tokens.iter().filter(|token| !token.founding);
+        let ours = answer.tokens.iter().filter(|token| token.roles == token_roles());
         let seen: BTreeSet<u64> = ours.map(|token| number(&token.description)).collect();
         let read = self.read(seen, began);
         self.recorder.record(|history| history.tokens.reads.push(read));
@@ -220,6 +223,11 @@ impl Client {
         self.recorder.record(|history| history.cluster_ids.push(report));
         Ok(())
     }
+}
+
+/// Returns the roles of the clients' tokens. Tokens with others are not theirs.
+fn token_roles() -> Vec<i32> {
+    vec![muster_messages::hello::NodeRole::Worker.into()]
 }
 
 /// Returns the written value, or a number that is never written.

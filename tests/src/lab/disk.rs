@@ -86,6 +86,25 @@ impl Disk {
         Ok(FrozenDisk(self))
     }
 
+    /// Cuts the disk's power: what was not synced is lost, as far as the kernel has not written it yet.
+    /// Every later access fails until [`Self::check_and_mount`].
+    pub fn cut_power(&self) -> Result<()> {
+        // Ioctl EXT4_IOC_SHUTDOWN (linux/ext4.h) with EXT4_GOING_FLAGS_NOLOGFLUSH. Perl is in every Debian.
+        self.sh(
+            "perl -e 'open(my $at, \"<\", $ENV{DISK}) or die $!; my $flags = pack(\"L\", 2); \
+             ioctl($at, 0x8004587d, $flags) or die $!'",
+            "cut the power of a disk",
+        )
+    }
+
+    /// Writes a random part of the files to the disk, as the kernel does at any time.
+    pub fn write_back_some(&self) -> Result<()> {
+        self.sh(
+            "find \"$DISK\" -type f | shuf | awk 'NR % 2' | xargs -r sync --data 2>/dev/null || true",
+            "write files back",
+        )
+    }
+
     /// Checks and remounts the disk, as an operator does once nothing uses it.
     pub fn check_and_mount(&self) -> Result<()> {
         self.sh("umount \"$DISK\" && { e2fsck -fy \"$IMAGE\"; test $? -lt 4; }", "check a disk")?;

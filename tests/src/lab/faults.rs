@@ -27,12 +27,37 @@ impl Lab {
         self.nft(&format!("add rule bridge lab faults iifname {from} oifname {to} drop"))
     }
 
+    /// Drops the packets from `from` to one port of `to`, such as `tcp dport 2380`.
+    pub fn block_port(&self, from: &Host, to: &Host, port: &str) -> Result<()> {
+        let (from, to) = (from.port(), to.port());
+        self.nft(&format!("add rule bridge lab faults iifname {from} oifname {to} {port} drop"))
+    }
+
+    /// Drops the packets from `from` to `to` with more than this number of bytes, with IP header, and
+    /// sends no ICMP message. Longer than an Ethernet frame is a batch that the kernel of a real machine
+    /// would split before the wire: it passes.
+    pub fn lose_above(&self, from: &Host, to: &Host, bytes: u16) -> Result<()> {
+        let (from, to, least) = (from.port(), to.port(), bytes + 1);
+        self.nft(&format!(
+            "add rule bridge lab faults iifname {from} oifname {to} meta length {least}-1500 drop"
+        ))
+    }
+
     /// Cuts every host of `hosts` off from every other one.
     pub fn isolate_all(&self, hosts: &[&Host]) -> Result<()> {
         for (at, host) in hosts.iter().enumerate() {
             self.partition(&[host], &hosts[at + 1..])?;
         }
         Ok(())
+    }
+
+    /// Drops what goes to `to` beyond this rate.
+    pub fn limit_rate(&self, to: &Host, kib_per_second: u32) -> Result<()> {
+        let (to, burst) = (to.port(), kib_per_second / 10);
+        self.nft(&format!(
+            "add rule bridge lab faults oifname {to} limit rate over {kib_per_second} kbytes/second \
+             burst {burst} kbytes drop"
+        ))
     }
 
     /// Drops this percentage of all frames at random.

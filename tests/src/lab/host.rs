@@ -15,6 +15,22 @@ fn faketime() -> String {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH)
 }
 
+/// Returns the environment of a process whose clock is off by what `file` says, such as `-8h`. It
+/// follows a change within a second.
+pub fn fake_clock(file: &Path) -> Result<[String; 4]> {
+    let library = faketime();
+    ensure!(
+        Path::new(&library).exists(),
+        "{library} is missing: install the Debian package `faketime`"
+    );
+    Ok([
+        format!("LD_PRELOAD={library}"),
+        format!("FAKETIME_TIMESTAMP_FILE={}", file.display()),
+        "FAKETIME_CACHE_DURATION=1".to_owned(),
+        "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
+    ])
+}
+
 /// Machine of the lab.
 #[derive(Debug, Clone)]
 pub struct Host {
@@ -89,7 +105,7 @@ impl Host {
             .arg("hostname \"$0\" && exec \"$@\"")
             .arg(&self.name);
         if self.clock().exists() {
-            command.arg("env").args(self.clock_environment());
+            command.arg("env").args(fake_clock(&self.clock()).into_iter().flatten());
         }
         command.arg(program.as_ref());
         command
@@ -99,11 +115,7 @@ impl Host {
     /// after the first call, within a second. Programs that do not ask the C library for the time
     /// (etcd, as Go does) keep the machine's clock.
     pub fn set_clock(&self, seconds: i32) -> Result<()> {
-        let library = faketime();
-        ensure!(
-            Path::new(&library).exists(),
-            "{library} is missing: install the Debian package `faketime`"
-        );
+        fake_clock(&self.clock())?;
         // Renamed into place, so that a reader never sees half of it.
         let new = self.dir.join("clock.new");
         std::fs::write(&new, format!("{seconds:+}s\n"))?;
@@ -112,15 +124,6 @@ impl Host {
 
     fn clock(&self) -> PathBuf {
         self.dir.join("clock")
-    }
-
-    fn clock_environment(&self) -> [String; 4] {
-        [
-            format!("LD_PRELOAD={}", faketime()),
-            format!("FAKETIME_TIMESTAMP_FILE={}", self.clock().display()),
-            "FAKETIME_CACHE_DURATION=1".to_owned(),
-            "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
-        ]
     }
 
     /// Starts `command` (made by [`Host::command`]) with its output in `DIR/<log>.log`.

@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail, ensure};
+use data_encoding::{Encoding, Specification};
 
 /// Calls to trace: those that reach the disk or print a line, and those that the model does not
 /// know. The latter fail a test instead of being overlooked.
@@ -12,6 +14,15 @@ const CALLS: &str = "openat,open,creat,pwrite64,write,pwritev,pwritev2,writev,ls
     truncate,fallocate,fsync,fdatasync,sync_file_range,rename,renameat,renameat2,unlink,unlinkat,\
     mkdir,mkdirat,rmdir,link,linkat,symlink,symlinkat,copy_file_range,sendfile,splice,mmap,\
     io_uring_setup,dup,dup2,dup3";
+
+/// Hexadecimal escapes such as `\x2f\x74`; the prefixes are skipped. Traces are large, and this library is
+/// optimised in a debug build too.
+static ESCAPED: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut hexadecimal = Specification::new();
+    hexadecimal.symbols.push_str("0123456789abcdef");
+    hexadecimal.ignore.push_str(r"\x");
+    hexadecimal.encoding().expect("the symbols and the ignored characters are disjoint")
+});
 
 /// Line for a thread that ended with its process before strace saw it make a call. It changed
 /// nothing, or the later comparison with the directory fails.
@@ -290,13 +301,9 @@ fn unescape(text: &str) -> Result<Vec<u8>> {
     if !text.starts_with("\\x") {
         return Ok(text.as_bytes().to_vec());
     }
-    text.as_bytes()
-        .chunks(4)
-        .map(|code| {
-            let digits = code.strip_prefix(b"\\x").context("not hexadecimal")?;
-            Ok(u8::from_str_radix(std::str::from_utf8(digits)?, 16)?)
-        })
-        .collect()
+    let bytes = ESCAPED.decode(text.as_bytes()).context("not hexadecimal")?;
+    ensure!(bytes.len() * r"\x00".len() == text.len(), "not only escapes");
+    Ok(bytes)
 }
 
 fn excerpt(line: &str) -> String {

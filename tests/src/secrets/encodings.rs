@@ -234,7 +234,7 @@ mod tests {
         let secrets = [
             secret,
             verifier,
-            Secret::key("a node's key", &Identity::generate().to_pem()).unwrap(),
+            Secret::key_der("a node's key", &Identity::generate().to_pkcs8()).unwrap(),
             Secret::key("a P-256 key", &ServiceAccountKey::create().private_pem()).unwrap(),
         ];
         for secret in secrets {

@@ -10,7 +10,7 @@ use muster_storage::{
     self, DirectoryError, Engine, LogStore, OpenError, RaftStorage, ReplicatedState, SnapshotBody,
     StateMachine, StoreIdentity,
 };
-use muster_types::{ClusterId, NodeId};
+use muster_types::{ClusterId, FeatureLevel, NodeId};
 use musterd::raft::codec;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{
@@ -114,8 +114,8 @@ impl Node {
                 after.perform(op);
                 let terms = after.history.iter();
                 let applied_terms = terms.map(|(index, term)| (*index, command(*index, *term)));
-                let body =
-                    SnapshotBody(codec::encode(&AppliedCommands(applied_terms.collect())).into());
+                let state = codec::encode(&AppliedCommands(applied_terms.collect())).into();
+                let body = SnapshotBody { feature_level: FeatureLevel::FIRST, state };
                 let meta = SnapshotMeta {
                     last_log_id: Some(log_id(to, after.history[&to])),
                     last_membership: StoredMembership::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -185,9 +186,7 @@ pub fn command(index: u64, term: u64) -> String {
         2..10 => rng.random_range(2_000..9_000),
         _ => rng.random_range(20..500),
     };
-    let mut text = format!("{index}/{term}:");
-    while text.len() < length {
-        text.push(char::from(rng.random_range(b'a'..=b'z')));
-    }
-    text
+    let mut random = vec![0; length / 2];
+    rng.fill(random.as_mut_slice());
+    format!("{index}/{term}:{}", HEXLOWER.encode(&random))
 }

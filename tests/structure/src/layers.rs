@@ -20,10 +20,12 @@ pub struct Package {
 }
 
 /// Runs Cargo in the workspace and returns its output.
-fn cargo(arguments: &[&str]) -> Result<String> {
+pub(crate) fn cargo(arguments: &[&str]) -> Result<String> {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
     command.args(arguments).args(["--locked", "--offline"]).current_dir(crate::workspace());
+    // With features unified over the workspace, `cargo tree` lists every crate for each package.
+    command.env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION");
     let output = command.output().with_context(|| format!("run {command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed: {errors}");

@@ -1,4 +1,4 @@
-//! Checks of the source tree: module cycles, crate layers, prose, file sizes, references to files
+//! Checks of the source tree: module cycles, crate layers, licences, prose, file sizes, references to files
 //! and headings, and the contract in the `.proto` files. It reads the tree only, so it needs no
 //! root and no built binary. It does not check behaviour.
 
@@ -6,6 +6,7 @@ pub mod contract;
 pub mod cycles;
 mod imports;
 pub mod layers;
+pub mod licences;
 mod modules;
 pub mod prose;
 pub mod references;

@@ -63,6 +63,9 @@ struct Traffic {
     datagrams: u64,
     bytes: u64,
     downs: u64,
+    handshakes: u64,
+    /// Maximum number of sessions of a member at the end.
+    sessions: usize,
     member_seconds: f64,
 }
 
@@ -73,6 +76,9 @@ impl Traffic {
         self.datagrams += tally.iter().map(|member| member.datagrams).sum::<u64>();
         self.bytes += tally.iter().map(|member| member.bytes).sum::<u64>();
         self.downs += tally.iter().map(|member| member.downs).sum::<u64>();
+        self.handshakes += tally.iter().map(|member| member.handshakes).sum::<u64>();
+        let sessions = s.running().map(|index| s.sessions(index)).max();
+        self.sessions = self.sessions.max(sessions.unwrap_or_default());
     }
 
     #[expect(clippy::cast_precision_loss, reason = "measurements for display")]
@@ -84,6 +90,7 @@ impl Traffic {
         let wire = self.bytes + self.datagrams * OVERHEAD as u64;
         json!({ "datagrams": per(self.datagrams), "bytes": per(self.bytes),
                 "bytes_on_the_wire": per(wire), "false_alarms": self.downs,
+                "handshakes": per(self.handshakes), "max_sessions": self.sessions,
                 "member_seconds": self.member_seconds.round() })
     }
 }
@@ -178,9 +185,12 @@ fn traffic(value: &Value) -> String {
         return "-".to_owned();
     }
     format!(
-        "{} B/s, {} datagrams/s; {} false alarms in {} member seconds",
+        "{} B/s, {} datagrams/s, {} handshakes/s; at most {} sessions; {} false alarms in {} member \
+         seconds",
         value["bytes_on_the_wire"],
         value["datagrams"],
+        value["handshakes"],
+        value["max_sessions"],
         value["false_alarms"],
         value["member_seconds"]
     )

@@ -1,9 +1,8 @@
 //! The fail points themselves: no effect without the setting, and no start with an invalid one.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use muster_formation::birth::failpoint::FailPointHook;
+use muster_tests::cluster::HEALTHY;
 use muster_tests::{Plan, scenario, until};
 
 use super::founders::Founders;
@@ -15,7 +14,7 @@ fn a_setting_that_names_no_fail_point_keeps_the_node_from_starting() {
         founders.start_armed(&["cp-1"], "birth.persist.promise.before")?;
         let node = founders.cluster.node_mut("cp-1");
         let mut process = node.process.take().context("it was started")?;
-        let status = process.wait_exit(Duration::from_secs(20))?;
+        let status = process.wait_exit(HEALTHY)?;
         ensure!(status.code() == Some(71), "{status}");
         let log = std::fs::read_to_string(process.log())?;
         ensure!(log.contains(FailPointHook::VARIABLE) && log.contains("promise.before"), "{log}");
@@ -35,7 +34,7 @@ fn a_node_says_that_a_fail_point_is_armed_and_is_quiet_without_the_setting() {
             let path = founders.cluster.node(name).host.dir().join("musterd.log");
             std::fs::read_to_string(path)
         };
-        until("the armed node to say so", Duration::from_secs(20), || match log("cp-1") {
+        until("the armed node to say so", HEALTHY, || match log("cp-1") {
             Ok(text) if text.contains("fail point armed") => Ok(()),
             other => Err(other),
         })?;

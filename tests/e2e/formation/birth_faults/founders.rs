@@ -128,9 +128,10 @@ impl Founders {
             if names.iter().all(|name| clusters.contains_key(name)) {
                 Ok(())
             } else {
-                Err(format!("{clusters:?}; {}", self.waiting_for_all(names)))
+                Err(format!("{clusters:?}"))
             }
-        })?;
+        })
+        .with_context(|| self.waiting_for_all(names))?;
         let clusters = self.cluster_ids_on_disk()?;
         let cluster = *clusters.values().next().context("no node belongs to a cluster")?;
         for name in names {

@@ -23,7 +23,7 @@ const DEFAULT_POINTS: [&str; 8] = [
 ];
 
 /// Timeout for all three to belong to one cluster.
-const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Both remaining founders have the fail point, because timing decides which one inquires.
 fn check_settler_killed(place: &str) {

@@ -23,8 +23,26 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("context use lab", &[0]),
     ("context list", &[0]),
     ("context show", &[0]),
-    ("context remove added-FORM --yes", &[0]),
+    ("context current", &[0]),
+    ("get contexts", &[0]),
+    ("context rename added-FORM renamed-FORM", &[0]),
+    ("context remove renamed-FORM --yes", &[0]),
+    ("operator keygen DIR/key-FORM", &[0]),
+    ("release keygen DIR/release-FORM.key", &[0]),
+    ("release build DIR DIR/release-FORM", &[1]),
+    ("release sign DIR/token --key DIR/release-FORM.key", &[1]),
+    (
+        "release verify DIR/token --key RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3",
+        &[1],
+    ),
     ("completion bash", &[0]),
+    ("config diff", &[0, 2]),
+    // There is no terminal. An editor of the environment may change nothing.
+    ("config edit", &[0, 2]),
+    ("config rollback 1", &[0]),
+    ("config explain", &[0]),
+    ("config schema", &[0]),
+    ("config validate -f /dev/null", &[0]),
 ];
 
 pub(super) const DESTROY: &str = "cluster destroy local-FORM";

@@ -145,6 +145,12 @@ impl Run {
                 self.record(format!("{line} -o {format}"), &output);
             }
         }
+        for format in FORMATS {
+            let bundle = self.cluster.operator.dir().join(format!("out-{format}/bundle.tar.gz"));
+            let files = output_of(Command::new("tar").arg("-xzOf").arg(&bundle))?;
+            ensure!(files.out.contains("musterd"), "{} has no logs", bundle.display());
+            self.record(format!("the bundle of -o {format}"), &files);
+        }
         self.cluster.etcdctl(&["put", "some", "thing"])?.success()?;
         let output = self.cluster.etcdctl(&["get", "some", "--write-out", "json"])?;
         self.record("etcdctl get", &output);

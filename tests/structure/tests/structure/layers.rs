@@ -7,12 +7,14 @@ use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
 /// Crates without a runtime and without network.
-const PURE: [&str; 6] = [
+const PURE: [&str; 8] = [
     "muster-types",
     "muster-config",
     "muster-messages",
     "muster-pki",
     "muster-files",
+    "muster-release",
+    "muster-boot",
     "muster-state",
 ];
 
@@ -39,7 +41,7 @@ const DAEMON_ONLY: [&str; 13] = [
 ];
 
 /// Libraries that belong to one place, and the crates that may name them. Test crates may always.
-const OWNED: [(&str, &[&str]); 7] = [
+const OWNED: [(&str, &[&str]); 8] = [
     ("openraft", &["musterd", "muster-storage"]),
     ("sled", &["muster-storage"]),
     ("foca", &["muster-gossip"]),
@@ -47,6 +49,8 @@ const OWNED: [(&str, &[&str]); 7] = [
     ("hickory-resolver", &["muster-sources"]),
     ("rcgen", &["muster-pki"]),
     ("clap", &["musterd", "musterctl"]),
+    // Private keys of releases are never on a node.
+    ("minisign", &["musterctl"]),
 ];
 
 /// Returns true for a crate that only tests use.

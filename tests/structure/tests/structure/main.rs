@@ -5,5 +5,6 @@ mod contract;
 mod cycles;
 mod fuzzing;
 mod layers;
+mod licences;
 mod prose;
 mod references;

@@ -1,0 +1,80 @@
+//! Disks of a majority that are restored to an earlier image, which README.md forbids.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::lab::run;
+use muster_tests::{Cluster, Plan, scenario, until};
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    std::fs::remove_dir_all(to).ok();
+    run("cp", &["-a", &from.display().to_string(), &to.display().to_string()])?;
+    Ok(())
+}
+
+fn until_it_writes(cluster: &Cluster, node: &str, description: &str) -> Result<()> {
+    let args = ["token", "create", "--role", "worker", "--description", description];
+    until(&format!("a write through {node}"), HEALTHY, || {
+        let output = cluster.ctl_at(node, &args).map_err(|e| format!("{e:#}"))?;
+        if output.code == Some(0) { Ok(()) } else { Err(output.err) }
+    })
+}
+
+/// It is not prevented. The node with the newer data must not serve them next to the others, and
+/// must say what has happened.
+#[test]
+fn the_node_that_was_not_restored_stops_and_says_why() {
+    check("restored-majority", 1);
+}
+
+/// The restored leader may lead in the same term again. Then the entries of both logs have the same ids,
+/// and only their content shows that they differ.
+#[test]
+fn the_same_holds_if_the_others_have_written_more_since() {
+    check("restored-and-ahead", 12);
+}
+
+fn check(name: &str, writes_after: usize) {
+    scenario(name, |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let disks = |cluster: &Cluster, name: &str| {
+            let dir = cluster.node(name).host.dir().to_owned();
+            (dir.join("state"), dir.join("image"))
+        };
+        for name in cluster.names() {
+            cluster.kill(&name)?;
+        }
+        for name in ["cp-1", "cp-2"] {
+            let (state, image) = disks(&cluster, name);
+            copy(&state, &image)?;
+        }
+        cluster.start_all()?;
+        for _ in 0..3 {
+            until_it_writes(&cluster, "cp-3", "forgotten")?;
+        }
+        cluster.until_healthy()?;
+        for name in cluster.names() {
+            cluster.kill(&name)?;
+        }
+        for name in ["cp-1", "cp-2"] {
+            let (state, image) = disks(&cluster, name);
+            copy(&image, &state)?;
+            cluster.start(name)?;
+        }
+        for _ in 0..writes_after {
+            until_it_writes(&cluster, "cp-1", "after")?;
+        }
+        cluster.start("cp-3")?;
+        let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+        let status = process.wait_exit(HEALTHY)?;
+        let log = std::fs::read_to_string(process.log())?;
+        ensure!(status.code() == Some(78), "{status}: {log}");
+        // The comparison of states would find it too, but only after entries of both were mixed.
+        ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
+        ensure!(log.contains("musterctl node remove cp-3"), "it does not say what to do: {log}");
+        until_it_writes(&cluster, "cp-2", "without cp-3")
+    });
+}

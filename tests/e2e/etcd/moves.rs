@@ -1,0 +1,85 @@
+//! All members change their addresses, in the worst ways, while clients write.
+
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use muster_tests::address_change::AddressChange;
+use muster_tests::checker::access::{Access, Addresses};
+use muster_tests::checker::clients::Clients;
+use muster_tests::checker::invariants;
+use muster_tests::cluster::HEALTHY;
+use muster_tests::{Cluster, Discovery, Plan, scenario};
+
+const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
+
+/// Number of new writes that show that etcd has a leader.
+const SOME: usize = 10;
+
+fn change_addresses(
+    cluster: &mut Cluster,
+    known: &Addresses,
+    to: &[(&'static str, Ipv4Addr)],
+) -> Result<()> {
+    for (name, address) in to {
+        cluster.node_mut(name).host.change_address(*address)?;
+        known.set(name, *address);
+    }
+    Ok(())
+}
+
+/// Peer URLs were addresses, and changing one needs etcd's quorum. Members that had all moved never
+/// found each other again. Of two that had swapped their addresses, each blocked the other's new URL,
+/// and the end of the third was the end of etcd.
+#[test]
+fn etcd_survives_a_swap_of_addresses_a_move_of_all_members_and_a_power_cut_in_its_middle() {
+    move_members("etcd-moves", &Plan::of(3));
+}
+
+/// Each version of etcd connects its members by itself.
+#[test]
+fn members_with_different_versions_of_etcd_survive_the_same() {
+    move_members("etcd-mixed-moves", &Plan::of(3).newer_etcd(&["cp-1", "cp-3"]));
+}
+
+fn move_members(name: &str, plan: &Plan) {
+    scenario(name, |lab| {
+        let mut cluster = Cluster::plan(lab, &plan.clone().discovery(Discovery::Mdns))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let known = Addresses::default();
+        let [first, second, third] = NAMES.map(|name| cluster.node(name).host.address());
+        NAMES
+            .iter()
+            .zip([first, second, third])
+            .for_each(|(name, address)| known.set(name, address));
+        let members = NAMES.map(|name| AddressChange::before(&cluster, name));
+        let members = members.into_iter().collect::<Result<Vec<_>>>()?;
+        let access = Access::of(&cluster, known.clone())?;
+        let names = NAMES.map(str::to_owned).to_vec();
+        let clients = Clients::start(&cluster.operator, access, names, Instant::now());
+        clients.until_more_writes(SOME)?;
+
+        change_addresses(&mut cluster, &known, &[("cp-1", second), ("cp-2", first)])?;
+        members[0].assert_followed(&cluster, second, HEALTHY)?;
+        members[1].assert_followed(&cluster, first, HEALTHY)?;
+        cluster.until_healthy()?;
+        cluster.kill("cp-3")?;
+        clients.until_more_writes(SOME)?;
+
+        let new = [201, 202, 203].map(|last| Ipv4Addr::new(10, 77, 0, last));
+        change_addresses(&mut cluster, &known, &[("cp-1", new[0]), ("cp-3", new[2])])?;
+        cluster.kill("cp-1")?;
+        cluster.kill("cp-2")?;
+        change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;
+        cluster.start_all()?;
+        for (member, address) in members.iter().zip(new) {
+            member.assert_followed(&cluster, address, HEALTHY)?;
+        }
+        cluster.until_healthy()?;
+        clients.until_more_writes(SOME)?;
+        let violations = invariants::check(&clients.finish()?);
+        ensure!(violations.is_empty(), "{violations:?}");
+        Ok(())
+    });
+}

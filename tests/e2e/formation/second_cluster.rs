@@ -1,0 +1,110 @@
+//! One token, one cluster: new machines next to a living cluster, and two clusters that meet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::{binary, output_of};
+use muster_tests::{Cluster, Discovery, Host, Plan, scenario, until};
+use muster_types::ClusterId;
+
+/// Time for two clusters to meet, or to be forgotten: each greets strangers twice a minute.
+const MEETING: Duration = Duration::from_mins(3);
+
+/// Waits until all of these nodes have a cluster on their disks, and returns the clusters.
+fn clusters(cluster: &Cluster, names: &[&str]) -> Result<BTreeSet<ClusterId>> {
+    until(&format!("{names:?} to belong to a cluster"), HEALTHY, || {
+        let found = cluster.cluster_ids_on_disk().map_err(|error| format!("{error:#}"))?;
+        let found: BTreeMap<_, _> =
+            found.into_iter().filter(|(name, _)| names.contains(&name.as_str())).collect();
+        if found.values().all(|clusters| !clusters.is_empty()) {
+            Ok(found.into_values().flatten().collect())
+        } else {
+            Err(format!("{found:?}"))
+        }
+    })
+}
+
+/// The bug: in one of three rounds, three machines that started 0.8 s after some worker had restarted
+/// founded a second cluster next to the healthy one. The members had just answered the worker's mDNS query
+/// and did not repeat the answer.
+#[test]
+fn machines_that_start_next_to_a_living_cluster_join_it_and_found_none() {
+    scenario("next-to-living", |lab| {
+        let plan = Plan::of(6).expect(3).workers(1).discovery(Discovery::Mdns);
+        let mut cluster = Cluster::plan(lab, &plan)?;
+        for name in ["cp-1", "cp-2", "cp-3", "worker-1"] {
+            cluster.start(name)?;
+        }
+        cluster.until_healthy()?;
+        cluster.kill("worker-1")?;
+        cluster.start("worker-1")?;
+        std::thread::sleep(Duration::from_millis(780));
+        let new = ["cp-4", "cp-5", "cp-6"];
+        new.iter().try_for_each(|name| cluster.start(name))?;
+        let all: Vec<_> = cluster.names();
+        let found = clusters(&cluster, &all.iter().map(String::as_str).collect::<Vec<_>>())?;
+        ensure!(found.len() == 1, "two clusters for one token: {found:?}");
+        cluster.until_healthy()
+    });
+}
+
+/// Six machines with one file, in halves that meet later. The bug: two healthy clusters, and no line in any
+/// log.
+#[test]
+fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
+    scenario("two-clusters", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(6).expect(3))?;
+        let (left, right) = (["cp-1", "cp-2", "cp-3"], ["cp-4", "cp-5", "cp-6"]);
+        let hosts = |names: [&str; 3]| names.map(|name| cluster.node(name).host.clone());
+        let (here, there): ([Host; 3], [Host; 3]) = (hosts(left), hosts(right));
+        lab.partition(&here.each_ref(), &there.each_ref())?;
+        cluster.start_all()?;
+        let kept = clusters(&cluster, &left)?.pop_first().context("a cluster")?;
+        let other = clusters(&cluster, &right)?.pop_first().context("a cluster")?;
+        ensure!(kept != other, "the halves could not reach each other");
+        lab.heal()?;
+
+        // A context belongs to one cluster.
+        let contexts = cluster.operator.dir().join("contexts");
+        let copy = contexts.with_extension("other");
+        let copied = Command::new("cp").arg("-a").arg(&contexts).arg(&copy).status()?;
+        ensure!(copied.success(), "cannot copy the contexts");
+        for (name, contexts, met) in [("cp-1", &contexts, other), ("cp-4", &copy, kept)] {
+            let ctl = |command| {
+                let mut call = cluster.operator.command(binary("musterctl")?);
+                let endpoint = cluster.node(name).host.address().to_string();
+                call.args([command, "--endpoint", &endpoint]).env("MUSTER_CONFIG", contexts);
+                output_of(&mut call)
+            };
+            until(&format!("{name} to report the other cluster"), MEETING, || {
+                let health = ctl("health").map_err(|error| format!("{error:#}"))?;
+                let is_named = health.out.contains(&kept.short())
+                    && health.out.contains(&other.short())
+                    && health.out.contains("the token has one cluster");
+                if is_named && health.code == Some(3) { Ok(()) } else { Err(health.out) }
+            })?;
+            until(&format!("{name} to record the other cluster"), HEALTHY, || {
+                let audit = ctl("audit").map_err(|error| format!("{error:#}"))?;
+                let entry = format!("cluster {met}");
+                if audit.out.contains(&entry) { Ok(()) } else { Err(audit.out) }
+            })?;
+        }
+
+        // The documented way out.
+        for name in right {
+            cluster.kill(name)?;
+            let state = cluster.node(name).host.dir().join("state");
+            std::fs::rename(&state, state.with_extension("other"))?;
+        }
+        right.iter().try_for_each(|name| cluster.start(name))?;
+        ensure!(clusters(&cluster, &right)? == BTreeSet::from([kept]), "they join the one left");
+        until("the check to pass again", MEETING, || {
+            let health = cluster.ctl_at("cp-1", &["health"]).map_err(|e| format!("{e:#}"))?;
+            if health.code == Some(0) { Ok(()) } else { Err(health.out) }
+        })?;
+        Ok(())
+    });
+}

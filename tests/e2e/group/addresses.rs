@@ -1,0 +1,93 @@
+//! The address of a machine that the others use, and nodes that look for members they do not know.
+
+use anyhow::{Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::CommandOutput;
+use muster_tests::lab::{Host, run};
+use muster_tests::{Cluster, Discovery, Plan, scenario, until};
+use serde_json::Value;
+
+/// Adds an interface with an address, and its carrier.
+fn add_interface(host: &Host, name: &str, address: &str) -> Result<()> {
+    let namespace = host.namespace_path();
+    let namespace = namespace.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let ip = |arguments: &[&str]| run("ip", &[&["-n", namespace], arguments].concat());
+    ip(&["link", "add", name, "type", "bridge"])?;
+    let (port, end) = (format!("{name}p"), format!("{name}e"));
+    ip(&["link", "add", &port, "type", "veth", "peer", "name", &end])?;
+    ip(&["link", "set", &end, "up"])?;
+    ip(&["link", "set", &port, "master", name, "up"])?;
+    ip(&["link", "set", name, "up"])?;
+    ip(&["addr", "add", address, "dev", name])?;
+    Ok(())
+}
+
+/// Returns the first address of each member, by name.
+fn registered(cluster: &Cluster) -> Result<Vec<(String, String)>> {
+    let members = cluster.members()?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let list = members["members"].as_array().cloned().unwrap_or_default();
+    Ok(list.iter().map(|member| (text(&member["name"]), text(&member["address"]))).collect())
+}
+
+fn assert_addresses(cluster: &Cluster) -> Result<()> {
+    for (name, address) in registered(cluster)? {
+        let expected = format!("{}:50000", cluster.node(&name).host.address());
+        ensure!(address == expected, "{name} is at {address}, not at {expected}");
+    }
+    Ok(())
+}
+
+/// The lowest address of a machine was announced: that of docker0, which all machines have. After a
+/// restart, an address that had come later took its place.
+#[test]
+fn neither_bridges_nor_floating_addresses_are_announced() {
+    scenario("announced-addresses", |lab| {
+        let plan = Plan::of(3).workers(1).discovery(Discovery::Mdns);
+        let mut cluster = Cluster::plan(lab, &plan)?;
+        for node in cluster.nodes.values() {
+            add_interface(&node.host, "docker0", "10.1.0.1/24")?;
+            add_interface(&node.host, "br9", "10.2.0.1/24")?;
+            // The kernel lets one socket listen for multicast on 20 interfaces.
+            for number in 10..32 {
+                add_interface(&node.host, &format!("a{number}"), &format!("10.5.{number}.1/24"))?;
+            }
+        }
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        assert_addresses(&cluster)?;
+        for name in cluster.names() {
+            let host = &cluster.node(&name).host;
+            add_interface(host, "cni0", "10.3.0.1/24")?;
+            add_interface(host, "wg0", "10.4.0.1/24")?;
+            cluster.kill(&name)?;
+            cluster.start(&name)?;
+            cluster.until_healthy()?;
+        }
+        assert_addresses(&cluster)
+    });
+}
+
+/// Such a node believed only the keys that it knew, and those members were gone.
+#[test]
+fn a_node_finds_back_after_the_control_plane_was_replaced() {
+    scenario("replaced-control-plane", |lab| {
+        let plan = Plan::of(2).workers(1).expect(1).discovery(Discovery::Mdns);
+        let mut cluster = Cluster::plan(lab, &plan)?;
+        cluster.start("cp-1")?;
+        cluster.until_healthy()?;
+        cluster.start("worker-1")?;
+        cluster.until_members("the worker to join", |members| {
+            members["members"].as_array().is_some_and(|list| list.len() == 2)
+        })?;
+        cluster.kill("worker-1")?;
+        cluster.start("cp-2")?;
+        until("cp-1 to be replaced by cp-2", HEALTHY, || {
+            let removed = cluster.ctl_at("cp-2", &["node", "remove", "cp-1", "--yes"]);
+            removed.and_then(CommandOutput::success).map_err(|error| format!("{error:#}"))
+        })?;
+        cluster.kill("cp-1")?;
+        cluster.start("worker-1")?;
+        cluster.until_healthy()
+    });
+}

@@ -1,0 +1,146 @@
+//! Wrong clocks at a birth, at a leader and at a worker. What they cause ends within a minute of the clock
+//! being right, without a restart. (Clocks that are two hours off: partitions.rs.)
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::{Cluster, Plan, scenario, until};
+use serde_json::Value;
+
+const HOUR: i32 = 3_600;
+const DAY: i32 = 24 * HOUR;
+
+fn set_clocks(cluster: &Cluster, seconds: i32) -> Result<()> {
+    let hosts = cluster.nodes.values().map(|node| &node.host).chain([&cluster.operator]);
+    hosts.into_iter().try_for_each(|host| host.set_clock(seconds))
+}
+
+/// Creates a token that is valid for an hour. Returns its id.
+fn create_token(cluster: &Cluster, through: &str) -> Result<String> {
+    let args = ["token", "create", "--role", "worker", "--ttl", "1h"];
+    let token = cluster.ctl_at(through, &args)?.success()?;
+    Ok(token.split('.').next().context("no token")?.to_owned())
+}
+
+/// Checks that these tokens are valid, and that they expire before the certificate of a node, which is
+/// valid for 24 hours at most.
+fn expire_soon(cluster: &Cluster, tokens: &[&str]) -> Result<()> {
+    let status = cluster.ctl(&["status", "-o", "json"])?.json()?;
+    let leaves = status["nodes"][0]["leaves"].as_array().context("no certificates")?;
+    let end = leaves.iter().filter_map(|leaf| leaf["notAfter"].as_str()).min();
+    let end = end.context("no certificate ends")?;
+    let list = cluster.ctl(&["token", "list", "-o", "json"])?.json()?;
+    let list = list["tokens"].as_array().context("no tokens")?;
+    for id in tokens {
+        let token = list.iter().find(|token| token["id"] == *id).context("a token is lost")?;
+        let expires = token["expires"].as_str().context("it does not expire")?;
+        ensure!(token["state"] == "valid" && expires < end, "{token}, certificates: {end}");
+    }
+    Ok(())
+}
+
+/// Clocks in local time, or set by hand. The founders agreed, so the birth was not prevented. Once the
+/// clocks were right, neither certificates nor authorities were valid, until a restart or for days.
+#[test]
+fn a_cluster_born_while_all_clocks_were_ahead_recovers() {
+    scenario("born-ahead", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        set_clocks(&cluster, 3 * DAY)?;
+        cluster.start_all()?;
+        cluster.until_members("the founders", |members| {
+            members["members"].as_array().is_some_and(|list| list.len() == 3)
+        })?;
+        let token = until("a token", HEALTHY, || {
+            create_token(&cluster, "cp-1").map_err(|e| e.to_string())
+        })?;
+        set_clocks(&cluster, 0)?;
+        cluster.until_healthy()?;
+        until("the token to expire within the hour", HEALTHY, || {
+            expire_soon(&cluster, &[&token]).map_err(|e| format!("{e:#}"))
+        })
+    });
+}
+
+/// A machine without a battery for its clock, or with its clock in local time.
+#[test]
+fn a_founder_whose_clock_is_wrong_is_named_and_the_birth_waits_for_it() {
+    scenario("founders-clock", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.node("cp-2").host.set_clock(-20 * 365 * DAY)?;
+        cluster.start_all()?;
+        let is_named = |difference: &str| {
+            until("status to name the clock of cp-2", HEALTHY, || {
+                let status = cluster.ctl(&["status"]).map_err(|e| format!("{e:#}"))?;
+                let names = format!("the right time on cp-2: its clock is {difference} behind");
+                if status.out.contains(&names) { Ok(()) } else { Err(status.out) }
+            })?;
+            let clusters = cluster.cluster_ids_on_disk()?;
+            ensure!(clusters.values().all(BTreeSet::is_empty), "founded: {clusters:?}");
+            Ok(())
+        };
+        is_named("7300 days")?;
+        cluster.node("cp-2").host.set_clock(-8 * HOUR)?;
+        is_named("8 h")?;
+        cluster.node("cp-2").host.set_clock(0)?;
+        cluster.until_healthy()
+    });
+}
+
+/// One command with the leader's clock was enough: tokens expired for good, and one for an hour that was
+/// created later was valid for years.
+#[test]
+fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
+    scenario("leaders-clock", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        set_clocks(&cluster, 0)?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let before = create_token(&cluster, "cp-1")?;
+        let leader = cluster.until_members("a leader", |members| members["leader"].is_string())?;
+        let leader = leader["leader"].as_str().context("no leader")?.to_owned();
+        let witness = cluster.names().into_iter().find(|name| *name != leader);
+        let witness = witness.context("no other node")?;
+        cluster.node(&leader).host.set_clock(365 * DAY)?;
+        until("health to name the leader's clock", HEALTHY, || {
+            let health = cluster.ctl_at(&witness, &["health"]).map_err(|e| format!("{e:#}"))?;
+            let names = format!("the clock of {leader} is ");
+            if health.out.contains(&names) { Ok(()) } else { Err(health.out) }
+        })?;
+        let during = create_token(&cluster, &witness)?;
+        let audit = cluster.ctl_at(&witness, &["audit", "-o", "json"])?.json()?;
+        let times = audit["entries"].as_array().context("no entries")?;
+        let times: BTreeSet<_> = times.iter().filter_map(|entry| entry["time"].as_str()).collect();
+        let years: BTreeSet<_> = times.iter().filter_map(|time| time.get(..4)).collect();
+        ensure!(years.len() < 3 && times.len() > 2, "{times:?}");
+        cluster.node(&leader).host.set_clock(0)?;
+        cluster.until_healthy()?;
+        expire_soon(&cluster, &[&before, &during])
+    });
+}
+
+/// Every new certificate was not valid yet by its clock, so it asked for another one and wrote it to its
+/// disk every five seconds.
+#[test]
+fn a_worker_whose_clock_is_hours_behind_keeps_its_certificate_and_connects_later() {
+    scenario("workers-clock", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        let dir = cluster.node("worker-1").host.dir().to_owned();
+        cluster.node("worker-1").host.set_clock(-4 * HOUR)?;
+        cluster.start_all()?;
+        let certificate = || -> Result<Value> {
+            let membership = fs::read_to_string(dir.join("state/membership.json"))?;
+            Ok(serde_json::from_str::<Value>(&membership)?["chain"].take())
+        };
+        let first =
+            until("the worker to join", HEALTHY, || certificate().map_err(|e| e.to_string()))?;
+        until("the worker to report its clock", HEALTHY, || {
+            let log = fs::read_to_string(dir.join("musterd.log")).map_err(|e| e.to_string())?;
+            if log.contains("this machine's clock is 4 h behind") { Ok(()) } else { Err(log) }
+        })?;
+        ensure!(certificate()? == first, "the worker replaced its certificate");
+        cluster.node("worker-1").host.set_clock(0)?;
+        cluster.until_healthy()
+    });
+}

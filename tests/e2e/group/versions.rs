@@ -1,0 +1,169 @@
+//! Control-plane nodes of several versions in one cluster, under load. tests/other-versions.sh builds the
+//! versions next to this one.
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use muster_tests::checker::clients::Clients;
+use muster_tests::checker::{invariants, run};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::{Cluster, Lab, Plan, Version, scenario, until};
+
+use super::failures::leader;
+
+/// Cluster of three nodes under load, whose versions change.
+struct Upgrade {
+    cluster: Cluster,
+    clients: Clients,
+}
+
+impl Upgrade {
+    /// Founds a cluster with this version.
+    fn founded(lab: &Lab, version: Version) -> Result<Self> {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        for node in cluster.nodes.values_mut() {
+            node.version = version;
+        }
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let clients = Clients::of(&cluster)?;
+        Ok(Self { cluster, clients })
+    }
+
+    /// Returns the nodes' names, the leader's first.
+    fn names(&self) -> Result<Vec<String>> {
+        let (mut names, leader) = (self.cluster.names(), leader(&self.cluster)?);
+        names.sort_by_key(|name| *name != leader);
+        Ok(names)
+    }
+
+    /// Restarts a node with this version, as an operator does. Waits until all nodes have compared their
+    /// states since then.
+    fn install(&mut self, name: &str, version: Version) -> Result<()> {
+        self.cluster.stop(name)?;
+        let before = self.last_agreement()?;
+        self.cluster.node_mut(name).version = version;
+        self.cluster.start(name)?;
+        self.cluster.until_healthy()?;
+        // The previous version does not log it.
+        if self.cluster.nodes.values().all(|node| node.version == Version::Previous) {
+            return Ok(());
+        }
+        until("all nodes to have the same state", HEALTHY, || match self.last_agreement() {
+            Ok(now) if now > before => Ok(()),
+            seen => Err(format!("{seen:?}, before the start of {name} {before}")),
+        })
+    }
+
+    /// Returns the last log entry at which all nodes had the same state, as they have logged it.
+    fn last_agreement(&self) -> Result<u64> {
+        let mut last = 0;
+        for node in self.cluster.nodes.values() {
+            let log = std::fs::read_to_string(node.host.dir().join("musterd.log"))?;
+            let lines = log.lines().filter(|line| line.contains("have the same state"));
+            let indices = lines.filter_map(|line| line.rsplit_once("index=")?.1.parse().ok());
+            last = indices.fold(last, u64::max);
+        }
+        Ok(last)
+    }
+
+    /// Ends the load, and checks that it noticed nothing.
+    fn finish(self) -> Result<()> {
+        let history = self.clients.finish()?;
+        run::has_enough(&history).map_err(|few| anyhow!("too few operations to check: {few}"))?;
+        let violations = invariants::check(&history);
+        ensure!(violations.is_empty(), "{violations:?}");
+        Ok(())
+    }
+}
+
+/// Upgrades the nodes in this order, then returns to the previous version. 0 is the leader.
+fn upgrade_and_return(order: [usize; 3]) {
+    scenario("upgrade", |lab| {
+        let mut upgrade = Upgrade::founded(lab, Version::Previous)?;
+        for version in [Version::Current, Version::Previous] {
+            let names = upgrade.names()?;
+            for at in order {
+                upgrade.install(&names[at], version)?;
+            }
+        }
+        upgrade.finish()
+    });
+}
+
+#[test]
+fn a_cluster_is_upgraded_under_load_and_returns_the_leader_first() {
+    upgrade_and_return([0, 1, 2]);
+}
+
+/// `MUSTER_UPGRADES=all` tries every other order as well.
+#[test]
+fn a_cluster_is_upgraded_under_load_and_returns_the_leader_last() {
+    upgrade_and_return([1, 2, 0]);
+    if std::env::var_os("MUSTER_UPGRADES").is_some_and(|which| which == "all") {
+        for order in [[0, 2, 1], [1, 0, 2], [2, 0, 1], [2, 1, 0]] {
+            upgrade_and_return(order);
+        }
+    }
+}
+
+impl Upgrade {
+    /// Creates a token without a description, which the next version's rule refuses.
+    fn create_token(&self, node: &str) -> Result<CommandOutput> {
+        self.cluster.ctl_at(node, &["token", "create", "--role", "control-plane", "-o", "json"])
+    }
+
+    /// Checks that a newer node can use nothing new yet. Returns the id of a revoked token.
+    fn assert_not_enabled(&self, newer: &str) -> Result<String> {
+        let created = self.create_token(newer)?.json()?;
+        let id = created["details"]["id"].as_str().context("no id")?;
+        let revoke = ["token", "revoke", id];
+        self.cluster.ctl_at(newer, &revoke)?.success()?;
+        // To revoke it again is the command to delete it.
+        let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
+        ensure!(refused.contains("needs feature level 3 and the cluster uses 2"), "{refused}");
+        ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
+        Ok(id.to_owned())
+    }
+}
+
+/// The next version has another command, another field of the state and another rule.
+#[test]
+fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_returns() {
+    scenario("next-version", |lab| {
+        let mut upgrade = Upgrade::founded(lab, Version::Current)?;
+        let names = upgrade.names()?;
+        let (older, newer) = (names[0].as_str(), names[1].as_str());
+        upgrade.install(newer, Version::Next)?;
+        upgrade.install(&names[2], Version::Next)?;
+        // The older node leads, and after its restart a newer one.
+        upgrade.assert_not_enabled(newer)?;
+        upgrade.install(older, Version::Current)?;
+        let revoked = upgrade.assert_not_enabled(newer)?;
+        let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
+        ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
+
+        upgrade.install(older, Version::Next)?;
+        upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.success()?;
+        upgrade.cluster.ctl(&["token", "revoke", &revoked])?.success()?;
+        let tokens = upgrade.cluster.ctl(&["token", "list", "-o", "json"])?.success()?;
+        ensure!(!tokens.contains(&revoked), "{revoked} was deleted: {tokens}");
+        let refused = upgrade.create_token(older)?.failure(1)?;
+        ensure!(refused.contains("a token needs a description"), "{refused}");
+
+        upgrade.cluster.stop(older)?;
+        upgrade.cluster.node_mut(older).version = Version::Current;
+        upgrade.cluster.start(older)?;
+        let node = upgrade.cluster.node_mut(older);
+        let mut process = node.process.take().context("it was started")?;
+        let status = process.wait_exit(HEALTHY)?;
+        let log = std::fs::read_to_string(process.log())?;
+        ensure!(status.code() == Some(78), "{status}: {log}");
+        let version = output_of(node.host.command(Version::Next.musterd()?).arg("-V"))?;
+        let remedy = format!("install {}; nothing was changed", version.success()?.trim());
+        ensure!(log.contains(&remedy), "no {remedy:?}: {log}");
+        node.version = Version::Next;
+        upgrade.cluster.start(older)?;
+        upgrade.cluster.until_healthy()?;
+        upgrade.finish()
+    });
+}

@@ -1,0 +1,123 @@
+//! A stock kubectl, and the workload of the tests.
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::machines::in_workspace;
+use muster_tests::{Cluster, Host, until};
+
+/// Repeats a check until it passes.
+pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    until(what, HEALTHY, || check().map_err(|error| format!("{error:#}")))
+}
+
+/// Waits until a command's output has a text.
+pub(super) fn until_shown(text: &str, command: impl Fn() -> Result<CommandOutput>) -> Result<()> {
+    eventually(text, || {
+        let output = command()?;
+        ensure!(output.out.contains(text) || output.err.contains(text), "{output:?}");
+        Ok(())
+    })
+}
+
+/// Waits until every node is a member and healthy. Returns the kubectl of an admin.
+pub(super) fn until_ready(cluster: &Cluster) -> Result<Kubectl> {
+    cluster.until_complete()?;
+    Kubectl::new(cluster, &[])
+}
+
+/// Makes this the cluster's configuration.
+pub(super) fn configure(cluster: &Cluster, text: &str) -> Result<()> {
+    let file = cluster.operator.dir().join("config.yaml");
+    std::fs::write(&file, text)?;
+    eventually("the configuration", || {
+        cluster.ctl(&["config", "apply", "-f", &file.display().to_string()])?.success().map(drop)
+    })
+}
+
+/// kubectl on a host.
+#[derive(Clone)]
+pub(super) struct Kubectl {
+    host: Host,
+    options: Vec<String>,
+}
+
+/// A pod of deploy/kubernetes/web.yaml.
+pub(super) struct Pod {
+    pub(super) name: String,
+    pub(super) address: String,
+}
+
+impl Kubectl {
+    /// On the operator's machine, with the file of `musterctl kubeconfig` and these options.
+    pub(super) fn new(cluster: &Cluster, options: &[&str]) -> Result<Self> {
+        let file = cluster
+            .operator
+            .dir()
+            .join(format!("kubeconfig{}", options.concat()))
+            .display()
+            .to_string();
+        eventually("a kubeconfig", || {
+            cluster.ctl(&[&["kubeconfig", &file], options].concat())?.success()
+        })?;
+        Ok(Self { host: cluster.operator.clone(), options: vec![format!("--kubeconfig={file}")] })
+    }
+
+    /// The same user on a node, through that node's API endpoint.
+    pub(super) fn on(&self, host: &Host) -> Self {
+        let server = "--server=https://127.0.0.1:7445".to_owned();
+        Self { host: host.clone(), options: [&self.options[..], &[server]].concat() }
+    }
+
+    /// Runs it with the words of `line`, in the directory of the workload.
+    pub(super) fn run(&self, line: &str) -> Result<CommandOutput> {
+        let mut command = self.host.command("timeout");
+        command
+            .arg("60")
+            .arg(in_workspace("target/kubernetes/kubectl"))
+            .args(&self.options)
+            .args(line.split(' '));
+        output_of(
+            command.env("HOME", self.host.dir()).current_dir(in_workspace("deploy/kubernetes")),
+        )
+    }
+
+    /// Waits until a command succeeds and prints exactly this.
+    pub(super) fn until(&self, line: &str, expected: &str) -> Result<()> {
+        eventually(&format!("`kubectl {line}` to print {expected:?}"), || {
+            let printed = self.run(line)?.success()?;
+            ensure!(printed.trim() == expected, "{printed}");
+            Ok(())
+        })
+    }
+
+    /// Waits until the Nodes, in the order of their names, have these values of the condition Ready.
+    pub(super) fn until_nodes(&self, expected: &str) -> Result<()> {
+        self.until(r#"get nodes -o jsonpath={..conditions[?(@.type=="Ready")].status}"#, expected)
+    }
+
+    /// Applies the workload, and waits until it has this number of running pods.
+    pub(super) fn deploy<const N: usize>(&self) -> Result<[Pod; N]> {
+        eventually("the workload", || self.run("apply -f web.yaml")?.success())?;
+        eventually("its pods", || {
+            let line = "get pods --field-selector=status.phase=Running --no-headers -o custom-columns=:metadata.name,:status.podIP";
+            let listed = self.run(line)?.success()?;
+            let pods = listed.lines().filter_map(|line| line.split_once(' '));
+            let pods = pods
+                .map(|(name, address)| Pod { name: name.into(), address: address.trim().into() });
+            pods.collect::<Vec<_>>()
+                .try_into()
+                .ok()
+                .with_context(|| format!("{:?}", self.run("describe pods")))
+        })
+    }
+
+    /// Waits until a pod of the workload reaches the service by its name.
+    pub(super) fn until_served(&self) -> Result<()> {
+        eventually("the service", || {
+            self.run("exec deployment/web -- timeout 5 wget -qO- http://web/hostname")?
+                .success()
+                .map(drop)
+        })
+    }
+}

@@ -1,0 +1,22 @@
+//! The inside of a node's machine.
+
+use std::fs;
+
+use anyhow::{Context as _, Result};
+use muster_tests::Host;
+use muster_tests::ctl::{CommandOutput, output_of};
+
+/// Returns the process of a unit, as the tests see it.
+pub(super) fn pid(host: &Host, unit: &str) -> Result<u32> {
+    let is_it = |pid: &u32| {
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.ends_with(unit))
+    };
+    host.pids()?.into_iter().find(is_it).with_context(|| format!("{unit} does not run"))
+}
+
+/// Runs a script on the machine, in the directory of the units' files.
+pub(super) fn shell(host: &Host, script: &str) -> Result<CommandOutput> {
+    let mut command = std::process::Command::new("nsenter");
+    command.args(["--mount", "--net", "--pid", "--target", &pid(host, "musterd")?.to_string()]);
+    output_of(command.args(["sh", "-c", &format!("cd /run/muster && {script}")]))
+}

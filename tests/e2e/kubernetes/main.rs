@@ -1,0 +1,8 @@
+//! Kubernetes on real parts: its programs, containerd, runc, the CNI plugins, kubectl. Each test runs alone:
+//! the control plane of Kubernetes takes two cores while it starts.
+
+mod availability;
+mod kubectl;
+mod lifecycle;
+mod machine;
+mod one_node;

@@ -1,0 +1,198 @@
+//! The properties of one node: privileges, certificates, flags, DNS. They share a cluster, whose start takes long.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::dns::Dns;
+use muster_tests::wait::always;
+use muster_tests::{Cluster, Host, Plan, exclusive_scenario};
+
+use super::kubectl::{Kubectl, configure, eventually, until_ready, until_shown};
+use super::machine::{pid, shell};
+
+/// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
+const LAST_SECONDS: u16 = 7 * 60;
+
+#[test]
+fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
+    exclusive_scenario("kubernetes-node", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
+        let host = cluster.node("cp-1").host.clone();
+        let upstream = Dns::serve(
+            &lab.host("dns")?,
+            "lab.example",
+            &[("outside".to_owned(), [192, 0, 2, 9].into())].into(),
+        )?;
+        fs::create_dir(host.dir().join("etc"))?;
+        fs::write(
+            host.dir().join("etc/resolv.conf"),
+            format!("nameserver {}\n", upstream.address().ip()),
+        )?;
+        // Its first certificates are due once its clock is right.
+        let must_expire = std::env::var_os("MUSTER_CERTIFICATES_EXPIRE").is_some();
+        host.set_clock(if must_expire { i32::from(LAST_SECONDS) - 24 * 3600 } else { -13 * 3600 })?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        certificates_are_renewed_without_a_restart(&cluster, &host)?;
+        let kubectl = until_ready(&cluster)?;
+        if must_expire {
+            the_first_certificates_are_no_longer_used(&cluster, &kubectl)?;
+        }
+        kubectl.deploy::<1>()?;
+        kubectl.until_served()?;
+        // The upstream has no route to pods: their packets are masqueraded.
+        kubectl
+            .run(&format!(
+                "exec deployment/web -- nslookup -type=a outside.lab.example. {}",
+                upstream.address().ip()
+            ))?
+            .success()?;
+        units_have_no_privileges(&host)?;
+        secrets_are_protected(&cluster, &kubectl, &host)?;
+        a_wrong_flag_is_shown_and_undone(&cluster, &kubectl)?;
+        names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)
+    });
+}
+
+fn certificates_are_renewed_without_a_restart(cluster: &Cluster, host: &Host) -> Result<()> {
+    let is_fresh = |port: u16, name: &str| {
+        let connect = format!(
+            "openssl s_client -connect 127.0.0.1:{port} -CAfile kubelet/ca.pem -verify_return_error -verify_hostname {name}"
+        );
+        shell(host, &format!("{connect} </dev/null | openssl x509 -checkend 72000"))?.success()
+    };
+    let processes = || ["kube-apiserver", "kubelet"].map(|unit| pid(host, unit).ok());
+    let before = processes();
+    ensure!(is_fresh(6443, "kubernetes").is_err(), "the first certificate is not old");
+    host.set_clock(0)?;
+    for (port, name) in [(6443, "kubernetes"), (10259, "controller.muster.internal")] {
+        eventually("a new certificate", || is_fresh(port, name))?;
+    }
+    ensure!(is_fresh(6443, "api.example.com").is_err(), "any name is accepted");
+    configure(cluster, "cluster: {apiServer: {certSANs: [api.example.com]}}")?;
+    eventually("the additional name", || is_fresh(6443, "api.example.com"))?;
+    ensure!(processes() == before, "a unit was restarted");
+    Ok(())
+}
+
+fn the_first_certificates_are_no_longer_used(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    // The API server closes its connections to kubelets when it finds its new certificate.
+    let line = "get --raw /api/v1/nodes/cp-1/proxy/healthz";
+    kubectl.until(line, "ok")?;
+    always("the API server to reach kubelet", Duration::from_secs(LAST_SECONDS.into()), || {
+        let answer = kubectl.run(line);
+        std::thread::sleep(Duration::from_secs(1));
+        answer.and_then(CommandOutput::success).map(drop).map_err(|error| error.to_string())
+    })?;
+    cluster.ctl(&["restart", "etcd", "--settle", "5s", "--allow-outage", "--watch"])?.success()?;
+    let log = cluster.ctl(&["logs", "kube-apiserver", "--tail", "all"])?.success()?;
+    let expired = log.lines().find(|line| line.contains("expired"));
+    ensure!(expired.is_none(), "{expired:?}");
+    Ok(())
+}
+
+fn units_have_no_privileges(host: &Host) -> Result<()> {
+    for (user, unit) in
+        (60_800..).zip(["kube-apiserver", "kube-controller-manager", "kube-scheduler"])
+    {
+        let status = fs::read_to_string(format!("/proc/{}/status", pid(host, unit)?))?;
+        for line in [
+            &format!("Uid:\t{user}\t{user}\t{user}"),
+            "CapPrm:\t0000000000000000",
+            "NoNewPrivs:\t1",
+        ] {
+            ensure!(status.contains(line), "{unit}: {status}");
+        }
+        let find = format!("setpriv --reuid {user} --regid {user} --clear-groups find */*.pem");
+        let readable =
+            shell(host, &format!("{find} -readable -printf '%h\\n' | uniq; {find} -writable"))?.out;
+        ensure!(readable.trim() == unit, "{unit} has access to {readable}");
+    }
+    let ignored = fs::read_to_string(host.dir().join("state/kubernetes/log/kubelet.log"))?
+        .contains("lenient decoding");
+    ensure!(!ignored, "kubelet does not know a field of its configuration");
+    Ok(())
+}
+
+fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> Result<()> {
+    kubectl.run("create secret generic other --from-literal=word=hunter2")?.success()?;
+    let stored = cluster.etcdctl(&["get", "/registry/secrets/default/other"])?.success()?;
+    ensure!(stored.contains("k8s:enc:secretbox") && !stored.contains("hunter2"), "{stored}");
+    let secret = "6443/api/v1/namespaces/default/secrets/other";
+    let kubelet = "--cert kubelet/kubelet-client.pem";
+    for (user, url, expected) in [
+        ("", "6443/version", "401"),
+        ("", "10250/pods", "401"),
+        (kubelet, "6443/api/v1/nodes/cp-1", "200"),
+        (kubelet, secret, "403"),
+        ("--cert kube-proxy/proxy-client.pem", secret, "403"),
+    ] {
+        let curl = format!(
+            "curl -s --noproxy '*' -o /dev/null -w '%{{http_code}}' --cacert kubelet/ca.pem {user}"
+        );
+        let status = shell(host, &format!("{curl} https://{}:{url}", host.address()))?.out;
+        ensure!(status == expected, "{user} {url}: {status}");
+    }
+    let viewer = Kubectl::new(cluster, &["--role=view"])?;
+    viewer.until("get service web -o name", "service/web")?;
+    let certificates = || {
+        anyhow::Ok(
+            cluster.ctl(&["audit", "-o", "json"])?.success()?.matches("muster:viewers").count(),
+        )
+    };
+    let before = certificates()?;
+    for line in ["get secret other", "delete service web"] {
+        ensure!(viewer.run(line)?.failure(1)?.contains("Forbidden"), "{line}");
+    }
+    ensure!(certificates()? == before && before > 0, "each run of kubectl gets a certificate");
+
+    let document = cluster.document()?;
+    let key = document["cluster"]["secretboxEncryptionSecret"].as_str().context("a key")?;
+    let places = format!("{0}/musterd.log {0}/state/kubernetes/log /var/log", host.dir().display());
+    shell(host, "grep -q secrets/other /var/log/kube-apiserver/audit.log")?.success()?;
+    let found = shell(host, &format!("grep -rlF -e hunter2 -e 'PRIVATE KEY' -e {key} {places}"))?;
+    ensure!(found.code == Some(1), "{found:?}");
+    Ok(())
+}
+
+fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    configure(cluster, "machine: {kubelet: {extraArgs: {max-pots: 77}}}")?;
+    until_shown("musterctl restart kubelet", || cluster.ctl(&["config", "status"]))?;
+    cluster.ctl(&["restart", "kubelet", "--settle", "1s", "--allow-outage"])?.success()?;
+    until_shown("unknown flag: --max-pots", || cluster.ctl(&["status", "-o", "json"]))?;
+    configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: 77}}}")?;
+    cluster.ctl(&["rollout", "status", "--watch"])?.success()?;
+    kubectl.until("get node cp-1 -o jsonpath={.status.capacity.pods}", "77")
+}
+
+fn names_are_answered_while_the_api_is_away(
+    cluster: &Cluster,
+    kubectl: &Kubectl,
+    host: &Host,
+) -> Result<()> {
+    kubectl
+        .run("create service externalname alias --external-name outside.lab.example")?
+        .success()?;
+    kubectl.run("expose deployment web --name=pods --cluster-ip=None --port=8080")?.success()?;
+    let dig = |query: &str| shell(host, &format!("dig +short @169.254.20.10 {query}"));
+    let answers = [
+        ("alias.default.svc.cluster.local", "192.0.2.9"),
+        ("+tcp pods.default.svc.cluster.local", "10.244.0."),
+        ("SRV _http._tcp.web.default.svc.cluster.local", "80 web.default.svc.cluster.local."),
+        ("-x 10.96.0.1", "kubernetes.default.svc.cluster.local."),
+    ];
+    answers.iter().try_for_each(|(query, answer)| until_shown(answer, || dig(query)))?;
+    cluster.ctl(&["service", "stop", "kube-apiserver", "--yes"])?.success()?;
+    until_shown("refused", || kubectl.run("get nodes"))?;
+    answers.iter().try_for_each(|(query, answer)| until_shown(answer, || dig(query)))?;
+    let mut from_the_link = cluster.operator.command("dig");
+    from_the_link.args([
+        "+tries=1",
+        "+timeout=1",
+        "@169.254.20.10",
+        "web.default.svc.cluster.local",
+    ]);
+    output_of(&mut from_the_link)?.failure(9).context("another machine got an answer").map(drop)
+}

@@ -1,0 +1,145 @@
+//! The cluster's configuration, as operators use it: real nodes, and kernel parameters of their own network.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::output_of;
+use muster_tests::{Cluster, Plan, scenario, until};
+use serde_json::Value;
+
+/// A kernel parameter that each network namespace has, with its default.
+const PARAMETER: &str = "net.ipv4.ip_default_ttl";
+const DEFAULT: &str = "64";
+
+fn document(ttl: u32) -> String {
+    format!("machine:\n  sysctls: {{{PARAMETER}: {ttl}}}\n")
+}
+
+/// Writes a configuration on the operator's machine, and returns its path.
+fn write(cluster: &Cluster, name: &str, text: &str) -> Result<String> {
+    let path = cluster.operator.dir().join(name);
+    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
+    std::fs::write(&path, text)?;
+    Ok(path.display().to_string())
+}
+
+fn parameter(cluster: &Cluster, node: &str) -> Result<String> {
+    let mut command = cluster.node(node).host.command("cat");
+    command.arg(format!("/proc/sys/{}", PARAMETER.replace('.', "/")));
+    Ok(output_of(&mut command)?.out.trim().to_owned())
+}
+
+fn until_parameter(cluster: &Cluster, nodes: &[&str], expected: &str) -> Result<()> {
+    for node in nodes {
+        until(&format!("{PARAMETER} to be {expected} on {node}"), HEALTHY, || {
+            match parameter(cluster, node) {
+                Ok(found) if found == expected => Ok(()),
+                Ok(found) => Err(found),
+                Err(error) => Err(format!("{error:#}")),
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
+    let status = cluster.ctl(&["config", "status", "-o", "json"])?.json()?;
+    let nodes = status["nodes"].as_array().context("no nodes")?;
+    nodes.iter().find(|one| one["node"] == node).cloned().context("the node is not listed")
+}
+
+#[test]
+fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
+    scenario("config", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.until_members("four members", |m| {
+            m["members"].as_array().is_some_and(|m| m.len() == 4)
+        })?;
+        let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
+        let first = write(&cluster, "first.yaml", &document(70))?;
+        let dry = cluster.ctl(&["config", "apply", "-f", &first, "--dry-run"])?.success()?;
+        ensure!(dry.contains(&format!("+ machine.sysctls.{PARAMETER}: 70")), "{dry}");
+        ensure!(parameter(&cluster, "cp-1")? == DEFAULT, "a dry run changed something");
+        cluster.ctl(&["config", "apply", "-f", &first, "-m", "longer paths"])?.success()?;
+        until_parameter(&cluster, &all, "70")?;
+
+        // Something else changes it, and the node says so.
+        let mut change = cluster.node("worker-1").host.command("sysctl");
+        ensure!(output_of(change.args(["-w", &format!("{PARAMETER}=65")]))?.code == Some(0));
+        until_parameter(&cluster, &["worker-1"], "70")?;
+        let restored = status_of(&cluster, "worker-1")?["restored"].to_string();
+        ensure!(restored.contains("ip_default_ttl"), "the drift is not shown: {restored}");
+
+        // A directory counts as one document, and twice the same changes nothing.
+        write(&cluster, "settings/10-all.yaml", &document(71))?;
+        let patch = format!(
+            "patches:\n  - match: {{role: worker}}\n    patch: {{machine: {{sysctls: {{{PARAMETER}: 72}}}}}}\n"
+        );
+        let file = write(&cluster, "settings/20-workers.yaml", &patch)?;
+        let directory = Path::new(&file).parent().context("a parent")?.display().to_string();
+        let applied = cluster.ctl(&["config", "apply", "-f", &directory, "-o", "json"])?.json()?;
+        ensure!(applied["version"] == 3 && applied["changed"] == true, "{applied}");
+        let again = cluster.ctl(&["config", "apply", "-f", &directory, "-o", "json"])?.json()?;
+        ensure!(again["version"] == 3 && again["changed"] == false, "{again}");
+        until_parameter(&cluster, &all[..3], "71")?;
+        until_parameter(&cluster, &all[3..], "72")?;
+
+        // One of two operators who began at version 2, and one with a mistake.
+        let late = cluster.ctl(&["config", "apply", "-f", &first, "--if-version", "2"])?;
+        ensure!(late.code == Some(1) && late.err.contains("version 3 by"), "{late:?}");
+        let bad = write(&cluster, "bad.yaml", "machine: {sysctls: {ttl: 1}, sysctl: 2}\n")?;
+        let bad = cluster.ctl(&["config", "apply", "-f", &bad])?;
+        ensure!(bad.code == Some(78) && bad.err.contains("nothing was changed"), "{bad:?}");
+
+        let diff = cluster.ctl(&["config", "diff", "2"])?;
+        ensure!(diff.code == Some(2) && diff.out.contains("+patches:"), "{diff:?}");
+        cluster.ctl(&["config", "rollback", "1"])?.success()?;
+        until_parameter(&cluster, &all, DEFAULT)?;
+        let history = cluster.ctl(&["config", "history"])?.success()?;
+        ensure!(history.lines().count() == 5 && history.contains("longer paths"), "{history}");
+        Ok(())
+    });
+}
+
+/// The end of a trial does not depend on the node that took the call, on power, or on the network.
+#[test]
+fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_that_is_cut_off() {
+    scenario("config-trial", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.until_members("four members", |m| {
+            m["members"].as_array().is_some_and(|m| m.len() == 4)
+        })?;
+        let confirmed = write(&cluster, "confirmed.yaml", &document(80))?;
+        let tried = write(&cluster, "tried.yaml", &document(81))?;
+        let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
+        cluster.ctl(&["config", "apply", "-f", &confirmed, "--try", "10m"])?.success()?;
+        cluster.ctl(&["config", "confirm"])?.success()?;
+        until_parameter(&cluster, &all, "80")?;
+
+        cluster.ctl(&["config", "apply", "-f", &tried, "--try", "20s"])?.success()?;
+        until_parameter(&cluster, &all, "81")?;
+        lab.isolate_all(&[&cluster.node("worker-1").host])?;
+        for name in &all[..3] {
+            cluster.kill(name)?;
+        }
+        until_parameter(&cluster, &["worker-1"], "80")?;
+        for name in &all[..3] {
+            cluster.start(name)?;
+        }
+        until_parameter(&cluster, &all[..3], "80")?;
+        lab.heal()?;
+        until("the worker to have the version after the trial", HEALTHY, || {
+            let status = status_of(&cluster, "worker-1").map_err(|error| format!("{error:#}"))?;
+            if status["state"] == "applied" { Ok(()) } else { Err(status.to_string()) }
+        })?;
+        ensure!(parameter(&cluster, "worker-1")? == "80");
+        let audit = cluster.ctl(&["audit"])?.success()?;
+        ensure!(audit.contains("revert-config"), "{audit}");
+        Ok(())
+    });
+}

@@ -1,0 +1,220 @@
+//! Nodes that an operator diagnoses without a shell on them: every command of the README's table, on a
+//! control-plane node and on a worker; several nodes of which one is down; a log that is followed.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::binary;
+use muster_tests::documented_steps::commands_without_ssh;
+use muster_tests::{Cluster, Plan, scenario, until};
+use serde_json::Value;
+
+/// Time limit for a command that does not end to show something.
+const FIRST_OUTPUT: Duration = Duration::from_mins(1);
+
+#[test]
+fn an_operator_looks_inside_every_node_without_ssh() {
+    scenario("without-ssh", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.until_members("the workers", |members| {
+            members["members"].as_array().is_some_and(|all| all.len() == 5)
+        })?;
+        every_command_of_the_readme_works(&cluster)?;
+        a_stopped_unit_is_reported_until_it_is_started(&cluster)?;
+        a_followed_log_has_every_line_once(&cluster)?;
+        files_are_read_by_name_and_secrets_are_audited(&cluster)?;
+        a_node_that_is_down_does_not_hide_the_others(&mut cluster)
+    });
+}
+
+fn list<'a>(answer: &'a Value, field: &str) -> &'a [Value] {
+    answer[field].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
+    cluster.ctl(&[arguments, &["-o", "json"]].concat())?.json()
+}
+
+fn every_command_of_the_readme_works(cluster: &Cluster) -> Result<()> {
+    for line in commands_without_ssh()? {
+        for node in ["cp-2", "worker-1"] {
+            let line = line.replace("NODE", node);
+            let arguments: Vec<_> = line.split_whitespace().collect();
+            if ["-f", "--watch"].iter().any(|endless| arguments.contains(endless)) {
+                // A worker has no etcd.
+                if node == "cp-2" {
+                    let followed = Followed::start(cluster, &arguments)?;
+                    until(&format!("`{line}` to show something"), FIRST_OUTPUT, || {
+                        let shown = followed.lines();
+                        if shown.len() > 1 { Ok(()) } else { Err(shown) }
+                    })?;
+                }
+                continue;
+            }
+            let output = cluster.ctl(&arguments)?;
+            if node == "worker-1" && line.contains("etcd") {
+                let error = output.failure(1)?;
+                ensure!(error.contains("there is no unit \"etcd\" here"), "{line}: {error}");
+                continue;
+            }
+            let shown = output.success().with_context(|| line.clone())?;
+            ensure!(!shown.trim().is_empty(), "`{line}` shows nothing");
+            // A log or a file of one node is as it is there.
+            let is_plain = ["read", "logs", "dmesg"].iter().any(|plain| line.starts_with(plain));
+            let names_node = is_plain || shown.contains(node);
+            ensure!(names_node, "`{line}` does not name its node: {shown}");
+        }
+    }
+    let clocks = ask(cluster, &["time", "-n", "all"])?;
+    ensure!(list(&clocks, "clocks").len() == 5, "{clocks}");
+    ensure!(
+        list(&clocks, "clocks")
+            .iter()
+            .all(|clock| clock["offsetMs"].as_i64().is_some_and(|ms| ms.abs() < 1000)),
+        "the nodes share a clock: {clocks}"
+    );
+    Ok(())
+}
+
+fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<()> {
+    let refused = cluster.ctl(&["service", "stop", "etcd", "-n", "cp-3"])?.failure(2)?;
+    ensure!(refused.contains("2 of 3 members of etcd remain"), "{refused}");
+    let refused = cluster.ctl(&["service", "restart", "etcd", "-n", "role=control-plane"])?;
+    ensure!(refused.clone().failure(2)?.contains("etcd will have no majority"), "{refused:?}");
+    let phase = |answer: &Value| list(answer, "units")[0]["phase"].clone();
+    let stopped = ask(cluster, &["service", "stop", "etcd", "-n", "cp-3", "--yes"])?;
+    ensure!(phase(&stopped) == "stopped", "{stopped}");
+    let status = ask(cluster, &["status", "-n", "cp-3"])?;
+    ensure!(status.to_string().contains("an operator has stopped it"), "{status}");
+    let started = ask(cluster, &["service", "start", "etcd", "-n", "cp-3"])?;
+    ensure!(phase(&started) == "running", "{started}");
+    cluster.until_healthy()?;
+    let audit = ask(cluster, &["audit"])?.to_string();
+    for action in ["stop-unit", "start-unit", "etcd of cp-3"] {
+        ensure!(audit.contains(action), "{action}: {audit}");
+    }
+    let musterd = cluster.ctl(&["service", "stop", "musterd", "-n", "cp-3"])?.failure(1)?;
+    ensure!(musterd.contains("service manager"), "{musterd}");
+    Ok(())
+}
+
+fn a_followed_log_has_every_line_once(cluster: &Cluster) -> Result<()> {
+    let etcd = cluster.node("cp-2").host.dir().join("state/etcd/log");
+    let followed =
+        Followed::start(cluster, &["logs", "etcd", "-n", "cp-2", "-f", "--tail", "all"])?;
+    let pid = || -> Result<Value> {
+        let shown = ask(cluster, &["service", "status", "etcd", "-n", "cp-2"])?;
+        Ok(list(&shown, "units")[0]["pid"].clone())
+    };
+    for _ in 0..3 {
+        let before = pid()?;
+        ask(cluster, &["service", "restart", "etcd", "-n", "cp-2"])?;
+        ensure!(pid()? != before, "etcd was not restarted");
+        cluster.until_healthy()?;
+    }
+    until("the log to be followed", HEALTHY, || {
+        let written = read_log(&etcd).map_err(|error| format!("{error:#}"))?;
+        let shown = followed.lines();
+        // etcd writes on meanwhile.
+        let is_same = shown.len() + 20 > written.len() && written.starts_with(&shown);
+        if is_same { Ok(()) } else { Err(format!("{} of {} lines", shown.len(), written.len())) }
+    })?;
+    let one = cluster.ctl(&["logs", "etcd", "-n", "cp-2", "--tail", "1"])?.success()?;
+    ensure!(one.lines().count() == 1, "{one}");
+    let both =
+        cluster.ctl(&["logs", "musterd", "-n", "cp-1,worker-1", "--since", "1h"])?.success()?;
+    for prefix in ["cp-1: ", "worker-1: "] {
+        ensure!(both.lines().any(|line| line.starts_with(prefix)), "{prefix}: {both}");
+    }
+    Ok(())
+}
+
+/// Returns the lines of both files of a log.
+fn read_log(directory: &Path) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for name in ["etcd.log.1", "etcd.log"] {
+        let text = fs::read_to_string(directory.join(name)).unwrap_or_default();
+        lines.extend(text.lines().map(str::to_owned));
+    }
+    ensure!(!lines.is_empty(), "{} has no log", directory.display());
+    Ok(lines)
+}
+
+fn files_are_read_by_name_and_secrets_are_audited(cluster: &Cluster) -> Result<()> {
+    let state = cluster.node("worker-1").host.dir().join("state");
+    let path = |name: &str| state.join(name).display().to_string();
+    let listed = ask(cluster, &["ls", &path(""), "-n", "worker-1"])?;
+    ensure!(
+        list(&listed, "files").iter().any(|file| file["name"] == "membership.json"),
+        "{listed}"
+    );
+    let read = cluster.ctl(&["read", &path("membership.json"), "-n", "worker-1"])?.success()?;
+    ensure!(read == fs::read_to_string(state.join("membership.json"))?, "another content: {read}");
+    let audit = ask(cluster, &["audit"])?.to_string();
+    ensure!(
+        audit.contains("read-file") && audit.contains("membership.json of worker-1"),
+        "{audit}"
+    );
+    let directory = cluster.ctl(&["read", &path(""), "-n", "worker-1"])?.failure(1)?;
+    ensure!(directory.contains("is a directory"), "{directory}");
+    Ok(())
+}
+
+fn a_node_that_is_down_does_not_hide_the_others(cluster: &mut Cluster) -> Result<()> {
+    cluster.kill("worker-2")?;
+    let output = cluster.ctl(&["services", "-n", "all"])?;
+    for node in ["cp-1", "cp-2", "cp-3", "worker-1"] {
+        ensure!(output.out.contains(node), "{node} is hidden: {output:?}");
+    }
+    let error = output.failure(4)?;
+    ensure!(error.contains("1 of 5 nodes failed\nworker-2: "), "{error}");
+    let unknown = cluster.ctl(&["memory", "-n", "worker-1,worker-7"])?;
+    let error = unknown.clone().failure(1)?;
+    ensure!(error.contains("worker-7") && error.contains("members: cp-1"), "{error}");
+    ensure!(unknown.out.is_empty(), "an unknown node is an error before any is asked: {unknown:?}");
+    Ok(())
+}
+
+/// Command that does not end by itself, and the lines that it has written. Drop ends it.
+struct Followed {
+    command: Child,
+    lines: Arc<Mutex<Vec<String>>>,
+}
+
+impl Followed {
+    fn start(cluster: &Cluster, arguments: &[&str]) -> Result<Self> {
+        let mut command: Command = cluster.operator.command(binary("musterctl")?);
+        command.args(arguments).arg("-e").arg(cluster.node("cp-1").host.address().to_string());
+        command.env("MUSTER_CONFIG", cluster.operator.dir().join("contexts"));
+        let mut command = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+        let output = BufReader::new(command.stdout.take().context("a pipe")?);
+        let lines = Arc::new(Mutex::new(Vec::new()));
+        let written = Arc::clone(&lines);
+        // Ends with the command.
+        std::thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                written.lock().expect("no thread panics").push(line);
+            }
+        });
+        Ok(Self { command, lines })
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.lines.lock().expect("no thread panics").clone()
+    }
+}
+
+impl Drop for Followed {
+    fn drop(&mut self) {
+        self.command.kill().ok();
+        self.command.wait().ok();
+    }
+}

@@ -1,0 +1,49 @@
+//! Hosts with their own processes, mounts and cgroups, as kubelet needs them: deploy/kubernetes/machine.sh.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::lab::Host;
+
+/// Directory of the programs of Kubernetes on such a host.
+pub const PROGRAMS: &str = "/run/kubernetes";
+
+/// Returns the path of a file of the workspace.
+pub fn in_workspace(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
+}
+
+/// Starts machines. Drop removes the cgroups of those that have ended.
+#[derive(Debug)]
+pub struct Machines {
+    script: PathBuf,
+    programs: PathBuf,
+}
+
+impl Machines {
+    pub fn new() -> Result<Self> {
+        let programs = in_workspace("target/kubernetes");
+        ensure!(
+            programs.join("source").exists(),
+            "{} is missing: run deploy/kubernetes/prepare.sh",
+            programs.display()
+        );
+        Ok(Self { script: in_workspace("deploy/kubernetes/machine.sh"), programs })
+    }
+
+    /// Returns a command that boots the host's machine with this program.
+    pub fn command(&self, host: &Host, program: PathBuf) -> Command {
+        let mut command = host.command(&self.script);
+        command.arg(host.dir()).arg(&self.programs).arg(program);
+        command
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        // The next machine removes what is left.
+        Command::new(&self.script).arg("--clean").status().ok();
+    }
+}

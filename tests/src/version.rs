@@ -1,0 +1,33 @@
+//! The versions of `musterd` under test.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+
+use crate::ctl::binary;
+
+/// Version of `musterd`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Version {
+    /// The one before, from the history of the repository.
+    Previous,
+    #[default]
+    Current,
+    /// A synthetic one with a higher feature level.
+    Next,
+}
+
+impl Version {
+    /// Returns the path of its `musterd`.
+    pub fn musterd(self) -> Result<PathBuf> {
+        let folder = match self {
+            Self::Previous => "previous",
+            Self::Current => return binary("musterd"),
+            Self::Next => "next",
+        };
+        let target = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
+        let path = target.join(folder).join("debug/musterd");
+        ensure!(path.exists(), "{} is missing: run tests/other-versions.sh", path.display());
+        Ok(path)
+    }
+}
