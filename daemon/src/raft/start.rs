@@ -53,11 +53,14 @@ pub struct RaftTask {
 }
 
 impl RaftTask {
-    /// Runs the quorum watch until `stop`, then shuts Raft down.
+    /// Runs the quorum watch and the election timer until `stop`, then shuts Raft down.
     pub async fn run(self, stop: CancellationToken) {
         let Self { group, leadership, stall, stepping_down } = self;
-        let raft = group.raft;
-        watch_quorum(raft.clone(), leadership, stall, stepping_down, stop).await;
+        let raft = &group.raft;
+        tokio::join!(
+            watch_quorum(raft.clone(), leadership, stall, stepping_down, stop.clone()),
+            stop.run_until_cancelled(group.run_elections()),
+        );
         if let Err(error) = raft.shutdown().await {
             tracing::warn!(%error, "Raft's core panicked");
         }

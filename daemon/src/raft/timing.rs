@@ -13,13 +13,13 @@ use super::quorum::QuorumTimers;
 const HEARTBEAT: Duration = Duration::from_millis(120);
 
 /// The minimum time that a follower waits after the lease before it starts an election.
-const ELECTION_MIN: Duration = Duration::from_millis(250);
+pub(super) const ELECTION_MIN: Duration = Duration::from_millis(250);
 
 /// The maximum of that wait, and the length of the lease: the time for which voters refuse other
-/// candidates after a heartbeat. A killed leader is therefore replaced after lease, wait and one
-/// clock check, counted from its last heartbeat: 0.7 to 1.1 s, usually below one second. A disk or
+/// candidates after a heartbeat. A killed leader is therefore replaced after lease and wait,
+/// counted from its last heartbeat: 0.7 to 0.9 s. A disk or
 /// a machine that stalls for three heartbeats causes no election.
-const ELECTION_MAX: Duration = Duration::from_millis(450);
+pub(super) const ELECTION_MAX: Duration = Duration::from_millis(450);
 
 /// Log entries between two snapshots, unless a test overrides it.
 pub const SNAPSHOT_EVERY: u64 = 2000;
@@ -38,6 +38,8 @@ pub(super) fn config(cluster: &ClusterId, snapshot_every: u64) -> Config {
         heartbeat_interval: ms(HEARTBEAT),
         election_timeout_min: ms(ELECTION_MIN),
         election_timeout_max: ms(ELECTION_MAX),
+        // See `super::election`.
+        enable_elect: false,
         install_snapshot_timeout: 30_000,
         // Fewer if they are large: a read of the log ends after 1 MiB, and a message holds 4 MiB.
         max_payload_entries: 128,

@@ -35,6 +35,7 @@ type Test = anyhow::Result<()>;
 const NODE: &[(&str, bool)] = &[
     ("AppendEntries", false),
     ("RequestVote", false),
+    ("RequestPreVote", false),
     ("InstallSnapshot", false),
     ("Propose", false),
     ("ReadIndex", false),
@@ -96,6 +97,9 @@ macro_rules! call_node {
         let outcome = match $call {
             "AppendEntries" => {
                 client.append_entries(within(RaftMessage::default())).await.map(drop)
+            }
+            "RequestPreVote" => {
+                client.request_pre_vote(within(RaftMessage::default())).await.map(drop)
             }
             "RequestVote" => client.request_vote(within(RaftMessage::default())).await.map(drop),
             "InstallSnapshot" => client.install_snapshot(within(piece)).await.map(drop),

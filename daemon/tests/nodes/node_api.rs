@@ -52,6 +52,7 @@ async fn a_worker_may_report_and_watch_and_nothing_else() -> Test {
     let answers = [
         ("append", client.append_entries(body()).await.map(drop)),
         ("vote", client.request_vote(body()).await.map(drop)),
+        ("pre-vote", client.request_pre_vote(body()).await.map(drop)),
         (
             "snapshot",
             client.install_snapshot(tokio_stream::once(SnapshotChunk::default())).await.map(drop),
@@ -179,6 +180,7 @@ async fn malformed_raft_messages_are_answered_and_the_node_goes_on() -> Test {
         for (call, answer) in [
             ("append", client.append_entries(message()).await.map(drop)),
             ("vote", client.request_vote(message()).await.map(drop)),
+            ("pre-vote", client.request_pre_vote(message()).await.map(drop)),
             ("snapshot", client.install_snapshot(piece()).await.map(drop)),
             ("propose", client.propose(command()).await.map(drop)),
         ] {

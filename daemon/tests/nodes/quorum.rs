@@ -53,7 +53,7 @@ async fn an_isolated_leader_steps_down_and_its_own_entries_are_overwritten() -> 
 }
 
 /// The cut leader holds entries that no other node has, and the third node is lost. No other node
-/// can be elected, and the remaining voter has higher terms.
+/// can be elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_leader_with_the_longest_log_does_not_block_elections() -> Test {
     let mut lab = Lab::founded(LabOptions::default()).await;
@@ -63,15 +63,28 @@ async fn a_cut_leader_with_the_longest_log_does_not_block_elections() -> Test {
     lab.kill(gone);
     let _writes = append_uncommitted(&lab, old, 20).await;
     until("the cut leader steps down", async || (!lab.group(old).is_leader()).then_some(())).await;
-    let term = |at: usize| lab.group(at).metrics().borrow().current_term;
-    let first = term(old);
-    until("the other loses elections", async || (term(other) > first + 2).then_some(())).await;
     lab.heal(old);
     let healed = Instant::now();
     lab.leader_among(&[old, other]).await;
     println!("one leader {:?} after the heal", healed.elapsed());
     lab.group(other).propose(lab.numbered_write(4)).await?.into_result()?;
     lab.assert_equal(&[old, other]).await;
+    Ok(())
+}
+
+/// Without a pre-vote its term rose while it was away, and the leader stepped down on its return.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_does_not_hear_the_leader_starts_no_election() -> Test {
+    let lab = Lab::founded(LabOptions::default()).await;
+    let away = lab.others(lab.leader().await)[0];
+    lab.isolate(away);
+    let term = || lab.group(away).metrics().borrow().current_term;
+    let before = term();
+    // Several election timeouts.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(term(), before);
+    lab.heal(away);
+    lab.group(away).catch_up().await?;
     Ok(())
 }
 

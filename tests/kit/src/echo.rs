@@ -10,9 +10,9 @@ use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
-    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, ProposeReply,
-    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply,
+    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply,
+    ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
@@ -45,6 +45,13 @@ impl Node for Echo {
     /// Never replies.
     async fn request_vote(&self, _: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         std::future::pending().await
+    }
+
+    async fn request_pre_vote(
+        &self,
+        _: Request<RaftMessage>,
+    ) -> Result<Response<PreVoteReply>, Status> {
+        Ok(Response::new(PreVoteReply::default()))
     }
 
     async fn install_snapshot(

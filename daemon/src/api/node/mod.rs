@@ -20,8 +20,8 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
     ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, NotLeader,
-    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply,
-    ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
+    ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
     check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
@@ -164,6 +164,15 @@ impl Node for NodeService {
         let group = self.raft(&request).await?;
         let body = group.receive_vote_request(&request.into_inner().body).await?;
         Ok(reply(body))
+    }
+
+    async fn request_pre_vote(
+        &self,
+        request: Request<RaftMessage>,
+    ) -> Result<Response<PreVoteReply>, Status> {
+        let group = self.raft(&request).await?;
+        let granted = group.receive_pre_vote_request(&request.into_inner().body).await?;
+        Ok(Response::new(PreVoteReply { granted }))
     }
 
     async fn install_snapshot(
