@@ -29,6 +29,10 @@ const FIRST_VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the next control-plane node is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Number of control-plane nodes that fail in a row before the worker counts as disconnected. The loss of one
+/// is no fault of the worker.
+const MAX_FAILURES: usize = 3;
+
 /// Watches the cluster view on a worker.
 #[derive(Debug)]
 pub struct ClusterViewWatcher {
@@ -51,22 +55,26 @@ impl ClusterViewWatcher {
     pub async fn run(self, stop: CancellationToken) {
         // Workers start with different control-plane nodes.
         let mut next_peer = usize::from(self.me.as_bytes()[0]);
+        let mut failures = 0;
         while !stop.is_cancelled() {
             let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
             if let Some(peer) = peers.get(next_peer % peers.len().max(1)) {
-                let watched = stop.run_until_cancelled(self.watch(*peer)).await;
+                let watched = stop.run_until_cancelled(self.watch(*peer, &mut failures)).await;
                 if let Some(Err(status)) = watched {
                     debug!(peer = %peer.short(), %status, "cluster view stream ended");
                 }
-                self.status.set_connected(false);
+                failures += 1;
+                if failures >= peers.len().min(MAX_FAILURES) {
+                    self.status.set_connected(false);
+                }
             }
             next_peer = next_peer.wrapping_add(1);
             stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
         }
     }
 
-    /// Applies the views of one control-plane node until its stream ends.
-    async fn watch(&self, peer: NodeId) -> Result<(), tonic::Status> {
+    /// Applies the views of one control-plane node until its stream ends. A view resets `failures`.
+    async fn watch(&self, peer: NodeId, failures: &mut usize) -> Result<(), tonic::Status> {
         let mut client =
             NodeClient::new(self.endpoint.channel(peer)).max_decoding_message_size(MAX_VIEW);
         let first = async {
@@ -92,6 +100,7 @@ impl ClusterViewWatcher {
                 let view = Arc::new(view);
                 self.status.set_cluster_view(Arc::clone(&view));
                 self.status.set_connected(true);
+                *failures = 0;
                 current = Some(view);
                 is_due = true;
             }
