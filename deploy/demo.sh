@@ -125,13 +125,13 @@ fi
 
 if [[ $check ]]; then
   say 'checking'
+  "$muster" health --wait --timeout 2m
   healthy=$(etcdctl endpoint health --cluster 2>&1 | grep -c 'is healthy')
   [[ $healthy == 3 ]] || { echo "demo.sh: $healthy healthy etcd members, expected 3" >&2; exit 1; }
   members=$("$muster" members -o json)
   for word in '"name": *"cp-1"' '"name": *"cp-2"' '"name": *"cp-3"' '"name": *"worker-1"' '"stale": *false'; do
     grep -Eq "$word" <<<"$members" || { echo "demo.sh: $word not found in $members" >&2; exit 1; }
   done
-  "$muster" health
   echo 'demo.sh: all checks passed'
 else
   say 'the cluster is running; try'

@@ -46,11 +46,13 @@ done
 
 show musterctl health --wait --timeout 10m
 show musterctl kubeconfig
+# The cluster is healthy before its worker has joined, too.
+show kubectl wait --for=create --timeout=5m node/worker-1
 show kubectl wait --for=condition=Ready --timeout=5m node/{cp-1,cp-2,cp-3,worker-1}
 show kubectl get nodes
 show kubectl apply -f deploy/kubernetes/web.yaml
 show kubectl rollout status --timeout=5m deployment/web
-show kubectl exec deployment/web -- timeout 120 sh -c 'until wget -qO- http://web/hostname; do sleep 1; done'
+show kubectl exec deployment/web -- timeout 120 sh -c 'until timeout 5 wget -qO- http://web/hostname; do sleep 1; done'
 
 if [[ $check ]]; then
   echo 'demo.sh: all checks passed'

@@ -20,6 +20,14 @@ use crate::wait::until;
 /// Timeout for a cluster on a busy and slow two-core machine to become healthy.
 pub const HEALTHY: Duration = Duration::from_mins(4);
 
+/// Time for which a request to etcd is repeated: three of `etcdctl`'s timeouts.
+const ETCD_ELECTIONS: Duration = Duration::from_secs(15);
+
+/// Repeats a check until it passes, for at most [`HEALTHY`].
+pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    until(what, HEALTHY, || check().map_err(|error| format!("{error:#}")))
+}
+
 /// Discovery source of all nodes. Exactly one is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Discovery {
@@ -368,6 +376,32 @@ impl Cluster {
             self.ctl(&["etcd", "client-config", "--out", &out])?.success()?;
         }
         Ok(out)
+    }
+
+    /// Writes a key of etcd.
+    pub fn etcd_put(&self, key: &str, value: &str) -> Result<()> {
+        self.etcd_request(&["put", key, value]).map(drop)
+    }
+
+    /// Reads a key of etcd.
+    pub fn etcd_get(&self, key: &str) -> Result<String> {
+        Ok(self.etcd_request(&["get", key, "--print-value-only"])?.trim_end().to_owned())
+    }
+
+    /// Repeats a request that an election has interrupted, as every client of etcd must: a member forwards
+    /// a request to a dead leader once, and never again. Any other error is final.
+    fn etcd_request(&self, args: &[&str]) -> Result<String> {
+        let interruptions = ["code = DeadlineExceeded", "code = Unavailable"];
+        let answer = until("etcd to answer", ETCD_ELECTIONS, || match self.etcdctl(args) {
+            Ok(output)
+                if output.code != Some(0)
+                    && interruptions.iter().any(|code| output.err.contains(code)) =>
+            {
+                Err(output.err)
+            }
+            answer => Ok(answer),
+        });
+        answer??.success()
     }
 
     /// Runs `etcdctl` on the operator's machine with the environment of `etcd client-config`.

@@ -27,7 +27,7 @@ pub mod updater;
 pub mod version;
 pub mod wait;
 
-pub use cluster::{Cluster, Discovery, Plan};
+pub use cluster::{Cluster, Discovery, Plan, eventually};
 pub use lab::{Host, Lab, exclusive_scenario, scenario};
 pub use paused_etcd::{PausedEtcd, PausedStep};
 pub use report::report;

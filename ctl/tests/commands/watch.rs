@@ -24,10 +24,11 @@ fn a_watched_list_outlives_a_lost_majority_and_ends_cleanly() {
         ("cp-1".into(), "cp-1".into())
     );
     cluster.script(|script| script.unavailable_calls = 12);
-    // One output may be on its way already.
-    (0..3).for_each(|_| assert_eq!(next()["members"].as_array().unwrap().len(), 3));
-    assert_eq!(cluster.script.lock().unwrap().unavailable_calls, 0);
-
+    // Earlier outputs may still be in the pipe.
+    while cluster.script.lock().unwrap().unavailable_calls > 0 {
+        next();
+    }
+    assert_eq!(next()["members"].as_array().unwrap().len(), 3);
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
     let mut errors = String::new();

@@ -181,10 +181,11 @@ async fn a_lagging_and_a_fresh_member_catch_up_by_snapshots() -> Test {
     .await;
     lab.assert_equal(&[0, 1, 2, 3]).await;
     for at in 0..4 {
-        assert!(snapshots(&lab, at) <= 3, "old snapshots of {at} are removed");
-        let held = metrics(&lab.group(at));
-        let held = held.last_log_index.unwrap() - purged(&lab.group(at));
-        assert!(held < 130, "the log of {at} holds {held} entries");
+        until("old snapshots and entries are removed", async || {
+            let held = metrics(&lab.group(at)).last_log_index? - purged(&lab.group(at));
+            (snapshots(&lab, at) <= 3 && held < 130).then_some(())
+        })
+        .await;
     }
     Ok(())
 }

@@ -84,8 +84,8 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_with_restored_disks_outlives_a_leader_with_the_newer_data() -> Test {
     let mut lab = Lab::founded(LabOptions::default()).await;
-    // In its log is a later term than in the others'.
-    restore_majority(&mut lab, 2).await?;
+    // In its log is a later term than in the others', also if their election takes several rounds.
+    restore_majority(&mut lab, 5).await?;
     kill_all(&mut lab).await;
     for at in [2, 0] {
         lab.restart(at).await;

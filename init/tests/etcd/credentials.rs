@@ -39,7 +39,8 @@ async fn renewed_certificates_are_taken_up_without_a_restart() -> Result<()> {
     assert!(expired.to_string().to_lowercase().contains("expired"), "{expired}");
     kill_process(pids[2], Signal::KILL)?;
     // Only the renewed members are left: still a majority, over new connections.
-    cluster.client(&nodes[..2])?.put(b"a", b"1").await?;
+    let renewed = cluster.client(&nodes[..2])?;
+    until("the others to have a leader", async || Ok(renewed.put(b"a", b"1").await?)).await?;
     assert_eq!([nodes[0].pid()?, nodes[1].pid()?], [pids[0], pids[1]]);
     for node in &nodes[..2] {
         assert_eq!(node.handle.status().borrow().unit.restarts, 0);

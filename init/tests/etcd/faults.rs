@@ -135,6 +135,7 @@ async fn a_member_whose_data_is_deleted_is_lost_and_its_node_becomes_another_mem
     nodes[0].until("the loss again", |status| status.unit.phase == UnitPhase::Lost).await?;
     assert!(!nodes[0].data().exists());
 
+    until("the others to have a leader", async || Ok(client.put(b"led", b"yes").await?)).await?;
     client.remove(old).await?;
     let node = &mut nodes[0];
     let url = format!("https://{}", node.spec.peer);

@@ -178,7 +178,7 @@ impl TestCluster {
     /// Creates a node with free ports; does not start it.
     pub(crate) async fn node(&mut self, number: u8) -> Result<Node> {
         let address = self.address(number);
-        let [peer, client] = [free_port(address)?, free_port(address)?];
+        let [peer, client] = [free_port(address, 10_000)?, free_port(address, 20_000)?];
         let dir = EtcdDir::new(self.directory.path().join(format!("{number}/etcd")));
         let (handle, task) = EtcdUnit::new(dir.clone(), self.policy)?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
@@ -282,8 +282,8 @@ pub(crate) async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Resul
 
 /// A free port outside the range of outgoing connections (Linux: 32768 to 60999), so that it is
 /// still free when etcd starts.
-fn free_port(address: IpAddr) -> Result<SocketAddr> {
-    let mut tries = (0..64).map(|_| (address, rand::random_range(10_000..30_000)).into());
+fn free_port(address: IpAddr, from: u16) -> Result<SocketAddr> {
+    let mut tries = (0..64).map(|_| (address, rand::random_range(from..from + 10_000)).into());
     let found = tries.find(|socket: &SocketAddr| TcpListener::bind(socket).is_ok());
     found.with_context(|| format!("no free port on {address}"))
 }

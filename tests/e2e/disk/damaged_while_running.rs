@@ -45,7 +45,7 @@ fn damage(
     for step in commands_under("A node's files are damaged.")? {
         cluster.run_documented_step(&step, victim).context(step)?;
     }
-    cluster.until_healthy()
+    cluster.until_complete()
 }
 
 #[test]

@@ -251,7 +251,7 @@ fn a_hung_etcd_is_noticed_reported_and_replaced() {
             if named { Ok(()) } else { Err(text) }
         })?;
         // Two of three continue meanwhile.
-        cluster.etcdctl(&["put", "while", "it hung"])?.success()?;
+        cluster.etcd_put("while", "it hung")?;
         until("etcd with another process", TIMEOUT, || match pid(&cluster) {
             Ok(now) if now > 1 && now != hung => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -261,8 +261,8 @@ fn a_hung_etcd_is_noticed_reported_and_replaced() {
             "the log does not say why it was restarted"
         );
         cluster.until_healthy()?;
-        let value = cluster.etcdctl(&["get", "while", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "it hung", "{value:?}");
+        let value = cluster.etcd_get("while")?;
+        ensure!(value == "it hung", "{value:?}");
         Ok(())
     });
 }
@@ -304,12 +304,12 @@ fn an_etcd_without_space_is_reported_and_continues_once_there_is_some() {
         let names_it =
             output.contains("cp-2 waits for etcd") || output.contains("cp-2 waits for its etcd");
         ensure!(names_it, "{output}");
-        cluster.etcdctl(&["put", "without", "it"])?.success()?;
+        cluster.etcd_put("without", "it")?;
         write(&cluster, "musterd continues")?;
         disk.free_space()?;
         cluster.until_healthy()?;
-        let value = cluster.etcdctl(&["get", "without", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "it", "{value:?}");
+        let value = cluster.etcd_get("without")?;
+        ensure!(value == "it", "{value:?}");
         Ok(())
     });
 }
@@ -350,12 +350,12 @@ fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        cluster.etcdctl(&["put", "before", "yes"])?.success()?;
+        cluster.etcd_put("before", "yes")?;
         raise_nospace(&cluster)?;
         let put = cluster.etcdctl(&["put", "more", "no"])?;
         ensure!(put.err.contains("database space exceeded"), "etcd takes writes: {put:?}");
-        let value = cluster.etcdctl(&["get", "before", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "yes", "reads fail: {value:?}");
+        let value = cluster.etcd_get("before")?;
+        ensure!(value == "yes", "reads fail: {value:?}");
         let health = cluster.ctl(&["health"])?;
         let text = format!("{}{}", health.out, health.err);
         ensure!(health.code != Some(0) && text.contains("cp-2: NOSPACE"), "not reported: {text}");
@@ -365,7 +365,7 @@ fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
                 cluster.run_documented_step(&step, &node).with_context(|| step.clone())?;
             }
         }
-        cluster.etcdctl(&["put", "after", "yes"])?.success()?;
+        cluster.etcd_put("after", "yes")?;
         cluster.until_healthy()
     });
 }

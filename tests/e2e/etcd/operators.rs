@@ -37,11 +37,6 @@ fn etcd_leader(cluster: &Cluster) -> Result<String> {
     })
 }
 
-fn get(cluster: &Cluster, key: &str) -> Result<String> {
-    let value = cluster.etcdctl(&["get", key, "--print-value-only"])?.success()?;
-    Ok(value.trim_end().to_owned())
-}
-
 /// Runs `openssl` on the operator's machine, without standard input.
 fn openssl(cluster: &Cluster, args: &[&str]) -> Result<String> {
     let mut command = cluster.operator.command("openssl");
@@ -54,7 +49,6 @@ fn operators_look_after_etcd_and_a_new_cluster_begins_with_its_snapshot() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.until_members("the worker", |m| list(m, "members").len() == 4)?;
         commands_tell_and_do(&cluster)?;
         stock_tools_work_until_the_credentials_expire(&cluster)?;
         openssl_accepts_every_certificate(&cluster)?;
@@ -116,8 +110,8 @@ fn leadership_goes_to_a_member_that_answers(cluster: &mut Cluster) -> Result<()>
 }
 
 fn stock_tools_work_until_the_credentials_expire(cluster: &Cluster) -> Result<()> {
-    cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
-    ensure!(get(cluster, "kept")? == "yes", "etcd lost a write");
+    cluster.etcd_put("kept", "yes")?;
+    ensure!(cluster.etcd_get("kept")? == "yes", "etcd lost a write");
     let health = cluster.etcdctl(&["endpoint", "health", "--cluster", "-w", "json"])?.json()?;
     let healthy = |list: &Vec<Value>| list.iter().filter(|e| e["health"] == true).count();
     ensure!(health.as_array().map(healthy) == Some(3), "{health}");
@@ -148,7 +142,7 @@ fn stock_tools_work_until_the_credentials_expire(cluster: &Cluster) -> Result<()
         Ok(output) if output.code != Some(0) => Ok(()),
         seen => Err(format!("{seen:?}")),
     })?;
-    ensure!(get(cluster, "kept")? == "yes", "etcd refuses more than the expired credentials");
+    ensure!(cluster.etcd_get("kept")? == "yes", "etcd refuses more than the expired credentials");
     Ok(())
 }
 
@@ -298,12 +292,12 @@ fn begins_with(lab: &Lab, snapshot: &Path) -> Result<()> {
         cluster.start_with(&name, &config, &restore)?;
     }
     cluster.until_healthy()?;
-    ensure!(get(&cluster, "kept")? == "yes", "the data of the snapshot is not there");
+    ensure!(cluster.etcd_get("kept")? == "yes", "the data of the snapshot is not there");
     let members = ask(&cluster, &["etcd", "members"])?;
     ensure!(list(&members, "members").len() == 3, "{members}");
 
-    cluster.etcdctl(&["put", "kept", "changed"])?.success()?;
-    cluster.etcdctl(&["put", "later", "yes"])?.success()?;
+    cluster.etcd_put("kept", "changed")?;
+    cluster.etcd_put("later", "yes")?;
     for name in cluster.names() {
         cluster.kill(&name)?;
     }
@@ -311,7 +305,7 @@ fn begins_with(lab: &Lab, snapshot: &Path) -> Result<()> {
         cluster.start_with(&name, &config, &restore)?;
     }
     cluster.until_healthy()?;
-    ensure!(get(&cluster, "kept")? == "changed", "a restart has restored again");
-    ensure!(get(&cluster, "later")? == "yes", "a restart has restored again");
+    ensure!(cluster.etcd_get("kept")? == "changed", "a restart has restored again");
+    ensure!(cluster.etcd_get("later")? == "yes", "a restart has restored again");
     Ok(())
 }

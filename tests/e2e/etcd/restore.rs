@@ -14,7 +14,7 @@ pub(super) fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
     cluster.start_all()?;
     cluster.until_healthy()?;
     let take = |name: &str| -> Result<String> {
-        cluster.etcdctl(&["put", "kept", name])?.success()?;
+        cluster.etcd_put("kept", name)?;
         let file = to.join(name).display().to_string();
         cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
         Ok(file)
@@ -25,7 +25,7 @@ pub(super) fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
 /// Reads a key from one member's own data, without a quorum.
 pub(super) fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
     // This call also creates the credentials.
-    cluster.etcdctl(&["get", "kept"])?.success()?;
+    cluster.etcd_get("kept")?;
     let at = format!("https://{}:2379", cluster.node(name).host.address());
     let script = ". \"$0/etcdctl.env\"; export ETCDCTL_ENDPOINTS=\"$1\"; exec etcdctl get kept \
                   --consistency=s --print-value-only";

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::wait::always;
-use muster_tests::{Cluster, Discovery, Plan, scenario, until};
+use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
 use serde_json::{Value, json};
 
 fn has_members(members: &Value, control_planes: usize, workers: usize) -> bool {
@@ -34,7 +34,7 @@ fn born_by(discovery: Discovery, name: &str) {
     scenario(name, |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1).discovery(discovery))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         let members = cluster.until_members("all four members alive", |m| has_members(m, 3, 1))?;
         ensure!(members["members"].as_array().is_some_and(|l| l.len() == 4), "{members}");
         etcd_is_healthy(&cluster, 3)
@@ -169,8 +169,10 @@ fn a_node_with_a_wrong_token_is_refused_and_learns_nothing() {
             "the stranger learned the cluster's id"
         );
         ensure!(has_members(&cluster.members()?, 3, 0), "{}", cluster.members()?);
-        let audit = cluster.ctl(&["audit", "-o", "json"])?.success()?;
-        ensure!(audit.contains("refused"), "the refusal is not in the audit log: {audit}");
-        Ok(())
+        eventually("the audit entry", || {
+            let audit = cluster.ctl(&["audit", "-o", "json"])?.success()?;
+            ensure!(audit.contains("refused"), "the refusal is not in the audit log: {audit}");
+            Ok(())
+        })
     });
 }

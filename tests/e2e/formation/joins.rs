@@ -83,7 +83,7 @@ fn a_control_plane_of_three_becomes_one_of_two_and_of_one_and_the_last_stays() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
+        cluster.etcd_put("kept", "yes")?;
         for (name, left) in [("cp-3", 2), ("cp-2", 1)] {
             cluster.ctl(&["node", "remove", name, "--yes"])?.success()?;
             let again = cluster.ctl(&["node", "remove", name, "--yes"])?.failure(1)?;
@@ -94,8 +94,8 @@ fn a_control_plane_of_three_becomes_one_of_two_and_of_one_and_the_last_stays() {
         let last = cluster.ctl(&["node", "remove", "cp-1", "--force", "--yes"])?.failure(1)?;
         ensure!(last.contains("cp-1 is the last control-plane node"), "{last}");
         cluster.until_healthy()?;
-        let value = cluster.etcdctl(&["get", "kept", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "yes", "{value:?}");
+        let value = cluster.etcd_get("kept")?;
+        ensure!(value == "yes", "{value:?}");
         Ok(())
     });
 }

@@ -54,7 +54,7 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
             }
         }
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         assert_addresses(&cluster)?;
         for name in cluster.names() {
             let host = &cluster.node(&name).host;

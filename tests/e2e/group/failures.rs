@@ -1,9 +1,10 @@
 //! Faults of a running cluster (the failure table of docs/design/10-failures.md).
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Discovery, Plan, scenario, until};
+use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
+use serde_json::Value;
 
 pub(super) fn leader(cluster: &Cluster) -> Result<String> {
     until("a leader", HEALTHY, || {
@@ -41,9 +42,9 @@ fn all_nodes_lose_power_and_return_without_any_discovery() {
     scenario("power-loss", |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1).discovery(Discovery::Mdns))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         write(&cluster, "kept")?;
-        cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
+        cluster.etcd_put("kept", "yes")?;
         let before = cluster.members()?["members"]
             .as_array()
             .map(|l| l.iter().map(|m| m["id"].clone()).collect::<Vec<_>>());
@@ -59,8 +60,8 @@ fn all_nodes_lose_power_and_return_without_any_discovery() {
         ensure!(before == after, "{before:?} became {after:?}");
         let tokens = cluster.ctl(&["token", "list", "-o", "json"])?.success()?;
         ensure!(tokens.contains("kept"), "an acknowledged write is gone: {tokens}");
-        let value = cluster.etcdctl(&["get", "kept", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "yes", "etcd lost a write: {value:?}");
+        let value = cluster.etcd_get("kept")?;
+        ensure!(value == "yes", "etcd lost a write: {value:?}");
         Ok(())
     });
 }
@@ -135,7 +136,7 @@ fn an_etcd_member_whose_data_is_lost_is_replaced() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
+        cluster.etcd_put("kept", "yes")?;
         let ids = |cluster: &Cluster| -> Result<Vec<String>> {
             let output = cluster.ctl(&["etcd", "members", "-o", "json"])?.json()?;
             let list = output["members"].as_array().cloned().unwrap_or_default();
@@ -155,8 +156,8 @@ fn an_etcd_member_whose_data_is_lost_is_replaced() {
             seen => Err(format!("{seen:?}")),
         })?;
         cluster.until_healthy()?;
-        let value = cluster.etcdctl(&["get", "kept", "--print-value-only"])?.success()?;
-        ensure!(value.trim() == "yes", "{value:?}");
+        let value = cluster.etcd_get("kept")?;
+        ensure!(value == "yes", "{value:?}");
         Ok(())
     });
 }
@@ -172,5 +173,39 @@ fn a_node_whose_address_changes_is_the_same_member() {
         cluster.node_mut("cp-3").host.change_address(new)?;
         change.assert_followed(&cluster, new, HEALTHY)?;
         cluster.until_healthy()
+    });
+}
+
+/// The worker was "not ready" while it changed to another control-plane node, so that `health` failed for a moment.
+#[test]
+fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
+    scenario("worker-stays-ready", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let log = cluster.node("worker-1").host.dir().join("musterd.log");
+        let watched = || -> Result<String> {
+            let log = std::fs::read_to_string(&log)?;
+            let line = log.lines().rfind(|line| line.contains("watching the cluster through"));
+            Ok(line.and_then(|line| line.split_once("peer=")).context("no peer")?.1.to_owned())
+        };
+        let (first, members) = (watched()?, cluster.members()?);
+        let is_watched =
+            |member: &&Value| member["id"].as_str().is_some_and(|id| id.starts_with(&first));
+        let member = members["members"].as_array().and_then(|list| list.iter().find(is_watched));
+        let name = member.and_then(|member| member["name"].as_str()).context("no such member")?;
+        let witness = if name == "cp-1" { "cp-2" } else { "cp-1" };
+        let mut process = cluster.node_mut(name).process.take().context("it was started")?;
+        std::thread::scope(|scope| {
+            scope.spawn(|| process.stop(HEALTHY));
+            let mut seen = String::new();
+            eventually("the worker to watch another node", || {
+                seen += &cluster.ctl_at(witness, &["status", "-n", "worker-1"])?.out;
+                ensure!(watched()? != first);
+                Ok(())
+            })?;
+            ensure!(!seen.contains("a reply from a control-plane node"), "{seen}");
+            Ok(())
+        })
     });
 }

@@ -352,7 +352,7 @@ fn live_with_clocks(lab: &Lab, seconds: i32, side: &str) -> Result<()> {
         cluster.start(&old)?;
         until_only_the_clocks_of(&cluster, &off)?;
     }
-    cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
+    cluster.etcd_put("kept", "yes")?;
     for name in ["cp-2", "worker-1"] {
         cluster.node(name).host.set_clock(0)?;
     }

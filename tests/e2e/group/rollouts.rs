@@ -94,7 +94,8 @@ fn a_node_that_does_not_return_keeps_the_others_running() {
         );
         cluster.ctl(&["node", "can-go", "cp-2"])?.success()?;
 
-        cluster.ctl(&["restart", "--settle", "1s", "--deadline", "15s"])?.success()?;
+        // The node must still have the slot when it is killed.
+        cluster.ctl(&["restart", "--settle", "3s", "--deadline", "15s"])?.success()?;
         let away = until("a node to be restarted", HEALTHY, || {
             let status = last_rollout(&cluster).map_err(|error| format!("{error:#}"))?;
             let nodes = status["rollout"]["nodes"].as_array().cloned().unwrap_or_default();

@@ -1,15 +1,10 @@
 //! A stock kubectl, and the workload of the tests.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::cluster::HEALTHY;
+
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::machines::in_workspace;
-use muster_tests::{Cluster, Host, until};
-
-/// Repeats a check until it passes.
-pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
-    until(what, HEALTHY, || check().map_err(|error| format!("{error:#}")))
-}
+use muster_tests::{Cluster, Host, eventually};
 
 /// Waits until a command's output has a text.
 pub(super) fn until_shown(text: &str, command: impl Fn() -> Result<CommandOutput>) -> Result<()> {

@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use muster_tests::ctl::{binary, output_of};
 use muster_tests::lab::inside;
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
-use muster_tests::{Cluster, Plan, exclusive_scenario, scenario};
+use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
-use super::kubectl::{configure, eventually, until_ready, until_shown};
+use super::kubectl::{configure, until_ready, until_shown};
 use super::machine::shell;
 
 #[test]

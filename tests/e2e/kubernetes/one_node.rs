@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::dns::Dns;
 use muster_tests::wait::always;
-use muster_tests::{Cluster, Host, Plan, exclusive_scenario};
+use muster_tests::{Cluster, Host, Plan, eventually, exclusive_scenario};
 
-use super::kubectl::{Kubectl, configure, eventually, until_ready, until_shown};
+use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{pid, shell};
 
 /// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
@@ -118,7 +118,7 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
 
 fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> Result<()> {
     kubectl.run("create secret generic other --from-literal=word=hunter2")?.success()?;
-    let stored = cluster.etcdctl(&["get", "/registry/secrets/default/other"])?.success()?;
+    let stored = cluster.etcd_get("/registry/secrets/default/other")?;
     ensure!(stored.contains("k8s:enc:secretbox") && !stored.contains("hunter2"), "{stored}");
     let secret = "6443/api/v1/namespaces/default/secrets/other";
     let kubelet = "--cert kubelet/kubelet-client.pem";

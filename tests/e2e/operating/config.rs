@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{Cluster, Plan, eventually, scenario, until};
 use serde_json::Value;
 
 /// A kernel parameter that each network namespace has, with its default.
@@ -55,9 +55,6 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.until_members("four members", |m| {
-            m["members"].as_array().is_some_and(|m| m.len() == 4)
-        })?;
         let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
         let first = write(&cluster, "first.yaml", &document(70))?;
         let dry = cluster.ctl(&["config", "apply", "-f", &first, "--dry-run"])?.success()?;
@@ -70,8 +67,11 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
         let mut change = cluster.node("worker-1").host.command("sysctl");
         ensure!(output_of(change.args(["-w", &format!("{PARAMETER}=65")]))?.code == Some(0));
         until_parameter(&cluster, &["worker-1"], "70")?;
-        let restored = status_of(&cluster, "worker-1")?["restored"].to_string();
-        ensure!(restored.contains("ip_default_ttl"), "the drift is not shown: {restored}");
+        eventually("the report of the drift", || {
+            let restored = status_of(&cluster, "worker-1")?["restored"].to_string();
+            ensure!(restored.contains("ip_default_ttl"), "the drift is not shown: {restored}");
+            Ok(())
+        })?;
 
         // A directory counts as one document, and twice the same changes nothing.
         write(&cluster, "settings/10-all.yaml", &document(71))?;
@@ -111,9 +111,6 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.until_members("four members", |m| {
-            m["members"].as_array().is_some_and(|m| m.len() == 4)
-        })?;
         let confirmed = write(&cluster, "confirmed.yaml", &document(80))?;
         let tried = write(&cluster, "tried.yaml", &document(81))?;
         let all = ["cp-1", "cp-2", "cp-3", "worker-1"];

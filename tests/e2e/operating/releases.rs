@@ -13,7 +13,7 @@ use serde_json::Value;
 const SIZE: usize = 24 << 20;
 
 /// Speed of the slow worker's network, in KiB per second.
-const SLOW: u32 = 2000;
+const SLOW: u32 = 1000;
 
 /// Builds and signs a release. Returns its path, its public key and its program.
 fn build(cluster: &Cluster) -> Result<(String, String, Vec<u8>)> {
@@ -62,9 +62,6 @@ fn every_node_gets_a_release_from_the_others_also_after_a_restart_half_way() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.until_members("five members", |m| {
-            m["members"].as_array().is_some_and(|m| m.len() == 5)
-        })?;
         let (release, public, program) = build(&cluster)?;
         let import = ["release", "import", &release];
         let refused = cluster.ctl(&import)?;

@@ -24,9 +24,6 @@ fn an_operator_looks_inside_every_node_without_ssh() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.until_members("the workers", |members| {
-            members["members"].as_array().is_some_and(|all| all.len() == 5)
-        })?;
         every_command_of_the_readme_works(&cluster)?;
         a_stopped_unit_is_reported_until_it_is_started(&cluster)?;
         a_followed_log_has_every_line_once(&cluster)?;

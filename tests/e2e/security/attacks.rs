@@ -42,7 +42,7 @@ const NODE_CALLS: [&str; 8] = [
 fn started(lab: &Lab, plan: &Plan) -> Result<Cluster> {
     let mut cluster = Cluster::plan(lab, plan)?;
     cluster.start_all()?;
-    cluster.until_healthy()?;
+    cluster.until_complete()?;
     Ok(cluster)
 }
 
@@ -258,7 +258,7 @@ fn the_stolen_state_of_a_removed_control_plane_member_is_accepted_by_etcd_alone(
         cluster.start_all()?;
         until_etcd_has(&cluster, 4)?;
         cluster.until_healthy()?;
-        cluster.etcdctl(&["put", "kept", "yes"])?.success()?;
+        cluster.etcd_put("kept", "yes")?;
         let removed = removable(&cluster)?;
         let attacker = lab.host("attacker")?;
         let stolen = steal_identity(&cluster, &removed, &attacker)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::Process;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{Cluster, Plan, eventually, scenario, until};
 use serde_json::{Value, json};
 
 /// Time limit for an entry to reach a follower.
@@ -117,14 +117,19 @@ fn an_open_stream_ends_with_the_access(cluster: &Cluster) -> Result<()> {
         mallory(&["token", "create", "--role", "control-plane"])?.failure(5)?;
     }
     follower.until_seen("deny-call")?;
-    let denied = cluster.ctl(&["audit", "--actor", "mallory", "-o", "json"])?.json()?;
-    let denied = denied["entries"].as_array().context("no entries")?;
+    // Denials are recorded after their calls have returned.
+    let denied = eventually("the burst of denials", || {
+        let denied = cluster.ctl(&["audit", "--actor", "mallory", "-o", "json"])?.json()?;
+        let denied = denied["entries"].as_array().context("no entries")?;
+        ensure!(denied.len() >= 20, "{} entries", denied.len());
+        Ok(denied.clone())
+    })?;
     let is_complete = |entry: &Value| {
         entry["operatorKey"] == key.trim()
             && entry["address"].is_string()
             && entry["subject"] == "CreateToken"
     };
-    ensure!((20..30).contains(&denied.len()), "{} entries", denied.len());
+    ensure!(denied.len() < 30, "{} entries", denied.len());
     ensure!(denied.iter().all(is_complete), "{denied:?}");
 
     cluster.ctl(&["operator", "remove", "mallory"])?.success()?;
@@ -175,7 +180,8 @@ fn lost_keys_are_replaced_by_a_majority_only(cluster: &Cluster) -> Result<()> {
     for action in ["consent-to-reset", "reset-operators"] {
         ensure!(audit.contains(action), "no {action}: {audit}");
     }
-    recovered(&["health"])?.success().map(drop)
+    // A session with a node that was killed above may end only now.
+    recovered(&["health", "--wait"])?.success().map(drop)
 }
 
 #[test]
@@ -190,7 +196,7 @@ fn the_audit_log_is_complete_and_operators_can_be_reset() {
         }
         cluster.write_config(&cluster.config, &document)?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         a_follower_misses_nothing_when_nodes_end(&mut cluster)?;
         an_open_stream_ends_with_the_access(&cluster)?;
         every_node_has_written_every_entry_once(&cluster)?;

@@ -98,6 +98,10 @@ impl Lab {
         // Leaders may change while the founders start; a repeated command changes nothing.
         lab.group(0).propose(lab.found()).await.unwrap().into_result().unwrap();
         lab.group(0).propose(lab.install()).await.unwrap().into_result().unwrap();
+        // The last founder may still be a candidate, whose vote deposes the leader.
+        for at in 0..lab.founders {
+            lab.group(at).catch_up().await.unwrap();
+        }
         lab
     }
 

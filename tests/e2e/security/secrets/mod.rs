@@ -151,7 +151,7 @@ impl Run {
             ensure!(files.out.contains("musterd"), "{} has no logs", bundle.display());
             self.record(format!("the bundle of -o {format}"), &files);
         }
-        self.cluster.etcdctl(&["put", "some", "thing"])?.success()?;
+        self.cluster.etcd_put("some", "thing")?;
         let output = self.cluster.etcdctl(&["get", "some", "--write-out", "json"])?;
         self.record("etcdctl get", &output);
         self.restore()
