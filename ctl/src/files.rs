@@ -28,13 +28,13 @@ pub(crate) enum FileError {
     NoDirectory(PathBuf),
     #[error(transparent)]
     CreateDirectory(#[from] WriteError),
-    #[error("write {}", .0.display())]
+    #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] io::Error),
-    #[error("read {}", .0.display())]
+    #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
     #[error("{} is too large: more than {max} bytes", path.display())]
     TooLarge { path: PathBuf, max: usize },
-    #[error("remove {}", .0.display())]
+    #[error("cannot remove {}", .0.display())]
     Remove(PathBuf, #[source] io::Error),
     /// One of several files could not be written, and some of the others could not be removed again.
     #[error(

@@ -111,7 +111,7 @@ impl RolloutObserver {
         Ok(RolloutObservation { evidence, nodes, alarms })
     }
 
-    /// Tells a node that the cluster accepts it as it is now. Returns false if it does not confirm that: an
+    /// Notifies a node that the cluster accepts it as it is now. Returns false if it does not confirm that: an
     /// upgraded node would return to the release before.
     pub async fn accept(&self, state: &ClusterState, node: NodeId) -> bool {
         let Some(order) = order_for(state, &node) else { return false };

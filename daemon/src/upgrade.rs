@@ -22,7 +22,7 @@ const MUSTERD: &str = "musterd";
 /// An order to run a release.
 #[derive(Debug, Clone, Copy)]
 pub struct UpgradeOrder {
-    /// The rollout, and the time at which the node got the slot. Tells one attempt from another.
+    /// The rollout, and the time at which the node got the slot. Identifies the attempt.
     pub attempt: (u64, i64),
     /// Digest of the release's manifest.
     pub release: Digest,

@@ -97,7 +97,7 @@ fn report(view: &HealthView, out: &mut Output<'_>) -> Result<(), Failure> {
     if let Err(error) = shown
         && error.kind() != io::ErrorKind::BrokenPipe
     {
-        print_notice(&format!("write the output: {error}"));
+        print_notice(&format!("cannot write the output: {error}"));
     }
     Err(NotHealthy(view.summary()).into())
 }

@@ -198,7 +198,7 @@ impl Command {
 /// Error before any command runs.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("start the runtime")]
+    #[error("cannot start the runtime")]
     Runtime(#[source] io::Error),
     #[error(
         "--node does not apply to this command\n\

@@ -58,7 +58,7 @@ struct Asked {
     failed: Option<Failure>,
 }
 
-/// Asks the nodes that `--node` selects, otherwise any node. Only the latter tells the feature levels.
+/// Asks the nodes that `--node` selects, otherwise any node. Only the latter reports the feature levels.
 async fn ask(api: &mut Api) -> Result<Asked, CallError> {
     let what = "ask for the version";
     if api.has_target_node() {

@@ -27,11 +27,11 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Error of starting or stopping a process.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProcessError {
-    #[error("start {program}")]
+    #[error("cannot start {program}")]
     Start { program: String, source: io::Error },
-    #[error("read the start time of process {pid}")]
+    #[error("cannot read the start time of process {pid}")]
     Identify { pid: u32, source: io::Error },
-    #[error("stop process {pid}")]
+    #[error("cannot stop process {pid}")]
     Stop { pid: u32, source: io::Error },
     #[error("process {pid} did not exit within {} s of SIGKILL", KILL_TIMEOUT.as_secs())]
     DidNotExit { pid: u32 },

@@ -49,7 +49,7 @@ pub(crate) enum ClusterRecordError {
     InUse { state: PathBuf, pids: Vec<u32> },
     #[error("inspect {}", path.display())]
     Inspect { path: PathBuf, source: std::io::Error },
-    #[error("remove {}", path.display())]
+    #[error("cannot remove {}", path.display())]
     Remove { path: PathBuf, source: std::io::Error },
 }
 

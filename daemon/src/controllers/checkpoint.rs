@@ -68,7 +68,7 @@ pub async fn watch(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: Cancel
 }
 
 /// Logs each checkpoint after the start at which all control-plane nodes had the same state, until `stop`.
-/// After the upgrade of a node, this tells the operator that both versions compute the same.
+/// After the upgrade of a node, this shows the operator that both versions compute the same.
 pub async fn log_agreement(group: Group, stop: CancellationToken) {
     let (mut states, mut last) = (group.watch_state(), group.index_at_start());
     loop {

@@ -24,7 +24,7 @@ fn is_conflict(vote: &Vote<NodeId>, applied: &LogId<NodeId>, of_leader: &LogId<N
         || (replaces && *vote.leader_id() >= applied.leader_id)
 }
 
-/// Content of an entry, as far as an append tells.
+/// Content of an entry, as far as an append shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryContent {
     /// There is no entry, or the leader does not know it.
@@ -156,7 +156,7 @@ impl Group {
         }
     }
 
-    /// Rejects the leader, and reports it if a majority follows it. The code of the error tells the leader.
+    /// Rejects the leader, and reports it if a majority follows it. The code of the error informs the leader.
     fn reject_rollback(&self, vote: &Vote<NodeId>, own: &LogId<NodeId>) -> Status {
         let leader = vote.leader_id().voted_for();
         let leader = leader.map(|leader| self.state().name_or_id(&leader)).unwrap_or_default();

@@ -9,7 +9,7 @@ use muster_types::NodeId;
 use super::quorum::Voters;
 
 /// The nodes that acknowledged Raft's leader, as the leader found them just before a decision. A
-/// node that is not among them counts as silent, whatever the reason.
+/// node that is not among them counts as silent, regardless of the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumEvidence {
     /// Raft's leader, which collected the evidence.

@@ -56,7 +56,7 @@ impl Command {
             | Self::StepRollout(_)
             | Self::AddRelease(_)
             | Self::EnableKubernetes(_)
-| Self::RemoveRelease(_) => FeatureLevel(2),
+            | Self::RemoveRelease(_) => FeatureLevel(2),
             #[cfg(feature = "next")]
             Self::DeleteToken(_) => SUPPORTED,
         }

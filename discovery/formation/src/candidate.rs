@@ -31,7 +31,7 @@ pub struct Candidate {
     pub epoch: u64,
     pub state: CandidateState,
     pub birth_fields: BTreeMap<String, String>,
-    /// Its clock when it sent this; `None` if it did not tell.
+    /// Its clock when it sent this; `None` if it sent none.
     pub clock: Option<UnixMillis>,
 }
 

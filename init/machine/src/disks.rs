@@ -7,7 +7,7 @@ use muster_messages::operator::{Disk, FileSystem};
 use procfs::process::{MountInfo, Process};
 use procfs::{DiskStat, ProcResult};
 
-/// Size of a sector in /proc and /sys, whatever the device's own is (Documentation/block/stat.rst of Linux).
+/// Size of a sector in /proc and /sys, for every device (Documentation/block/stat.rst of Linux).
 const SECTOR: u64 = 512;
 
 /// File systems of other machines: their server may not answer, and the call would wait indefinitely.

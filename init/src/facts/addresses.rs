@@ -29,7 +29,7 @@ pub enum AddressKind {
     Primary,
     /// Loopback or link-local.
     Local,
-    /// One that may go at any time: a temporary or deprecated IPv6 address, or one beside the primary
+    /// One that may go at any time: a temporary or deprecated IPv6 address, or one other than the primary
     /// address of its subnet. Floating addresses (VRRP) are such ones.
     Secondary,
     /// Address of a network of containers or virtual machines, which is often equal on all machines.

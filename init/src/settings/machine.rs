@@ -39,7 +39,7 @@ pub(super) fn write(resource: &Resource, content: Option<&Content>) -> io::Resul
     }
 }
 
-/// Creates the missing directories above a file, readable by all, whatever the umask.
+/// Creates the missing directories above a file, readable by all, regardless of the umask.
 fn create_parents(path: &Path) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
     for directory in missing.into_iter().rev() {

@@ -24,7 +24,7 @@ pub enum Profile {
     /// client. So this one contains only the key and the names that peers check: no node name, no address, no
     /// cluster.
     Node { id: NodeId, role: Role },
-    /// A control-plane node towards operators. Their clients check the one name in it, whatever address they
+    /// A control-plane node towards operators. Their clients check the one name in it, at any address that they
     /// dial: it may be a worker's, which relays.
     OperatorApi,
     /// An etcd member towards its clients. Also a client certificate, because etcd's gateway dials

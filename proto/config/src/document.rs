@@ -39,7 +39,7 @@ impl Document {
         problems.finish(document)
     }
 
-    /// Like [`Self::parse`], for a member, which needs no token. Whatever stands in its place is
+    /// Like [`Self::parse`], for a member, which needs no token. Any text in its place is
     /// ignored, and the token of the configuration is empty.
     pub fn parse_without_token(text: &str) -> Result<Self, ConfigError> {
         let mut problems = Problems::default();

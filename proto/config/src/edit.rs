@@ -1,7 +1,7 @@
 //! Changes of the configuration's text that keep the comments and the form of everything else.
 //!
 //! A change is a JSON merge patch (RFC 7396). It replaces, removes and adds whole lines. The result is read
-//! again: if it does not mean what the patch asks for, the file is written anew, without comments.
+//! again: if it does not mean what the patch asks for, the file is rewritten, without comments.
 
 use std::cmp::Reverse;
 

@@ -33,7 +33,7 @@ pub(crate) struct Edit {
 /// Error of editing.
 #[derive(Debug, thiserror::Error)]
 enum EditError {
-    #[error("write the files to edit; nothing was changed")]
+    #[error("cannot write the files to edit; nothing was changed")]
     Write(#[source] io::Error),
     #[error(
         "there is no terminal for the editor vi; nothing was changed\n\

@@ -17,7 +17,7 @@ pub(super) const SINGLE_FILE: &str = "cluster.yaml";
 pub(crate) enum ConfigInputError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("read the directory {}", .0.display())]
+    #[error("cannot read the directory {}", .0.display())]
     Directory(PathBuf, #[source] io::Error),
     #[error(
         "{} has no file that ends in .yaml or .yml\n\
@@ -25,7 +25,7 @@ pub(crate) enum ConfigInputError {
         .0.display()
     )]
     NoFiles(PathBuf),
-    #[error("read the standard input")]
+    #[error("cannot read the standard input")]
     Input(#[source] io::Error),
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),

@@ -48,7 +48,7 @@ pub(crate) enum EtcdError {
          try: a file name, or redirect the output"
     )]
     Terminal,
-    #[error("write the snapshot to standard output; what was written is incomplete")]
+    #[error("cannot write the snapshot to standard output; what was written is incomplete")]
     StandardOutput(#[source] io::Error),
     #[error("resolve path {path}")]
     Path { path: String, source: io::Error },

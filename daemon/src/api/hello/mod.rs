@@ -161,7 +161,7 @@ impl HelloService {
     }
 }
 
-/// Returns the state that decides about strangers. Tells them nothing but that they may try another
+/// Returns the state that decides about strangers. They learn only that they may try another
 /// node: this one may not know which tokens were revoked.
 async fn recent_state(group: &Group) -> Result<Arc<ClusterState>, Status> {
     group.recent_state().await.map_err(|error| {

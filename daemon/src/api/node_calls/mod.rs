@@ -1,4 +1,4 @@
-//! Operators' calls about this node, which it answers itself, whatever its role. They come from the
+//! Operators' calls about this node, which it answers itself, in either role. They come from the
 //! operator API of this node, or from another one over the node API. The caller's role was checked
 //! before. No call runs a program.
 

@@ -19,7 +19,7 @@ pub(super) enum EtcdQuorum {
 }
 
 impl EtcdQuorum {
-    /// Determines the state of etcd without `node`. `answers` tells which nodes' etcd answers now.
+    /// Determines the state of etcd without `node`. `answers` reports which nodes' etcd answers now.
     pub(super) fn without(
         node: &NodeId,
         state: &ClusterState,

@@ -37,7 +37,7 @@ impl Contacts {
     }
 
     /// Notes the generation that a member has by its own word. Returns true if it has restarted below
-    /// one that nobody can correct: then forget the earlier one.
+    /// one that no member can correct: then forget the earlier one.
     pub(super) fn on_generation(&mut self, slot: Slot, generation: Generation) -> bool {
         if generation > MAX_CLAIMED_GENERATION {
             self.above_claims.insert(slot);

@@ -39,7 +39,7 @@ pub trait HelloHandler: Send + Sync + 'static {
     /// token now.
     ///
     /// # Errors
-    /// When this node cannot tell now. The peer may try again, or another node.
+    /// When this node cannot decide now. The peer may try again, or another node.
     async fn verifier(&self, caller: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status>;
 
     /// Returns the verifier of a token of this node's cluster that [`HelloHandler::verifier`] does not

@@ -8,7 +8,7 @@ use muster_types::{FeatureLevel, UnixMillis};
 use crate::record_file::{encode, parse, seal, unseal};
 use crate::step::{Action, Event, Facts, step};
 
-/// Whatever a record says, there is a program to start, and the record stays consistent.
+/// For any record there is a program to start, and the record stays consistent.
 #[test]
 fn boot_record() {
     let seed = unseal(&encode(&super::compat::record())).expect("just encoded");
