@@ -76,8 +76,8 @@ pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>
     Ok(text)
 }
 
-/// A file being written, until [`PendingFile::commit`].
-pub(crate) struct PendingFile {
+/// A file being written, until [`PendingUserFile::commit`].
+pub(crate) struct PendingUserFile {
     file: Temporary,
     target: PathBuf,
 }
@@ -147,7 +147,7 @@ fn link(file: &File, path: &Path) -> io::Result<()> {
     Ok(rustix::fs::linkat(CWD, path_of(file), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
 }
 
-impl PendingFile {
+impl PendingUserFile {
     /// Creates the temporary file with mode 0600. Fails if the target exists.
     pub(crate) fn create(target: &Path) -> Result<Self, FileError> {
         if target.symlink_metadata().is_ok() {
@@ -214,7 +214,7 @@ fn parent(path: &Path) -> &Path {
 
 /// Writes a file with mode 0600, replacing an existing one.
 pub(crate) fn replace(target: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let mut pending = PendingFile::create_temporary(target)?;
+    let mut pending = PendingUserFile::create_temporary(target)?;
     pending.write(bytes)?;
     pending.replace()
 }
@@ -223,18 +223,18 @@ pub(crate) fn replace(target: &Path, bytes: &[u8]) -> Result<(), FileError> {
 pub(crate) fn replace_all(files: &[(PathBuf, &[u8])]) -> Result<(), FileError> {
     let mut pending = Vec::with_capacity(files.len());
     for (target, bytes) in files {
-        let mut file = PendingFile::create_temporary(target)?;
+        let mut file = PendingUserFile::create_temporary(target)?;
         file.write(bytes)?;
         pending.push(file);
     }
-    pending.into_iter().try_for_each(PendingFile::replace)
+    pending.into_iter().try_for_each(PendingUserFile::replace)
 }
 
 /// Creates several files with mode 0600: all of them or none. None may exist yet.
 pub(crate) fn create_all(files: &[(PathBuf, &[u8])]) -> Result<(), FileError> {
     let mut pending = Vec::with_capacity(files.len());
     for (target, bytes) in files {
-        let mut file = PendingFile::create(target)?;
+        let mut file = PendingUserFile::create(target)?;
         file.write(bytes)?;
         pending.push(file);
     }
@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn nothing_is_left_of_a_file_whose_writer_was_killed() {
         let dir = tempfile::tempdir().unwrap();
-        let mut file = PendingFile::create(&dir.path().join("x")).unwrap();
+        let mut file = PendingUserFile::create(&dir.path().join("x")).unwrap();
         file.write(b"half").unwrap();
         let has_name = fs::read_dir(dir.path()).unwrap().next().is_some();
         assert_eq!(has_name, matches!(file.file, Temporary::Named(_)));

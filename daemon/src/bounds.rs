@@ -20,8 +20,8 @@ use muster_state::limits::MAX_MEMBERS;
 use muster_state::view::{self, LiveStatus};
 use muster_state::{ClusterState, Command, Operator, Outcome, command};
 use muster_types::limits::{
-    MAX_ADDRESSES, MAX_FOUNDERS, MAX_GOSSIP_ADDRESSES, MAX_MESSAGE, MAX_NAME, MAX_OPERATORS,
-    MAX_VERSION, MAX_VIEW,
+    MAX_ADDRESSES, MAX_FOUNDERS, MAX_FOUNDING_OPERATORS, MAX_GOSSIP_ADDRESSES, MAX_MESSAGE,
+    MAX_NAME, MAX_VERSION, MAX_VIEW,
 };
 use muster_types::{ClusterId, OperatorRole, Role};
 use prost::Message as _;
@@ -117,8 +117,8 @@ fn a_founder_too_many_is_refused_everywhere() {
 
 #[test]
 fn an_operator_too_many_is_refused_everywhere() {
-    config(3, MAX_OPERATORS, 1).unwrap();
-    let refused = config(3, MAX_OPERATORS + 1, 1).unwrap_err();
+    config(3, MAX_FOUNDING_OPERATORS, 1).unwrap();
+    let refused = config(3, MAX_FOUNDING_OPERATORS + 1, 1).unwrap_err();
     assert!(refused.contains("cluster.operators"), "{refused}");
     let operators = |count: usize| {
         let operator = |n: usize| {
@@ -127,7 +127,7 @@ fn an_operator_too_many_is_refused_everywhere() {
         };
         founding(|found| found.operators = (0..count).map(operator).collect(), 3)
     };
-    assert!(operators(MAX_OPERATORS) && !operators(MAX_OPERATORS + 1));
+    assert!(operators(MAX_FOUNDING_OPERATORS) && !operators(MAX_FOUNDING_OPERATORS + 1));
 }
 
 #[test]

@@ -42,7 +42,7 @@ struct UnitRestart {
 
 /// The next action for an order.
 #[derive(Debug, PartialEq, Eq)]
-enum Need {
+enum DisruptionStep {
     /// Nothing: `musterd`, or the unit, was restarted after the order was given.
     Nothing,
     RestartNode,
@@ -118,14 +118,14 @@ impl Disruptions {
         }
         let pid = process.and_then(|(_, pid)| pid);
         let done = match need(request, self.instance, *last, pid) {
-            Need::Nothing => Outcome::Done,
-            Need::RestartNode => {
+            DisruptionStep::Nothing => Outcome::Done,
+            DisruptionStep::RestartNode => {
                 if !self.restart.send_replace(true) {
                     info!(rollout = request.rollout, "a rollout restarts musterd");
                 }
                 Outcome::Unspecified
             }
-            Need::RestartUnit => {
+            DisruptionStep::RestartUnit => {
                 if let Some((name, _)) = process {
                     info!(rollout = request.rollout, unit = %name, "a rollout restarts a unit");
                     *last = Some(UnitRestart { order: (request.rollout, request.granted_ms), pid });
@@ -133,7 +133,7 @@ impl Disruptions {
                 }
                 Outcome::Unspecified
             }
-            Need::Wait => Outcome::Unspecified,
+            DisruptionStep::Wait => Outcome::Unspecified,
         };
         DisruptReply { result: done.into(), failure: String::new(), health: None }
     }
@@ -151,17 +151,17 @@ fn need(
     instance: u64,
     last: Option<UnitRestart>,
     pid: Option<u32>,
-) -> Need {
+) -> DisruptionStep {
     if request.instance != instance {
-        return Need::Nothing;
+        return DisruptionStep::Nothing;
     }
     if request.unit.is_empty() {
-        return Need::RestartNode;
+        return DisruptionStep::RestartNode;
     }
     match last.filter(|last| last.order == (request.rollout, request.granted_ms)) {
-        None => Need::RestartUnit,
-        Some(last) if pid.is_some() && pid != last.pid => Need::Nothing,
-        Some(_) => Need::Wait,
+        None => DisruptionStep::RestartUnit,
+        Some(last) if pid.is_some() && pid != last.pid => DisruptionStep::Nothing,
+        Some(_) => DisruptionStep::Wait,
     }
 }
 
@@ -176,17 +176,17 @@ mod tests {
     #[test]
     fn an_order_is_carried_out_once_however_often_it_arrives() {
         let node = order(4, 1, "");
-        assert_eq!(need(&node, 1, None, None), Need::RestartNode);
-        assert_eq!(need(&node, 2, None, None), Need::Nothing);
+        assert_eq!(need(&node, 1, None, None), DisruptionStep::RestartNode);
+        assert_eq!(need(&node, 2, None, None), DisruptionStep::Nothing);
 
         let etcd = order(4, 1, "etcd");
-        assert_eq!(need(&etcd, 1, None, Some(10)), Need::RestartUnit);
+        assert_eq!(need(&etcd, 1, None, Some(10)), DisruptionStep::RestartUnit);
         let last = Some(UnitRestart { order: (4, 0), pid: Some(10) });
-        assert_eq!(need(&etcd, 1, last, Some(10)), Need::Wait);
-        assert_eq!(need(&etcd, 1, last, None), Need::Wait);
-        assert_eq!(need(&etcd, 1, last, Some(11)), Need::Nothing);
+        assert_eq!(need(&etcd, 1, last, Some(10)), DisruptionStep::Wait);
+        assert_eq!(need(&etcd, 1, last, None), DisruptionStep::Wait);
+        assert_eq!(need(&etcd, 1, last, Some(11)), DisruptionStep::Nothing);
         // musterd was restarted meanwhile, and its etcd with it.
-        assert_eq!(need(&etcd, 2, None, Some(12)), Need::Nothing);
-        assert_eq!(need(&order(5, 1, "etcd"), 1, last, Some(11)), Need::RestartUnit);
+        assert_eq!(need(&etcd, 2, None, Some(12)), DisruptionStep::Nothing);
+        assert_eq!(need(&order(5, 1, "etcd"), 1, last, Some(11)), DisruptionStep::RestartUnit);
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_boot::{Phase, Program, Slots, Status, TrialLimits};
+use muster_boot::{BootPhase, Program, Slots, Status, TrialLimits};
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::VERSION;
@@ -78,13 +78,13 @@ enum Action {
 fn next(order: &UpgradeOrder, status: &Status) -> Action {
     if status.digest == Some(order.release) {
         return match status.phase {
-            Phase::OnTrial { .. } if order.is_accepted => Action::Confirm,
-            Phase::OnTrial { .. } | Phase::Good | Phase::WaitsForRestart { .. } => {
+            BootPhase::OnTrial { .. } if order.is_accepted => Action::Confirm,
+            BootPhase::OnTrial { .. } | BootPhase::Good | BootPhase::WaitsForRestart { .. } => {
                 Action::Report(Progress::Done)
             }
         };
     }
-    if matches!(&status.phase, Phase::WaitsForRestart { to } if to.digest == order.release) {
+    if matches!(&status.phase, BootPhase::WaitsForRestart { to } if to.digest == order.release) {
         return Action::Restart;
     }
     // A failure from before the order is what the operator wants to try again.
@@ -136,7 +136,7 @@ impl Upgrades {
         let this = self.clone();
         let looked = spawn_blocking(move || {
             let status = this.slots().ok()?.status().ok()?;
-            Some(matches!(status.phase, Phase::OnTrial { .. }))
+            Some(matches!(status.phase, BootPhase::OnTrial { .. }))
         });
         looked.await.ok().flatten().unwrap_or_default()
     }
@@ -183,7 +183,7 @@ impl Upgrades {
                 return Err("the release is for another processor architecture".to_owned());
             }
             let digest = manifest.component(MUSTERD).ok_or("the release has no musterd")?.digest;
-            let release = muster_boot::Release {
+            let release = muster_boot::InstalledRelease {
                 version: manifest.version.to_string(),
                 digest: order.release,
                 feature_level: manifest.feature_level,
@@ -203,24 +203,24 @@ impl Upgrades {
 
 #[cfg(test)]
 mod tests {
-    use muster_boot::{Fallback, Release, Slot};
+    use muster_boot::{FailedRelease, InstalledRelease, Slot};
     use muster_types::{FeatureLevel, UnixMillis};
 
     use super::*;
 
-    fn release(number: u8) -> Release {
+    fn release(number: u8) -> InstalledRelease {
         let (version, digest) = (format!("0.{number}.0"), Digest::from_bytes([number; 32]));
-        Release { version, digest, feature_level: FeatureLevel::FIRST }
+        InstalledRelease { version, digest, feature_level: FeatureLevel::FIRST }
     }
 
-    fn status(running: u8, phase: Phase, failed: Option<u8>) -> Status {
-        let fallback = failed.map(|number| Fallback {
+    fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
+        let fallback = failed.map(|number| FailedRelease {
             release: release(number),
             reason: "it ended 3 times".to_owned(),
             at: UnixMillis::from_millis(1),
             is_denied: true,
         });
-        let Release { version, digest, .. } = release(running);
+        let InstalledRelease { version, digest, .. } = release(running);
         Status { slot: Slot::A, version, digest: Some(digest), phase, fallback, others: Vec::new() }
     }
 
@@ -232,19 +232,22 @@ mod tests {
     #[test]
     fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
         let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
-        assert_eq!(next(&new, &status(1, Phase::Good, None)), Action::Install);
-        let waits = Phase::WaitsForRestart { to: release(2) };
+        assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
+        let waits = BootPhase::WaitsForRestart { to: release(2) };
         assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
-        let trial = status(2, Phase::OnTrial { attempts_left: 2 }, None);
+        let trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
         assert_eq!(next(&old, &trial), Action::Report(Progress::Done));
         assert_eq!(next(&accepted, &trial), Action::Confirm);
-        assert_eq!(next(&accepted, &status(2, Phase::Good, None)), Action::Report(Progress::Done));
+        assert_eq!(
+            next(&accepted, &status(2, BootPhase::Good, None)),
+            Action::Report(Progress::Done)
+        );
 
-        let failed = status(1, Phase::Good, Some(2));
+        let failed = status(1, BootPhase::Good, Some(2));
         let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
         assert_eq!(next(&old, &failed), Action::Report(Progress::Failed(reason)));
         assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
-        let other = status(1, Phase::Good, Some(3));
+        let other = status(1, BootPhase::Good, Some(3));
         assert_eq!(next(&old, &other), Action::Install, "another release has failed");
     }
 }

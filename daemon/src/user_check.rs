@@ -24,7 +24,7 @@ const MAX_REASON: usize = 200;
 
 /// The moment of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum CheckPhase {
     Before,
     After,
 }
@@ -62,12 +62,12 @@ pub fn parse_url(text: &str) -> Result<Uri, String> {
 }
 
 /// Asks each URL about a node. Returns the reason of the first one that does not succeed.
-pub async fn run(urls: &[String], node: &str, moment: Moment) -> Result<(), String> {
+pub async fn run(urls: &[String], node: &str, moment: CheckPhase) -> Result<(), String> {
     for url in urls {
         let url = parse_url(url)?;
         let asked = timeout(TIMEOUT, ask(&url, node, moment));
         asked.await.unwrap_or(Err(CheckError::Silent)).map_err(|error| {
-            let when = if moment == Moment::Before { "before" } else { "after" };
+            let when = if moment == CheckPhase::Before { "before" } else { "after" };
             let why = muster_types::error::chain(&error);
             format!("the check {url} refuses to continue {when} {node} is disrupted: {why}")
         })?;
@@ -75,12 +75,12 @@ pub async fn run(urls: &[String], node: &str, moment: Moment) -> Result<(), Stri
     Ok(())
 }
 
-async fn ask(url: &Uri, node: &str, moment: Moment) -> Result<(), CheckError> {
+async fn ask(url: &Uri, node: &str, moment: CheckPhase) -> Result<(), CheckError> {
     let host = url.host().unwrap_or_default();
     let address = (host.trim_matches(['[', ']']), url.port_u16().unwrap_or(80));
     let stream = TcpStream::connect(address).await.map_err(CheckError::Connect)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let when = if moment == Moment::Before { "before" } else { "after" };
+    let when = if moment == CheckPhase::Before { "before" } else { "after" };
     let query = url.query().map_or_else(String::new, |query| format!("{query}&"));
     let request = Request::get(format!("{}?{query}node={node}&when={when}", url.path()))
         .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
@@ -123,7 +123,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..length]).lines().next().unwrap().to_owned()
         };
-        tokio::join!(run(&urls, "cp-1", Moment::After), served)
+        tokio::join!(run(&urls, "cp-1", CheckPhase::After), served)
     }
 
     #[tokio::test]

@@ -22,7 +22,9 @@ use super::instances::Instances;
 use super::port_probes::PortProber;
 use crate::clock;
 use crate::status::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
-use crate::status::{ConfigStatus, Meeting, NodeStatus, ReleaseStatus, StatusReader, UnitLeaf};
+use crate::status::{
+    ConfigStatus, NodeStatus, OtherClusterContact, ReleaseStatus, StatusReader, UnitLeaf,
+};
 
 /// Provides this node's status.
 #[derive(Debug)]
@@ -142,8 +144,8 @@ fn config_message(node: String, status: ConfigStatus) -> wire::NodeConfigStatus 
     }
 }
 
-fn other_cluster(cluster: &ClusterId, last: &Meeting) -> wire::OtherCluster {
-    let Meeting { node, address, .. } = last;
+fn other_cluster(cluster: &ClusterId, last: &OtherClusterContact) -> wire::OtherCluster {
+    let OtherClusterContact { node, address, .. } = last;
     let (node, address) = (node.to_string(), address.to_string());
     wire::OtherCluster { cluster_id: cluster.to_vec(), node, address }
 }

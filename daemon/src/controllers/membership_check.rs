@@ -63,7 +63,7 @@ pub struct MembershipCheck {
 }
 
 /// Result of asking the members.
-enum CheckOutcome {
+enum MembershipAnswer {
     Confirmed(Box<Membership>),
     /// A member that cannot decide now answers at an unknown address; this directory has it.
     Moved(Directory),
@@ -88,12 +88,12 @@ impl MembershipCheck {
             let mut pause = RETRY_DELAY;
             match stop.run_until_cancelled(self.query_members()).await {
                 None => return,
-                Some(CheckOutcome::Removed) => {
+                Some(MembershipAnswer::Removed) => {
                     error!("this node was removed from the cluster; it has stopped serving");
                     self.status.set_removed();
                     return;
                 }
-                Some(CheckOutcome::Confirmed(membership)) => {
+                Some(MembershipAnswer::Confirmed(membership)) => {
                     info!("a member confirmed this node and renewed its certificate");
                     if let Some(certificate) = membership.certificate() {
                         let problem = self.store_certificate(certificate).await;
@@ -107,11 +107,11 @@ impl MembershipCheck {
                         self.trust_store.set_directory(membership.directory()).await;
                     }
                 }
-                Some(CheckOutcome::Moved(directory)) => {
+                Some(MembershipAnswer::Moved(directory)) => {
                     info!("a member answers at another address");
                     self.trust_store.set_directory(directory).await;
                 }
-                Some(CheckOutcome::Unknown) => {}
+                Some(MembershipAnswer::Unknown) => {}
             }
             stop.run_until_cancelled(sleep(pause)).await;
         }
@@ -155,7 +155,7 @@ impl MembershipCheck {
         leaf.is_due(now).then(|| clock_problem(now.into(), leaf.issued_at().into()))
     }
 
-    async fn query_members(&self) -> CheckOutcome {
+    async fn query_members(&self) -> MembershipAnswer {
         let trust = Arc::clone(&self.trust.borrow());
         // Only control-plane members can answer. One may now have a worker's old address; try last.
         let control_plane = trust.control_plane().flat_map(|(_, peer)| &peer.addresses);
@@ -173,12 +173,12 @@ impl MembershipCheck {
                 Err(_) => debug!(%address, "membership check timed out"),
             }
         }
-        CheckOutcome::Unknown
+        MembershipAnswer::Unknown
     }
 
     /// Asks the control-plane member at an address. `None` if no known member answers there, or if
     /// it cannot decide.
-    async fn query(&self, trust: &Trust, address: SocketAddr) -> Option<CheckOutcome> {
+    async fn query(&self, trust: &Trust, address: SocketAddr) -> Option<MembershipAnswer> {
         let session = match self.endpoint.dial_hello(address).await {
             Ok(session) => session,
             Err(error) => {
@@ -209,10 +209,10 @@ impl MembershipCheck {
                     prefer(peer, address);
                 }
                 membership.set_peers(&directory);
-                Some(CheckOutcome::Confirmed(Box::new(membership)))
+                Some(MembershipAnswer::Confirmed(Box::new(membership)))
             }
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
-                Some(CheckOutcome::Removed)
+                Some(MembershipAnswer::Removed)
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) => {
@@ -220,7 +220,7 @@ impl MembershipCheck {
                 let known = directory.get_mut(&peer)?;
                 let is_news = !known.addresses.contains(&address);
                 prefer(known, address);
-                is_news.then_some(CheckOutcome::Moved(directory))
+                is_news.then_some(MembershipAnswer::Moved(directory))
             }
         }
     }

@@ -19,7 +19,7 @@ use tracing::debug;
 use crate::api::hello::HelloService;
 use crate::clock;
 use crate::raft::Group;
-use crate::status::{Meeting, StatusReader};
+use crate::status::{OtherClusterContact, StatusReader};
 use muster_state::command::RecordAudit;
 use muster_state::{AuditAction, Command};
 
@@ -108,7 +108,7 @@ impl Neighbours {
         }
     }
 
-    fn audit_entry(&self, cluster: ClusterId, meeting: &Meeting) -> RecordAudit {
+    fn audit_entry(&self, cluster: ClusterId, meeting: &OtherClusterContact) -> RecordAudit {
         RecordAudit {
             by: self.group.me(),
             operator: None,

@@ -66,12 +66,12 @@ impl EntryContent {
 
 /// An entry of the leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct OfLeader {
+struct LeaderEntry {
     id: LogId<NodeId>,
     content: EntryContent,
 }
 
-impl OfLeader {
+impl LeaderEntry {
     /// Returns whether this entry and an own one at the same index exclude each other.
     ///
     /// - The ids are equal, and the contents are not: a restored leader has forgotten its term, and may give
@@ -89,11 +89,14 @@ impl OfLeader {
 
 /// The entries that an append describes: its own, and the one before them. Raft takes all before that one for
 /// equal.
-fn described(append: &AppendEntriesRequest<TypeConfig>, previous: EntryContent) -> Vec<OfLeader> {
-    let previous = append.prev_log_id.map(|id| OfLeader { id, content: previous });
+fn described(
+    append: &AppendEntriesRequest<TypeConfig>,
+    previous: EntryContent,
+) -> Vec<LeaderEntry> {
+    let previous = append.prev_log_id.map(|id| LeaderEntry { id, content: previous });
     let entries = append.entries.iter();
     let entries =
-        entries.map(|entry| OfLeader { id: entry.log_id, content: EntryContent::of(entry) });
+        entries.map(|entry| LeaderEntry { id: entry.log_id, content: EntryContent::of(entry) });
     previous.into_iter().chain(entries).collect()
 }
 
@@ -241,8 +244,8 @@ mod tests {
         entry(term, index, EntryPayload::Normal(TimestampedCommand { now, command }))
     }
 
-    fn of_leader(entry: &Entry<TypeConfig>) -> OfLeader {
-        OfLeader { id: entry.log_id, content: EntryContent::of(entry) }
+    fn of_leader(entry: &Entry<TypeConfig>) -> LeaderEntry {
+        LeaderEntry { id: entry.log_id, content: EntryContent::of(entry) }
     }
 
     /// Of the two leaders one had forgotten its term. Both gave the same id to their entries.
@@ -253,7 +256,7 @@ mod tests {
         assert!(!excludes(&own));
         assert!(excludes(&write(3, 7, 2)));
         assert!(excludes(&entry(3, 7, EntryPayload::Blank)));
-        let unknown = OfLeader { content: EntryContent::Unknown, ..of_leader(&write(3, 7, 2)) };
+        let unknown = LeaderEntry { content: EntryContent::Unknown, ..of_leader(&write(3, 7, 2)) };
         assert!(!unknown.excludes(&own, None));
     }
 

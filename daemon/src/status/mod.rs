@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 pub use config::ConfigStatus;
 pub use kubernetes::{KubernetesPart, KubernetesStatus};
-pub use other_clusters::{Meeting, OtherClusters};
+pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use units::{PublishedUnit, UnitLeaf, UnitWriter};
 
@@ -199,7 +199,7 @@ impl StatusWriter {
     /// Records a meeting with a member of another cluster for this cluster's token. Returns true if that
     /// cluster was not known.
     pub fn meet_cluster(&self, cluster: ClusterId, node: NodeName, address: SocketAddr) -> bool {
-        let meeting = Meeting { node, address, at: Instant::now().into_std() };
+        let meeting = OtherClusterContact { node, address, at: Instant::now().into_std() };
         self.node.send_if_modified(|node| node.other_clusters.meet(cluster, meeting))
     }
 

@@ -15,7 +15,7 @@ const MAX_CLUSTERS: usize = 8;
 
 /// The last meeting with a member of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Meeting {
+pub struct OtherClusterContact {
     pub node: NodeName,
     pub address: SocketAddr,
     pub at: Instant,
@@ -23,11 +23,11 @@ pub struct Meeting {
 
 /// Other clusters by their id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OtherClusters(BTreeMap<ClusterId, Meeting>);
+pub struct OtherClusters(BTreeMap<ClusterId, OtherClusterContact>);
 
 impl OtherClusters {
     /// Records a meeting. Returns true if the cluster was not known.
-    pub(super) fn meet(&mut self, cluster: ClusterId, meeting: Meeting) -> bool {
+    pub(super) fn meet(&mut self, cluster: ClusterId, meeting: OtherClusterContact) -> bool {
         let now = meeting.at;
         self.0.retain(|_, last| now.saturating_duration_since(last.at) < REPORT_TIME);
         let is_new = !self.0.contains_key(&cluster);
@@ -39,7 +39,7 @@ impl OtherClusters {
     }
 
     /// The clusters met recently.
-    pub fn recent(&self, now: Instant) -> impl Iterator<Item = (&ClusterId, &Meeting)> {
+    pub fn recent(&self, now: Instant) -> impl Iterator<Item = (&ClusterId, &OtherClusterContact)> {
         let is_recent = move |at| now.saturating_duration_since(at) < REPORT_TIME;
         self.0.iter().filter(move |(_, meeting)| is_recent(meeting.at))
     }
@@ -53,7 +53,7 @@ mod tests {
     fn a_cluster_is_news_once_and_forgotten_when_it_is_gone() {
         let start = Instant::now();
         let cluster = |number| ClusterId::from_bytes([number; 32]);
-        let meeting = |after| Meeting {
+        let meeting = |after| OtherClusterContact {
             node: "cp-4".parse().unwrap(),
             address: "192.0.2.4:50000".parse().unwrap(),
             at: start + after,

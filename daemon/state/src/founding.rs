@@ -120,8 +120,8 @@ fn check_settings(found: &FoundCluster) -> Result<(), Refusal> {
     let names = operators.iter().map(|o| o.name.as_str());
     let problem = if found.cluster_name.is_empty() || found.cluster_name.len() > limits::MAX_NAME {
         format!("cluster.clusterName is not 1 to {} bytes long", limits::MAX_NAME)
-    } else if operators.len() > limits::MAX_OPERATORS {
-        format!("cluster.operators has more than {} entries", limits::MAX_OPERATORS)
+    } else if operators.len() > limits::MAX_FOUNDING_OPERATORS {
+        format!("cluster.operators has more than {} entries", limits::MAX_FOUNDING_OPERATORS)
     } else if distinct(names.clone()) < operators.len()
         || distinct(operators.iter().map(|o| o.public_key)) < operators.len()
     {

@@ -67,7 +67,7 @@ pub use outcome::{Outcome, Refusal, RefusalKind};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
 pub use reset::{PendingReset, RESET_WINDOW};
 pub use rollout::Rollout;
-pub use tokens::{Token, TokenStatus};
+pub use tokens::{TokenRecord, TokenStatus};
 
 /// The whole replicated state of a cluster; empty before the cluster is founded.
 ///

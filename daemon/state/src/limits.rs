@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 pub use muster_types::limits::{
-    MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_DESCRIPTION, MAX_FOUNDERS, MAX_NAME, MAX_OPERATORS,
-    MAX_VERSION,
+    MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_DESCRIPTION, MAX_FOUNDERS, MAX_FOUNDING_OPERATORS,
+    MAX_NAME, MAX_VERSION,
 };
 
 /// Members at one time.
@@ -15,8 +15,8 @@ pub const MAX_MEMBERS: usize = 10_000;
 pub const MAX_IDENTITIES: usize = 100_000;
 /// Tokens at one time; beyond it, the oldest token that is no longer valid is evicted.
 pub const MAX_TOKENS: usize = 4096;
-/// Operators at one time. Those of the founding are [`MAX_OPERATORS`] at most.
-pub const MAX_OPERATORS_IN_ALL: usize = 256;
+/// Operators at one time. Those of the founding are [`MAX_FOUNDING_OPERATORS`] at most.
+pub const MAX_OPERATORS: usize = 256;
 /// Names and roles of nodes that one operator is limited to.
 pub const MAX_OPERATOR_NODES: usize = 64;
 /// Uses that one token may be given.

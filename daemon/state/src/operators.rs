@@ -116,7 +116,7 @@ impl ClusterState {
             let message = format!("another operator has the name {}; choose another", put.name);
             return Err(Refusal::new(RefusalKind::Conflict, message));
         }
-        if known.is_none() && self.operators.len() >= limits::MAX_OPERATORS_IN_ALL {
+        if known.is_none() && self.operators.len() >= limits::MAX_OPERATORS {
             return Err(full());
         }
         self.check_end(&put.by, &operator)?;
@@ -226,7 +226,7 @@ fn full() -> Refusal {
         RefusalKind::Full,
         format!(
             "the cluster has {} operators, the maximum; remove some with `musterctl operator remove`",
-            limits::MAX_OPERATORS_IN_ALL
+            limits::MAX_OPERATORS
         ),
     )
 }

@@ -16,7 +16,7 @@ use muster_pki::token::{TokenId, Verifier};
 
 /// A token as the cluster knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct TokenRecord {
     pub verifier: Verifier,
     pub grant: Grant,
     /// `None` if it never expires.
@@ -45,7 +45,7 @@ pub enum TokenStatus {
     Revoked,
 }
 
-impl Token {
+impl TokenRecord {
     /// The status at a time. Revoked takes precedence over expired, and expired over used up.
     pub fn status(&self, now: UnixMillis) -> TokenStatus {
         if self.revoked_at.is_some() {
@@ -63,7 +63,7 @@ impl Token {
 /// Every token by its public id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Tokens(BTreeMap<TokenId, Arc<Token>>);
+pub(super) struct Tokens(BTreeMap<TokenId, Arc<TokenRecord>>);
 
 impl Tokens {
     pub(super) fn install_founding(&mut self, at: ApplyContext, id: TokenId, verifier: Verifier) {
@@ -74,7 +74,7 @@ impl Tokens {
             node_name: None,
             description: "founding token".to_owned(),
         };
-        let token = Token {
+        let token = TokenRecord {
             verifier,
             grant,
             expires_at: None,
@@ -122,19 +122,24 @@ impl Tokens {
 
 impl ClusterState {
     /// Every token, by id.
-    pub fn tokens(&self) -> impl ExactSizeIterator<Item = (&TokenId, &Token)> {
+    pub fn tokens(&self) -> impl ExactSizeIterator<Item = (&TokenId, &TokenRecord)> {
         self.tokens.0.iter().map(|(id, token)| (id, token.as_ref()))
     }
 
     /// The token with this id.
-    pub fn token(&self, id: &TokenId) -> Option<&Token> {
+    pub fn token(&self, id: &TokenId) -> Option<&TokenRecord> {
         self.tokens.0.get(id).map(Arc::as_ref)
     }
 
     /// The token with this id, if this node may prove it: the token is valid, or it admitted the node.
     /// A node may die between its admission and its first write to disk, and by then its token may be
     /// used up, expired or revoked. Its key is in the registry, so it needs no valid token.
-    pub fn provable_token(&self, id: &TokenId, node: &NodeId, now: UnixMillis) -> Option<&Token> {
+    pub fn provable_token(
+        &self,
+        id: &TokenId,
+        node: &NodeId,
+        now: UnixMillis,
+    ) -> Option<&TokenRecord> {
         let has_admitted = || self.member(node).is_some_and(|member| member.token == *id);
         self.token(id).filter(|token| token.status(now) == TokenStatus::Valid || has_admitted())
     }
@@ -199,7 +204,7 @@ impl ClusterState {
                 ),
             ));
         }
-        let token = Token {
+        let token = TokenRecord {
             verifier: create.verifier.clone(),
             grant: create.grant.clone(),
             expires_at: expiry(&create.grant, at.now),

@@ -17,13 +17,14 @@ use muster_types::{ConfigVersion, LogIndex, NodeId, UnixMillis};
 
 use super::etcd::EtcdMemberPhase;
 use super::{
-    AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, Token, TokenStatus, limits,
+    AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, TokenRecord, TokenStatus,
+    limits,
 };
 
 /// The view of the cluster for every member, workers included.
 pub fn cluster_view(state: &ClusterState) -> ClusterView {
     let birth = state.birth();
-    let valid = |token: &Token| token.status(state.now()) == TokenStatus::Valid;
+    let valid = |token: &TokenRecord| token.status(state.now()) == TokenStatus::Valid;
     ClusterView {
         index: state.index().0,
         cluster_id: birth.map(|b| b.cluster_id.to_vec()).unwrap_or_default(),
@@ -219,7 +220,7 @@ pub fn tokens(state: &ClusterState, now: UnixMillis) -> wire::ListTokensReply {
 }
 
 /// One token with its status at a time.
-pub fn token(id: &TokenId, token: &Token, now: UnixMillis) -> wire::Token {
+pub fn token(id: &TokenId, token: &TokenRecord, now: UnixMillis) -> wire::Token {
     let grant = &token.grant;
     wire::Token {
         id: id.to_string(),

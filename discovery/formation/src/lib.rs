@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::birth::failpoint::FailPointHook;
 use crate::birth::params::{BirthParams, Quorums};
 use crate::birth::wire::{WireError, from_wire, to_wire};
-use crate::birth::{Certificate, Message, PromiseStore, StoreError, config_digest, driver};
+use crate::birth::{BirthStoreError, Certificate, Message, PromiseStore, config_digest, driver};
 pub use candidate::{Candidate, CandidateError, CandidateState};
 use network::Network;
 use planner::{FormationPlanner, LocalNode};
@@ -96,7 +96,7 @@ pub enum Formed {
 #[derive(Debug, thiserror::Error)]
 pub enum FormationError {
     #[error("cannot store this node's promises")]
-    Store(#[from] StoreError),
+    Store(#[from] BirthStoreError),
     /// The cluster has refused this version. Waiting does not help.
     #[error("this node cannot join: {0}")]
     Outdated(String),

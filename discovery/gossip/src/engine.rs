@@ -30,9 +30,9 @@ use super::identity::{
     Generation, LocalCodec, MAX_CLAIMED_GENERATION, MemberIdentity, is_optional,
 };
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
-use super::roster::{Roster, ShortId, Slot};
+use super::roster::{MemberIndex, Roster, ShortId};
 use super::settings::Settings;
-use super::wire::{self, Body, Note, Preamble, WireError};
+use super::wire::{self, Body, ControlMessage, Preamble, WireError};
 use super::{Liveness, LivenessState};
 
 /// A timer this late means that the process was not running.
@@ -121,8 +121,8 @@ impl Engine {
     /// Returns None when the roster does not hold `me`: only members gossip.
     pub fn new(start: EngineParams, now: Instant) -> Option<Self> {
         let EngineParams { me, generation, settings, roster, mut rng } = start;
-        let identity = MemberIdentity { slot: roster.slot(&me)?, generation };
-        let reconnect = reconnect::Reconnect::new(&roster, identity.slot, &settings, &mut rng);
+        let identity = MemberIdentity { index: roster.index(&me)?, generation };
+        let reconnect = reconnect::Reconnect::new(&roster, identity.index, &settings, &mut rng);
         let config = settings.foca(roster.len());
         let mut engine = Self {
             foca: Foca::new(identity, config, rng, LocalCodec),
@@ -150,10 +150,11 @@ impl Engine {
     /// For simulations that begin in the middle: meeting all members takes time that grows with
     /// their square.
     pub(super) fn assume_all_live(&mut self, now: Instant, generation: Generation) {
-        let me = self.foca.identity().slot;
-        let slots: Vec<_> =
-            self.roster.iter().map(|(slot, _)| slot).filter(|slot| *slot != me).collect();
-        let live = slots.into_iter().map(|slot| Member::alive(MemberIdentity { slot, generation }));
+        let me = self.foca.identity().index;
+        let indices: Vec<_> =
+            self.roster.iter().map(|(index, _)| index).filter(|index| *index != me).collect();
+        let live =
+            indices.into_iter().map(|index| Member::alive(MemberIdentity { index, generation }));
         self.call_foca(now, |foca, out| foca.apply_many(live, false, out));
     }
 
@@ -233,34 +234,34 @@ impl Engine {
         datagram: &[u8],
     ) -> Result<(), WireError> {
         let me = *self.foca.identity();
-        let Some(slot) = self.roster.slot(&from).filter(|slot| *slot != me.slot) else {
+        let Some(index) = self.roster.index(&from).filter(|index| *index != me.index) else {
             return Ok(());
         };
-        let decoded = wire::decode(datagram, &self.roster, slot, me);
+        let decoded = wire::decode(datagram, &self.roster, index, me);
         let decoded = decoded.inspect_err(|error| self.rejected.count(*error));
         let Some((preamble, body)) = decoded? else { return Ok(()) };
-        if self.contacts.on_generation(slot, preamble.generation) {
-            self.forget(now, slot);
+        if self.contacts.on_generation(index, preamble.generation) {
+            self.forget(now, index);
         }
-        let sender = MemberIdentity { slot, generation: preamble.generation };
+        let sender = MemberIdentity { index, generation: preamble.generation };
         self.contacts.on_datagram(sender, now);
         match body {
             Body::Swim(swim) => {
                 self.bump_generation(now, swim.own_generation);
                 if !swim.is_announce {
-                    self.refute_stale(slot, &preamble);
+                    self.refute_stale(index, &preamble);
                 }
                 self.unknown_origin = swim.unknown_origin;
                 self.call_foca(now, |foca, out| foca.handle_data(&swim.packet, out));
                 self.unknown_origin = None;
                 self.prober.on_packet(&*swim.packet);
             }
-            Body::Note(note) => {
+            Body::Control(control) => {
                 self.bump_generation(now, preamble.to_generation);
-                self.note(now, slot, &preamble, note);
+                self.on_control(now, index, &preamble, control);
             }
         }
-        self.request_meta_if_newer(now, slot, &preamble);
+        self.request_meta_if_newer(now, index, &preamble);
         Ok(())
     }
 
@@ -268,18 +269,18 @@ impl Engine {
     /// itself was removed: then drop the engine.
     #[must_use]
     pub fn set_roster(&mut self, now: Instant, roster: Arc<Roster>) -> bool {
-        let me = self.foca.identity().slot;
+        let me = self.foca.identity().index;
         if roster.node(me).is_none() {
             return false;
         }
         let old = std::mem::replace(&mut self.roster, roster);
-        for (slot, _) in old.iter() {
-            if self.roster.node(slot).is_none() {
-                self.forget(now, slot);
+        for (index, _) in old.iter() {
+            if self.roster.node(index).is_none() {
+                self.forget(now, index);
             }
         }
-        for (slot, _) in self.roster.iter().filter(|(slot, _)| old.node(*slot).is_none()) {
-            self.reconnect.lost(slot);
+        for (index, _) in self.roster.iter().filter(|(index, _)| old.node(*index).is_none()) {
+            self.reconnect.lost(index);
         }
         self.changed = true;
         self.reconfigure();
@@ -296,11 +297,11 @@ impl Engine {
     /// Returns every member of the directory as this node sees it, itself included.
     pub fn view(&self, now: Instant) -> BTreeMap<NodeId, Liveness> {
         let mut view: BTreeMap<NodeId, Liveness> =
-            self.roster.iter().map(|(slot, id)| (id, self.liveness(slot))).collect();
+            self.roster.iter().map(|(index, id)| (id, self.liveness(index))).collect();
         let me = *self.foca.identity();
         let states = self.foca.iter_membership_state().map(|m| (*m.id(), m.state().into()));
         for (id, state) in states.chain([(me, LivenessState::Alive)]) {
-            let node = self.roster.node(id.slot);
+            let node = self.roster.node(id.index);
             if let Some(liveness) = node.and_then(|node| view.get_mut(&node)) {
                 liveness.state = state;
                 liveness.generation = id.generation;
@@ -312,12 +313,12 @@ impl Engine {
         view
     }
 
-    fn liveness(&self, slot: Slot) -> Liveness {
+    fn liveness(&self, index: MemberIndex) -> Liveness {
         Liveness {
             state: LivenessState::Unknown,
-            last_heard: self.contacts.last_heard(slot),
+            last_heard: self.contacts.last_heard(index),
             generation: 0,
-            meta: self.metadata.of(slot, self.foca.identity().slot),
+            meta: self.metadata.of(index, self.foca.identity().index),
         }
     }
 
@@ -347,9 +348,9 @@ impl Engine {
         {
             self.timers.add(due.max(now), Task::Foca(timer));
         }
-        for (slot, packet) in out.packets {
-            let (slot, packet) = self.contacts.redirect(slot, packet);
-            self.send_packet(slot, &packet);
+        for (index, packet) in out.packets {
+            let (index, packet) = self.contacts.redirect(index, packet);
+            self.send_packet(index, &packet);
         }
         for event in out.events {
             self.on_member_event(now, event);
@@ -365,13 +366,13 @@ impl Engine {
         let mut packet = Vec::new();
         let header = Header { src, src_incarnation, dst: to, message };
         LocalCodec.encode_header(&header, &mut packet).expect("a vector has room");
-        self.send_packet(to.slot, &packet);
+        self.send_packet(to.index, &packet);
     }
 
-    fn send_packet(&mut self, slot: Slot, packet: &[u8]) {
+    fn send_packet(&mut self, index: MemberIndex, packet: &[u8]) {
         let (origin, meta_version) = (self.unknown_origin, self.metadata.version());
         let encoded = wire::encode_swim(packet, &self.roster, origin, meta_version);
-        if let (Some(to), Some((datagram, incarnation))) = (self.roster.node(slot), encoded) {
+        if let (Some(to), Some((datagram, incarnation))) = (self.roster.node(index), encoded) {
             self.incarnation = incarnation;
             let is_optional = is_optional(packet);
             self.effects.push(Effect::Send { to, datagram, is_optional });
@@ -379,20 +380,20 @@ impl Engine {
     }
 
     fn on_member_event(&mut self, now: Instant, event: MemberEvent) {
-        let (MemberEvent::Up(slot) | MemberEvent::Down(slot)) = event;
+        let (MemberEvent::Up(index) | MemberEvent::Down(index)) = event;
         self.prober.on_members_changed();
-        let Some(id) = self.roster.node(slot) else { return };
+        let Some(id) = self.roster.node(index) else { return };
         self.changed = true;
         match event {
             MemberEvent::Up(_) => {
                 self.effects.push(Effect::Up(id));
-                self.reconnect.found(slot);
+                self.reconnect.found(index);
                 self.hasten_reconnect(now);
             }
             MemberEvent::Down(_) => {
                 self.effects.push(Effect::Down(id));
-                self.contacts.on_down(slot);
-                self.reconnect.lost(slot);
+                self.contacts.on_down(index);
+                self.reconnect.lost(index);
                 self.schedule_reconnect(now);
             }
         }
@@ -402,7 +403,7 @@ impl Engine {
     fn bump_generation(&mut self, now: Instant, remembered: Generation) {
         let me = *self.foca.identity();
         if remembered > me.generation && remembered <= MAX_CLAIMED_GENERATION {
-            let next = MemberIdentity { slot: me.slot, generation: remembered + 1 };
+            let next = MemberIdentity { index: me.index, generation: remembered + 1 };
             self.call_foca(now, |foca, out| foca.change_identity(next, out));
         }
     }
@@ -415,19 +416,25 @@ impl Engine {
     }
 
     /// Refutes when the sender believes in an earlier generation of ours.
-    fn refute_stale(&mut self, slot: Slot, preamble: &Preamble) {
+    fn refute_stale(&mut self, index: MemberIndex, preamble: &Preamble) {
         if preamble.to_generation < self.generation() {
-            self.send_note(slot, &Note::Refute);
+            self.send_control(index, &ControlMessage::Refute);
         }
     }
 
-    fn note(&mut self, now: Instant, slot: Slot, preamble: &Preamble, note: Note) {
-        let sender = MemberIdentity { slot, generation: preamble.generation };
+    fn on_control(
+        &mut self,
+        now: Instant,
+        index: MemberIndex,
+        preamble: &Preamble,
+        control: ControlMessage,
+    ) {
+        let sender = MemberIdentity { index, generation: preamble.generation };
         let lives = Member::new(sender, preamble.incarnation, foca::State::Alive);
         self.call_foca(now, |foca, out| foca.apply_many(std::iter::once(lives), true, out));
-        self.refute_stale(slot, preamble);
-        match note {
-            Note::Suspect { incarnation } => {
+        self.refute_stale(index, preamble);
+        match control {
+            ControlMessage::Suspect { incarnation } => {
                 let me = *self.foca.identity();
                 if preamble.to_generation == me.generation {
                     if incarnation >= self.incarnation {
@@ -435,35 +442,37 @@ impl Engine {
                         let suspected = std::iter::once(suspected);
                         self.call_foca(now, |foca, out| foca.apply_many(suspected, true, out));
                     }
-                    self.send_note(slot, &Note::Refute);
+                    self.send_control(index, &ControlMessage::Refute);
                 }
             }
-            Note::Refute => {}
-            Note::RequestMeta => self.send_meta(slot),
-            Note::Meta(meta) => self.changed |= self.metadata.store(now, slot, preamble, meta),
+            ControlMessage::Refute => {}
+            ControlMessage::RequestMeta => self.send_meta(index),
+            ControlMessage::Meta(meta) => {
+                self.changed |= self.metadata.store(now, index, preamble, meta);
+            }
         }
     }
 
-    fn send_note(&mut self, slot: Slot, note: &Note) {
-        let to_generation = self.known(slot).map_or(0, |id| id.generation);
-        self.send_note_to(MemberIdentity { slot, generation: to_generation }, note);
+    fn send_control(&mut self, index: MemberIndex, control: &ControlMessage) {
+        let to_generation = self.known(index).map_or(0, |id| id.generation);
+        self.send_control_to(MemberIdentity { index, generation: to_generation }, control);
     }
 
-    fn send_note_to(&mut self, to: MemberIdentity, note: &Note) {
-        let Some(receiver) = self.roster.node(to.slot) else { return };
+    fn send_control_to(&mut self, to: MemberIdentity, control: &ControlMessage) {
+        let Some(receiver) = self.roster.node(to.index) else { return };
         let preamble = Preamble {
             generation: self.generation(),
             incarnation: self.incarnation,
             to_generation: to.generation,
             meta_version: self.metadata.version(),
         };
-        let datagram = wire::encode(&preamble, note);
+        let datagram = wire::encode(&preamble, control);
         self.effects.push(Effect::Send { to: receiver, datagram, is_optional: false });
     }
 
-    /// Returns the member in `slot` as foca last knew it, alive or not.
-    fn known(&self, slot: Slot) -> Option<MemberIdentity> {
-        self.foca.iter_membership_state().map(|m| *m.id()).find(|id| id.slot == slot)
+    /// Returns the member in `index` as foca last knew it, alive or not.
+    fn known(&self, index: MemberIndex) -> Option<MemberIdentity> {
+        self.foca.iter_membership_state().map(|m| *m.id()).find(|id| id.index == index)
     }
 
     fn reconfigure(&mut self) {
@@ -472,16 +481,16 @@ impl Engine {
         self.foca.set_config(config).ok();
     }
 
-    fn forget(&mut self, now: Instant, slot: Slot) {
-        if let Some(id) = self.known(slot) {
+    fn forget(&mut self, now: Instant, index: MemberIndex) {
+        if let Some(id) = self.known(index) {
             let down = std::iter::once(Member::down(id));
             self.call_foca(now, |foca, out| foca.apply_many(down, false, out));
             self.call_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
         }
-        self.contacts.forget(slot);
-        self.reconnect.found(slot);
-        self.health.forget(slot);
-        self.metadata.forget(slot);
+        self.contacts.forget(index);
+        self.reconnect.found(index);
+        self.health.forget(index);
+        self.metadata.forget(index);
     }
 }
 

@@ -1,13 +1,13 @@
-//! Identity of a member in foca: a slot and a generation, eight bytes.
+//! Identity of a member in foca: an index and a generation, eight bytes.
 //!
-//! foca's own packets are written with slots by [`LocalCodec`] and never leave the process.
+//! foca's own packets are written with indices by [`LocalCodec`] and never leave the process.
 //! `wire` turns them into datagrams and back. Their parts are at least as long as in the datagram,
 //! so that foca's size limit bounds the datagram too.
 
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 
-use super::roster::Slot;
+use super::roster::MemberIndex;
 
 /// Number of a member's run. A node starts with a higher generation than before. It takes the next
 /// one when the others hold it down or remember a higher one.
@@ -21,20 +21,20 @@ pub(crate) const MAX_CLAIMED_GENERATION: Generation = 3_000_000_000;
 /// A member in one generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemberIdentity {
-    pub(crate) slot: Slot,
+    pub(crate) index: MemberIndex,
     pub(crate) generation: Generation,
 }
 
 impl foca::Identity for MemberIdentity {
-    type Addr = Slot;
+    type Addr = MemberIndex;
 
     fn renew(&self) -> Option<Self> {
         let generation = self.generation.checked_add(1)?;
-        Some(Self { slot: self.slot, generation })
+        Some(Self { index: self.index, generation })
     }
 
-    fn addr(&self) -> Slot {
-        self.slot
+    fn addr(&self) -> MemberIndex {
+        self.index
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
@@ -49,7 +49,7 @@ pub(crate) const HEADER: usize = 20;
 pub(crate) const HEADER_WITH_THIRD: usize = 39;
 pub(crate) const MEMBER: usize = 23;
 
-/// Codec of foca's packets with slots.
+/// Codec of foca's packets with indices.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalCodec;
 
@@ -111,7 +111,7 @@ fn message(tag: u8, n: u8, third: Option<MemberIdentity>) -> Option<Message<Memb
 }
 
 pub(crate) fn put_identity(buf: &mut impl BufMut, id: MemberIdentity) {
-    buf.put_u32(id.slot);
+    buf.put_u32(id.index);
     buf.put_u32(id.generation);
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn gossip_to(mut packet: Vec<u8>, receiver: MemberIdentity) -> Vec<u8
 }
 
 fn get_identity(buf: &mut impl Buf) -> MemberIdentity {
-    MemberIdentity { slot: buf.get_u32(), generation: buf.get_u32() }
+    MemberIdentity { index: buf.get_u32(), generation: buf.get_u32() }
 }
 
 pub(crate) const fn state_byte(state: State) -> u8 {
@@ -236,7 +236,7 @@ mod tests {
     /// A member sets up a session to answer, or to learn whether a member is alive.
     #[test]
     fn probes_and_answers_are_not_optional() {
-        let id = MemberIdentity { slot: 1, generation: 1 };
+        let id = MemberIdentity { index: 1, generation: 1 };
         let messages = [
             (Message::Ping(1), false),
             (Message::Ack(1), false),

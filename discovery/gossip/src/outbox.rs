@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 use foca::{Notification, Runtime, Timer};
 
 use super::identity::MemberIdentity;
-use super::roster::Slot;
+use super::roster::MemberIndex;
 
 /// Membership change in foca's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberEvent {
-    Up(Slot),
-    Down(Slot),
+    Up(MemberIndex),
+    Down(MemberIndex),
 }
 
 /// Collects foca's requests; emptied by the engine after every call.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    pub(super) packets: Vec<(Slot, Vec<u8>)>,
+    pub(super) packets: Vec<(MemberIndex, Vec<u8>)>,
     pub(super) timers: Vec<(Duration, Timer<MemberIdentity>)>,
     pub(super) events: Vec<MemberEvent>,
 }
@@ -27,8 +27,8 @@ pub(super) struct Outbox {
 impl Runtime<MemberIdentity> for Outbox {
     fn notify(&mut self, notification: Notification<'_, MemberIdentity>) {
         match notification {
-            Notification::MemberUp(id) => self.events.push(MemberEvent::Up(id.slot)),
-            Notification::MemberDown(id) => self.events.push(MemberEvent::Down(id.slot)),
+            Notification::MemberUp(id) => self.events.push(MemberEvent::Up(id.index)),
+            Notification::MemberDown(id) => self.events.push(MemberEvent::Down(id.index)),
             Notification::Rename(..)
             | Notification::Active
             | Notification::Idle
@@ -38,7 +38,7 @@ impl Runtime<MemberIdentity> for Outbox {
     }
 
     fn send_to(&mut self, to: MemberIdentity, data: &[u8]) {
-        self.packets.push((to.slot, data.to_vec()));
+        self.packets.push((to.index, data.to_vec()));
     }
 
     fn submit_after(&mut self, event: Timer<MemberIdentity>, after: Duration) {

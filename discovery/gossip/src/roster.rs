@@ -1,7 +1,7 @@
 //! Members of the directory, each with a small number that stands for its node id within one
 //! process.
 //!
-//! The slot keeps a view of 10,000 members small and never leaves the process. A slot is never
+//! The index keeps a view of 10,000 members small and never leaves the process. An index is never
 //! reused, so a timer about a removed member cannot hit another one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -13,31 +13,31 @@ use muster_types::NodeId;
 pub(crate) type ShortId = [u8; 16];
 
 /// Index of a member in this process.
-pub(crate) type Slot = u32;
+pub(crate) type MemberIndex = u32;
 
 /// The directory as gossip uses it. Cheap to share between the engines of a simulation.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
-    slots: HashMap<ShortId, (Slot, NodeId)>,
+    indices: HashMap<ShortId, (MemberIndex, NodeId)>,
     nodes: Vec<Option<NodeId>>,
 }
 
 impl Roster {
-    /// Returns a roster of exactly these members, which keep their slots from `self`.
+    /// Returns a roster of exactly these members, which keep their indices from `self`.
     #[must_use]
     pub fn with_members(&self, members: &BTreeSet<NodeId>) -> Self {
         let mut next = self.clone();
-        next.slots.retain(|_, (_, id)| members.contains(id));
+        next.indices.retain(|_, (_, id)| members.contains(id));
         for node in &mut next.nodes {
             *node = node.filter(|id| members.contains(id));
         }
         for id in members {
-            let slot = Slot::try_from(next.nodes.len()).unwrap_or(Slot::MAX);
+            let index = MemberIndex::try_from(next.nodes.len()).unwrap_or(MemberIndex::MAX);
             // If two ids ever share their first half, the first keeps it and the other stays
             // unknown to gossip. That is wrong about one member's health, never about trust.
-            next.slots.entry(short_id(id)).or_insert_with(|| {
+            next.indices.entry(short_id(id)).or_insert_with(|| {
                 next.nodes.push(Some(*id));
-                (slot, *id)
+                (index, *id)
             });
         }
         next
@@ -45,31 +45,31 @@ impl Roster {
 
     /// Returns true when exactly these are the members.
     pub(crate) fn matches<T>(&self, members: &BTreeMap<NodeId, T>) -> bool {
-        self.len() == members.len() && members.keys().all(|id| self.slot(id).is_some())
+        self.len() == members.len() && members.keys().all(|id| self.index(id).is_some())
     }
 
     pub fn len(&self) -> usize {
-        self.slots.len()
+        self.indices.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.indices.is_empty()
     }
 
-    pub(crate) fn slot(&self, id: &NodeId) -> Option<Slot> {
-        self.slots.get(&short_id(id)).filter(|(_, known)| known == id).map(|(slot, _)| *slot)
+    pub(crate) fn index(&self, id: &NodeId) -> Option<MemberIndex> {
+        self.indices.get(&short_id(id)).filter(|(_, known)| known == id).map(|(index, _)| *index)
     }
 
-    pub(crate) fn slot_of_short(&self, short: &ShortId) -> Option<Slot> {
-        self.slots.get(short).map(|(slot, _)| *slot)
+    pub(crate) fn index_of_short(&self, short: &ShortId) -> Option<MemberIndex> {
+        self.indices.get(short).map(|(index, _)| *index)
     }
 
-    pub(crate) fn node(&self, slot: Slot) -> Option<NodeId> {
-        self.nodes.get(slot as usize).copied().flatten()
+    pub(crate) fn node(&self, index: MemberIndex) -> Option<NodeId> {
+        self.nodes.get(index as usize).copied().flatten()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, NodeId)> {
-        self.slots.values().copied()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (MemberIndex, NodeId)> {
+        self.indices.values().copied()
     }
 }
 
@@ -88,23 +88,23 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_kept_while_a_member_stays_and_never_given_to_another() {
+    fn a_index_is_kept_while_a_member_stays_and_never_given_to_another() {
         let first = Roster::default().with_members(&ids([1, 2, 3]));
         let two = NodeId::from_bytes([2; 32]);
-        let slot = first.slot(&two).unwrap();
+        let index = first.index(&two).unwrap();
         let second = first.with_members(&ids([1, 3, 4]));
         assert_eq!(second.len(), 3);
-        assert_eq!(second.slot(&two), None);
-        assert_eq!(second.node(slot), None);
+        assert_eq!(second.index(&two), None);
+        assert_eq!(second.node(index), None);
         let third = second.with_members(&ids([1, 2, 3, 4, 5]));
-        assert_ne!(third.slot(&two), Some(slot));
-        for (slot, id) in third.iter() {
-            assert_eq!(third.node(slot), Some(id));
-            assert_eq!(third.slot_of_short(&short_id(&id)), Some(slot));
+        assert_ne!(third.index(&two), Some(index));
+        for (index, id) in third.iter() {
+            assert_eq!(third.node(index), Some(id));
+            assert_eq!(third.index_of_short(&short_id(&id)), Some(index));
         }
         for n in [1, 3] {
             let id = NodeId::from_bytes([n; 32]);
-            assert_eq!(first.slot(&id), third.slot(&id));
+            assert_eq!(first.index(&id), third.index(&id));
         }
     }
 
@@ -113,6 +113,6 @@ mod tests {
         let roster = Roster::default().with_members(&ids([1]));
         let mut twin = [1; 32];
         twin[31] = 2;
-        assert_eq!(roster.slot(&NodeId::from_bytes(twin)), None);
+        assert_eq!(roster.index(&NodeId::from_bytes(twin)), None);
     }
 }

@@ -28,7 +28,7 @@ use super::identity::{
     ANNOUNCE, Generation, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MAX_CLAIMED_GENERATION, MEMBER,
     MemberIdentity, has_third, put_identity, state_byte,
 };
-use super::roster::{Roster, ShortId, Slot, short_id};
+use super::roster::{MemberIndex, Roster, ShortId, short_id};
 
 pub use meta::NodeMeta;
 pub(crate) use meta::truncated;
@@ -90,7 +90,7 @@ pub(crate) struct Preamble {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Body {
     Swim(Swim),
-    Note(Note),
+    Control(ControlMessage),
 }
 
 /// Packet for foca.
@@ -108,11 +108,11 @@ pub(crate) struct Swim {
 /// Slot of the one node outside the roster that a packet may name: the member on whose behalf
 /// another probes this node. It may be newer than this node's directory. Without an answer, it
 /// would hold this node down.
-const UNKNOWN_ORIGIN: Slot = Slot::MAX;
+const UNKNOWN_ORIGIN: MemberIndex = MemberIndex::MAX;
 
 /// Datagram outside foca's protocol.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Note {
+pub(crate) enum ControlMessage {
     /// The sender will hold the receiver down unless it refutes.
     Suspect {
         incarnation: u16,
@@ -124,11 +124,11 @@ pub(crate) enum Note {
     Meta(NodeMeta),
 }
 
-/// Reads a datagram from the member in slot `from`. Returns None when it is about an unknown node.
+/// Reads a datagram from the member in index `from`. Returns None when it is about an unknown node.
 pub(crate) fn decode(
     datagram: &[u8],
     roster: &Roster,
-    from: Slot,
+    from: MemberIndex,
     me: MemberIdentity,
 ) -> Result<Option<(Preamble, Body)>, WireError> {
     if datagram.len() > MAX_DATAGRAM {
@@ -140,17 +140,17 @@ pub(crate) fn decode(
         SWIM | SUSPECT | REFUTE | REQUEST_META | META => decode_preamble(&mut buf)?,
         unknown => return Err(WireError::UnknownKind(unknown)),
     };
-    let note = match kind {
+    let control = match kind {
         SWIM => {
             let swim = decode_swim(buf, roster, from, me, &preamble)?;
             return Ok(swim.map(|swim| (preamble, Body::Swim(swim))));
         }
-        SUSPECT => Note::Suspect { incarnation: buf.try_get_u16()? },
-        REFUTE => Note::Refute,
-        REQUEST_META => Note::RequestMeta,
-        _ => Note::Meta(meta::decode(buf)?),
+        SUSPECT => ControlMessage::Suspect { incarnation: buf.try_get_u16()? },
+        REFUTE => ControlMessage::Refute,
+        REQUEST_META => ControlMessage::RequestMeta,
+        _ => ControlMessage::Meta(meta::decode(buf)?),
     };
-    Ok(Some((preamble, Body::Note(note))))
+    Ok(Some((preamble, Body::Control(control))))
 }
 
 fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, WireError> {
@@ -167,30 +167,33 @@ fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, WireError> {
 fn decode_swim(
     mut buf: &[u8],
     roster: &Roster,
-    from: Slot,
+    from: MemberIndex,
     me: MemberIdentity,
     preamble: &Preamble,
 ) -> Result<Option<Swim>, WireError> {
     let (tag, n) = (buf.try_get_u8()?, buf.try_get_u8()?);
     let has_third = has_third(tag).ok_or(WireError::UnknownMessage(tag))?;
     let mut packet = Vec::with_capacity(HEADER_WITH_THIRD + buf.len());
-    put_identity(&mut packet, MemberIdentity { slot: from, generation: preamble.generation });
+    put_identity(&mut packet, MemberIdentity { index: from, generation: preamble.generation });
     packet.put_u16(preamble.incarnation);
-    put_identity(&mut packet, MemberIdentity { slot: me.slot, generation: preamble.to_generation });
+    put_identity(
+        &mut packet,
+        MemberIdentity { index: me.index, generation: preamble.to_generation },
+    );
     packet.put_u8(tag);
     packet.put_u8(n);
     let mut unknown_origin = None;
     if has_third {
         let (third, generation) = (take_short(&mut buf)?, buf.try_get_u32()?);
-        let slot = match roster.slot_of_short(&third) {
-            Some(slot) => slot,
+        let index = match roster.index_of_short(&third) {
+            Some(index) => index,
             None if tag == INDIRECT_PING => {
                 unknown_origin = Some(third);
                 UNKNOWN_ORIGIN
             }
             None => return Ok(None),
         };
-        put_identity(&mut packet, MemberIdentity { slot, generation });
+        put_identity(&mut packet, MemberIdentity { index, generation });
         packet.put_bytes(0, HEADER_WITH_THIRD - HEADER - 8);
     }
     let header = packet.len();
@@ -229,17 +232,17 @@ fn decode_members(
     for mut entry in entries.chunks_exact(length.into()) {
         let (node, generation) = (take_short(&mut entry)?, entry.try_get_u32()?);
         let (incarnation, state) = (entry.try_get_u16()?, entry.try_get_u8()?);
-        let Some(slot) = roster.slot_of_short(&node) else { continue };
+        let Some(index) = roster.index_of_short(&node) else { continue };
         if state > state_byte(State::Down) || generation > MAX_CLAIMED_GENERATION {
             continue;
         }
-        if slot == me.slot {
+        if index == me.index {
             own_generation = own_generation.max(generation);
             if generation != me.generation {
                 continue;
             }
         }
-        put_identity(packet, MemberIdentity { slot, generation });
+        put_identity(packet, MemberIdentity { index, generation });
         packet.put_u16(incarnation);
         packet.put_u8(state);
         packet.put_bytes(0, MEMBER - 11);
@@ -294,7 +297,7 @@ pub(crate) fn encode_swim(
     if has_third(tag) == Some(true) {
         let third = match packet.get_u32() {
             UNKNOWN_ORIGIN => unknown_origin?,
-            slot => short_id(&roster.node(slot)?),
+            index => short_id(&roster.node(index)?),
         };
         out.put_slice(&third);
         out.put_u32(packet.get_u32());
@@ -320,12 +323,12 @@ pub(crate) fn encode_swim(
 }
 
 /// Writes a datagram outside foca's protocol.
-pub(crate) fn encode(preamble: &Preamble, note: &Note) -> Bytes {
-    let (kind, rest) = match note {
-        Note::Suspect { incarnation } => (SUSPECT, incarnation.to_be_bytes().to_vec()),
-        Note::Refute => (REFUTE, Vec::new()),
-        Note::RequestMeta => (REQUEST_META, Vec::new()),
-        Note::Meta(meta) => (META, meta::encode(meta)),
+pub(crate) fn encode(preamble: &Preamble, control: &ControlMessage) -> Bytes {
+    let (kind, rest) = match control {
+        ControlMessage::Suspect { incarnation } => (SUSPECT, incarnation.to_be_bytes().to_vec()),
+        ControlMessage::Refute => (REFUTE, Vec::new()),
+        ControlMessage::RequestMeta => (REQUEST_META, Vec::new()),
+        ControlMessage::Meta(meta) => (META, meta::encode(meta)),
     };
     let mut out = start_datagram(kind, preamble, rest.len());
     out.put_slice(&rest);

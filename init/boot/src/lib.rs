@@ -19,8 +19,8 @@ pub use death_signal::kill_with_parent;
 pub use digest::{Digest, DigestError};
 pub use directory::{ProgramError, SlotDirectory, SlotError};
 pub use environment::Environment;
-pub use record::{BootRecord, Fallback, Release, Slot, SwitchRefusal, TrialLimits};
-pub use slots::{InstallError, NoSlots, Phase, Program, Slots, Status, SwitchError};
+pub use record::{BootRecord, FailedRelease, InstalledRelease, Slot, SwitchRefusal, TrialLimits};
+pub use slots::{BootPhase, InstallError, NoSlots, Program, Slots, Status, SwitchError};
 pub use step::{Action, Event, Facts, step};
 
 /// Exit code with which `musterd` asks for a planned restart: `muster-init` starts it again at once, and

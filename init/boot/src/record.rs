@@ -69,7 +69,7 @@ impl FromStr for Slot {
 /// A release of Muster, as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Release {
+pub struct InstalledRelease {
     pub version: String,
     /// Identifies the release. Of an installed program: the digest of `musterd`.
     pub digest: Digest,
@@ -81,7 +81,7 @@ pub struct Release {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Content {
-    pub(crate) release: Release,
+    pub(crate) release: InstalledRelease,
     /// Digest of each program.
     pub(crate) programs: BTreeMap<String, Digest>,
     /// The cluster has once confirmed it on this node.
@@ -91,7 +91,7 @@ pub(crate) struct Content {
 /// A switch that is not confirmed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Trial {
+pub(crate) struct BootTrial {
     pub(crate) slot: Slot,
     pub(crate) attempts_left: u32,
     /// Running time that is left for the confirmation. Time while the machine is off does not count.
@@ -103,8 +103,8 @@ pub(crate) struct Trial {
 /// A release that this node has given up, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fallback {
-    pub release: Release,
+pub struct FailedRelease {
+    pub release: InstalledRelease,
     pub reason: String,
     #[serde(rename = "atMs")]
     pub at: UnixMillis,
@@ -156,8 +156,8 @@ pub struct BootRecord {
     pub(crate) good: Slot,
     /// Of the installed program: as it was when a release was switched to.
     pub(crate) content: BTreeMap<Slot, Content>,
-    pub(crate) trial: Option<Trial>,
-    pub(crate) fallback: Option<Fallback>,
+    pub(crate) trial: Option<BootTrial>,
+    pub(crate) fallback: Option<FailedRelease>,
 }
 
 impl Default for BootRecord {
@@ -234,7 +234,7 @@ impl BootRecord {
             return Err(SwitchRefusal::TooOld { version, supported, needed });
         }
         self.fallback = None;
-        self.trial = Some(Trial {
+        self.trial = Some(BootTrial {
             slot,
             attempts_left: limits.attempts,
             left: DurationMillis::from_millis(whole_millis(limits.deadline)),

@@ -13,7 +13,9 @@ use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{ProgramError, SlotDirectory, SlotError, check_program};
 use crate::environment::Environment;
-use crate::record::{BootRecord, Content, Fallback, Release, Slot, SwitchRefusal, TrialLimits};
+use crate::record::{
+    BootRecord, Content, FailedRelease, InstalledRelease, Slot, SwitchRefusal, TrialLimits,
+};
 use crate::state_format::{self, read_feature_level};
 
 /// Reason why this node cannot switch releases.
@@ -46,13 +48,13 @@ pub enum SwitchError {
 
 /// State of the running program.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Phase {
+pub enum BootPhase {
     /// It is the last good one, and no switch is requested.
     Good,
     /// It must be confirmed. `attempts_left`: without the present one.
     OnTrial { attempts_left: u32 },
     /// It has been asked to switch to this release, which a restart does.
-    WaitsForRestart { to: Release },
+    WaitsForRestart { to: InstalledRelease },
 }
 
 /// The running release, and the end of the last switch.
@@ -63,11 +65,11 @@ pub struct Status {
     /// release was switched to.
     pub version: String,
     pub digest: Option<Digest>,
-    pub phase: Phase,
+    pub phase: BootPhase,
     /// The release that this node has given up since the last requested switch.
-    pub fallback: Option<Fallback>,
+    pub fallback: Option<FailedRelease>,
     /// Releases that [`Slots::switch`] accepts without an installation.
-    pub others: Vec<Release>,
+    pub others: Vec<InstalledRelease>,
 }
 
 /// The slots of this node.
@@ -115,12 +117,12 @@ impl Slots {
         let record = self.directory.read()?;
         let running = self.environment.slot;
         let phase = match &record.trial {
-            None => Phase::Good,
+            None => BootPhase::Good,
             Some(trial) if trial.slot == running => {
-                Phase::OnTrial { attempts_left: trial.attempts_left }
+                BootPhase::OnTrial { attempts_left: trial.attempts_left }
             }
             Some(trial) => {
-                Phase::WaitsForRestart { to: record.content[&trial.slot].release.clone() }
+                BootPhase::WaitsForRestart { to: record.content[&trial.slot].release.clone() }
             }
         };
         let others = record.content.iter().filter(|(slot, _)| **slot != running);
@@ -189,7 +191,7 @@ impl Slots {
         let digest = Digest::of_file(path)
             .map_err(|source| SwitchError::Read { path: path.clone(), source })?;
         let (version, feature_level) = (self.version.clone(), self.feature_level);
-        let release = Release { version, digest, feature_level };
+        let release = InstalledRelease { version, digest, feature_level };
         let programs = [(MUSTERD.to_owned(), digest)].into();
         record.content.insert(Slot::Installed, Content { release, programs, is_proven: true });
         Ok(())

@@ -13,7 +13,7 @@ use muster_types::time::whole_millis;
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
 use crate::digest::Digest;
-use crate::record::{BootRecord, Fallback, Slot};
+use crate::record::{BootRecord, FailedRelease, Slot};
 
 /// Facts that decisions depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +128,7 @@ fn fall_back(record: &mut BootRecord, facts: &Facts) {
             "it was started as often as allowed, and the cluster did not confirm it".to_owned()
         });
         let release = content.release.clone();
-        record.fallback = Some(Fallback { release, reason, at: facts.now, is_denied: true });
+        record.fallback = Some(FailedRelease { release, reason, at: facts.now, is_denied: true });
     }
 }
 
@@ -138,7 +138,7 @@ fn replace_good(record: &mut BootRecord, reason: String, facts: &Facts) {
     if let Some(content) = record.content.remove(&record.good) {
         let (release, at) = (content.release, facts.now);
         // Not denied: installing it again repairs it.
-        record.fallback = Some(Fallback { release, reason, at, is_denied: false });
+        record.fallback = Some(FailedRelease { release, reason, at, is_denied: false });
     }
     let is_proven = |slot: &Slot| {
         record.content.get(slot).is_some_and(|content| content.is_proven)

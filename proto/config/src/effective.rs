@@ -17,7 +17,7 @@ use super::SecretText;
 use super::checked::CheckedDocument;
 use super::fields::{cluster, machine};
 use super::kubernetes::KubernetesConfig;
-use super::value::Peer;
+use super::value::HostPort;
 use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
 
 /// Effective configuration of one node: checked, with defaults filled in.
@@ -165,7 +165,7 @@ impl Cluster {
 impl Discovery {
     /// `port` is the port of peers that are written without one.
     fn read(document: CheckedDocument<'_>, port: u16) -> Self {
-        let peer = |peer: Peer| format!("{}:{}", peer.host, peer.port.unwrap_or(port));
+        let peer = |peer: HostPort| format!("{}:{}", peer.host, peer.port.unwrap_or(port));
         Self {
             mdns: document.get(&machine::MDNS),
             dns: document

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use muster_fuzz::{Verdict, refused, target};
 
-use crate::{Config, ConfigError, Document, MAX_OPERATORS, Template};
+use crate::{Config, ConfigError, Document, MAX_FOUNDING_OPERATORS, Template};
 use muster_types::Subnet;
 use muster_types::{ClusterId, NodeId, NodeName, OperatorKey, OperatorRole, PublicKey, Role};
 
@@ -97,7 +97,7 @@ fn config() {
 /// Checks the guarantees of every `Config`.
 fn check_config(config: &Config) {
     let fields = config.birth_fields();
-    assert!(fields.len() <= MAX_OPERATORS + 4, "{} birth fields", fields.len());
+    assert!(fields.len() <= MAX_FOUNDING_OPERATORS + 4, "{} birth fields", fields.len());
     for (path, value) in &fields {
         assert!(path.len() <= 128 && value.len() < 1024, "{path} has {} bytes", value.len());
         assert!(!value.contains(char::is_control), "{path} has control characters");

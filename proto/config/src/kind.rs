@@ -10,7 +10,7 @@ use super::SecretText;
 use super::leaf::Leaf;
 use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS};
 use super::pattern::Pattern;
-use super::value::{self, Peer};
+use super::value::{self, HostPort};
 use muster_types::{
     ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
 };
@@ -157,7 +157,7 @@ pub(super) static DOMAIN: Kind<String> =
 pub(super) static DNS_SERVER: Kind<SocketAddr> =
     Kind::text(["`IP[:PORT]`", "`IP[:PORT]`"], r"^[0-9A-Fa-f:.%\[\]]+$", value::dns_server);
 
-pub(super) static PEER: Kind<Peer> =
+pub(super) static PEER: Kind<HostPort> =
     Kind::text(["`HOST[:PORT]`", "`HOST[:PORT]`"], r"^[A-Za-z0-9_.:\[\]-]+$", value::peer);
 
 pub(super) static PATH: Kind<PathBuf> =

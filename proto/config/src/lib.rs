@@ -48,7 +48,7 @@ pub use field::{Disturbs, Entry, Patchable, Unit};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};
-pub use limits::{MAX_BYTES, MAX_OPERATORS};
+pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use problem::{ConfigError, Problem};
 pub use redact::redact;
 pub use schema::Schema;

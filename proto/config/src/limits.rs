@@ -1,7 +1,7 @@
 //! Bounds of the document. The table of fields, the reader and the JSON Schema use them. Those that
 //! hold beyond it too are `muster_types::limits`.
 
-pub use muster_types::limits::MAX_OPERATORS;
+pub use muster_types::limits::MAX_FOUNDING_OPERATORS;
 pub(super) use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS};
 
 /// The largest document that is read, in bytes.

@@ -139,16 +139,16 @@ pub(super) fn dns_server(text: &str) -> Result<SocketAddr, String> {
 
 /// A host (IP address or DNS name; IPv6 in brackets) and an optional port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Peer {
+pub(super) struct HostPort {
     pub(super) host: String,
     pub(super) port: Option<u16>,
 }
 
-/// Parses a [`Peer`]. An IPv6 address needs brackets only with a port.
-pub(super) fn peer(text: &str) -> Result<Peer, String> {
+/// Parses a [`HostPort`]. An IPv6 address needs brackets only with a port.
+pub(super) fn peer(text: &str) -> Result<HostPort, String> {
     let wrong = || format!("{} is not HOST:PORT", quoted(text));
     if let Ok(address) = text.parse::<IpAddr>() {
-        return Ok(Peer { host: host(&address), port: None });
+        return Ok(HostPort { host: host(&address), port: None });
     }
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {
@@ -171,7 +171,7 @@ pub(super) fn peer(text: &str) -> Result<Peer, String> {
     if numeric && host.parse::<IpAddr>().is_err() {
         return Err(format!("{} is neither an IP address nor a DNS name", quoted(text)));
     }
-    Ok(Peer { host, port: port.transpose()? })
+    Ok(HostPort { host, port: port.transpose()? })
 }
 
 fn host(address: &IpAddr) -> String {

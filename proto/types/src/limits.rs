@@ -22,8 +22,8 @@ pub const MAX_VERSION: usize = 64;
 /// [`MAX_GOSSIP_ADDRESSES`].
 pub const MAX_GOSSIP_VERSION: usize = 32;
 
-/// Operators of a cluster. Each is a birth field of every greeting.
-pub const MAX_OPERATORS: usize = 16;
+/// Operators in the file of the founders. Each is a birth field of every greeting.
+pub const MAX_FOUNDING_OPERATORS: usize = 16;
 
 /// Bytes of a node's, cluster's or operator's name: a DNS label (RFC 1035, section 2.3.4).
 pub const MAX_NAME: usize = 63;

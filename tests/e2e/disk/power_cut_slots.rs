@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    Digest, Environment, MUSTERD, Phase, Slot, SlotDirectory, Slots, Status, TrialLimits,
+    BootPhase, Digest, Environment, MUSTERD, Slot, SlotDirectory, Slots, Status, TrialLimits,
 };
 use muster_tests::exclusive::MachineLock;
 use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
@@ -58,7 +58,7 @@ impl Observed {
             };
             let found = Digest::of_file(&directory.program(slot, MUSTERD))?;
             ensure!(found == digest, "the program in slot {slot} is damaged");
-            if let (Some((attempted, number)), Phase::OnTrial { attempts_left }) =
+            if let (Some((attempted, number)), BootPhase::OnTrial { attempts_left }) =
                 (&self.attempted, &status.phase)
                 && *attempted == digest.to_string()
             {

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    Digest, Environment, MUSTERD, Phase, Program, Release, Slot, Slots, TrialLimits,
+    BootPhase, Digest, Environment, InstalledRelease, MUSTERD, Program, Slot, Slots, TrialLimits,
 };
 use muster_state::feature_level::SUPPORTED;
 use muster_tests::cluster::HEALTHY;
@@ -25,7 +25,8 @@ fn slots(state_dir: &Path, slot: Slot) -> Result<Slots> {
 /// Installs a program as a release, and asks the installed `musterd` for a switch to it.
 fn switch_to(state_dir: &Path, path: PathBuf) -> Result<()> {
     let digest = Digest::of_file(&path)?;
-    let release = Release { version: "9.0.0".to_owned(), digest, feature_level: SUPPORTED };
+    let release =
+        InstalledRelease { version: "9.0.0".to_owned(), digest, feature_level: SUPPORTED };
     let slots = slots(state_dir, Slot::Installed)?;
     slots.install(&release, &[Program { name: MUSTERD.to_owned(), path, digest }])?;
     Ok(slots.switch(&digest, TrialLimits::default())?)
@@ -61,7 +62,11 @@ fn a_node_runs_under_muster_init_and_in_another_slot() -> Result<()> {
     let expected = machine.state().join("slots/a/musterd");
     ensure!(child_program(node.pid())? == expected.canonicalize()?);
     let slots = slots(&machine.state(), Slot::A)?;
-    ensure!(slots.status()?.phase == Phase::OnTrial { attempts_left: 2 }, "{:?}", slots.status()?);
+    ensure!(
+        slots.status()?.phase == BootPhase::OnTrial { attempts_left: 2 },
+        "{:?}",
+        slots.status()?
+    );
     slots.confirm()?;
     node.stop()?;
     // The configuration is wrong: systemd must not start it again.

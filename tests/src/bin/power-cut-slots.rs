@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    Action, Digest, Environment, Event, Facts, MUSTERD, Program, Release, Slot, SlotDirectory,
-    Slots, TrialLimits, step,
+    Action, Digest, Environment, Event, Facts, InstalledRelease, MUSTERD, Program, Slot,
+    SlotDirectory, Slots, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
 
@@ -25,8 +25,11 @@ fn main() -> Result<()> {
         fs::write(&path, vec![number; 3000])?;
         let digest = Digest::of_file(&path)?;
         let slots = slots(&dir, SlotDirectory::of(&dir.join("state")).read()?.good())?;
-        let release =
-            Release { version: number.to_string(), digest, feature_level: FeatureLevel::FIRST };
+        let release = InstalledRelease {
+            version: number.to_string(),
+            digest,
+            feature_level: FeatureLevel::FIRST,
+        };
         slots.install(
             &release,
             &[Program { name: MUSTERD.to_owned(), path: path.clone(), digest }],

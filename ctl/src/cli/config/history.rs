@@ -21,19 +21,19 @@ impl History {
                 client.config_history(request).await
             })
             .await?;
-        let versions = reply.revisions.into_iter().map(VersionView::from).collect();
+        let versions = reply.revisions.into_iter().map(ConfigRevisionView::from).collect();
         Ok(out.show(&HistoryView { versions })?)
     }
 }
 
 #[derive(Debug, Serialize)]
 struct HistoryView {
-    versions: Vec<VersionView>,
+    versions: Vec<ConfigRevisionView>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct VersionView {
+struct ConfigRevisionView {
     version: u64,
     time: Option<String>,
     by: String,
@@ -42,7 +42,7 @@ struct VersionView {
     reverted_in_ms: Option<u64>,
 }
 
-impl From<ConfigRevision> for VersionView {
+impl From<ConfigRevision> for ConfigRevisionView {
     fn from(revision: ConfigRevision) -> Self {
         Self {
             version: revision.version,

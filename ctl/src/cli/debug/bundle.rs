@@ -20,7 +20,7 @@ use crate::cli::failure::{CommandError, ExitCode, Failure, summary};
 use crate::cli::parse;
 use crate::client::{Api, CallError};
 use crate::clock::{now, rfc3339};
-use crate::files::PendingFile;
+use crate::files::PendingUserFile;
 use crate::output::{Output, Progress, Render, format_size};
 
 /// Nodes that are asked at a time.
@@ -57,7 +57,7 @@ impl Bundle {
         let name = format!("muster-{cluster}-{seconds}");
         let file = self.file.unwrap_or_else(|| default_file(&name, !self.recipients.is_empty()));
         // A path that cannot be written is reported before anything is collected.
-        let mut pending = PendingFile::create(&file)?;
+        let mut pending = PendingUserFile::create(&file)?;
         let members = match api.list_members().await {
             Ok(reply) => reply.members,
             // Then `status` has what each machine waits for.

@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::error::EtcdError;
 use crate::cli::failure::Failure;
 use crate::client::{Api, CallKind};
-use crate::files::PendingFile;
+use crate::files::PendingUserFile;
 use crate::output::{Output, Progress, Render, format_size};
 
 /// Length of the SHA-256 at the end of every snapshot that etcd streams: the hash of all bytes
@@ -38,7 +38,7 @@ impl Snapshot {
         if self.file.as_os_str() == "-" {
             return to_standard_output(api, out).await;
         }
-        let mut pending = PendingFile::create(&self.file)?;
+        let mut pending = PendingUserFile::create(&self.file)?;
         let mut write = |bytes: &[u8]| Ok(pending.write(bytes)?);
         let (node, bytes, sha256) = save(api, &mut write, "nothing was written").await?;
         pending.commit()?;

@@ -18,7 +18,7 @@ use super::error::ReleaseError;
 use super::view::ReleaseView;
 use crate::cli::failure::Failure;
 use crate::cli::parse;
-use crate::files::PendingFile;
+use crate::files::PendingUserFile;
 use crate::output::Output;
 
 /// Programs that a release can have. The first one is required.
@@ -64,7 +64,7 @@ impl Build {
         if !paths[0].is_file() {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }
-        let pending = PendingFile::create(file)?;
+        let pending = PendingUserFile::create(file)?;
         let present: Vec<_> = paths.iter().filter(|path| path.is_file()).collect();
         let architecture = architecture(&present)?;
         let (version, feature_level) = self.version(&paths[0]).await?;

@@ -8,7 +8,7 @@ use muster_release::{ArchiveReader, Chunk, SignedManifest, write_archive};
 
 use super::error::ReleaseError;
 use crate::cli::failure::Failure;
-use crate::files::PendingFile;
+use crate::files::PendingUserFile;
 
 pub(super) type ReleaseFile = ArchiveReader<BufReader<File>>;
 
@@ -21,7 +21,7 @@ pub(super) fn open(path: &Path) -> Result<ReleaseFile, ReleaseError> {
 /// Replaces a release by one with these signatures.
 pub(super) fn replace(path: &Path, signed: &SignedManifest) -> Result<(), Failure> {
     let mut old = open(path)?;
-    let pending = PendingFile::create_temporary(path)?;
+    let pending = PendingUserFile::create_temporary(path)?;
     let read = |_: &Chunk<'_>, bytes: &mut Vec<u8>| match old.next_chunk(bytes) {
         Ok(_) => Ok(()),
         Err(error) => Err(io::Error::other(error)),

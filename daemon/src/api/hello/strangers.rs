@@ -71,8 +71,9 @@ impl HelloService {
     fn founding_token(&self) -> Option<(TokenId, Verifier)> {
         let HelloStage::ControlPlane(_, state) = self.stage() else { return None };
         let now = clock::cluster_now(&state);
-        let is_usable =
-            |token: &muster_state::Token| token.founding && token.status(now) == TokenStatus::Valid;
+        let is_usable = |token: &muster_state::TokenRecord| {
+            token.founding && token.status(now) == TokenStatus::Valid
+        };
         let (id, token) = state.tokens().find(|(_, token)| is_usable(token))?;
         Some((id.clone(), token.verifier.clone()))
     }

@@ -7,7 +7,7 @@ use muster_messages::operator::control_rollout_request::Action;
 use muster_release::{Architecture, Digest};
 use muster_state::command::{ControlRollout, RolloutAction, StartRollout};
 use muster_state::rollout::{
-    Decision, Disruption, MaintenanceWindow, Rollout, RolloutObservation, RolloutOptions,
+    Disruption, MaintenanceWindow, Rollout, RolloutDecision, RolloutObservation, RolloutOptions,
     RolloutPhase, SettleTime, next_step, obstacles, view,
 };
 use muster_state::{Actor, ClusterState, Command, Refusal, RefusalKind};
@@ -116,8 +116,8 @@ impl OperatorContext {
         let undrained = self.node_calls.status.status.get(|node| node.kubernetes.undrained.clone());
         let observed = self.observe(state, relevant(state, rollout)).await?;
         Ok(match next_step(state, rollout, &observed, cluster_now(state)) {
-            Decision::Wait(reasons) => [undrained, reasons].concat(),
-            Decision::Propose(_) | Decision::HandOver => Vec::new(),
+            RolloutDecision::Wait(reasons) => [undrained, reasons].concat(),
+            RolloutDecision::Propose(_) | RolloutDecision::HandOver => Vec::new(),
         })
     }
 

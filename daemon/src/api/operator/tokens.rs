@@ -10,7 +10,7 @@ use super::OperatorContext;
 use super::context::CallContext;
 use crate::clock::cluster_now;
 use muster_state::command::{CreateToken, Grant, RevokeToken};
-use muster_state::{Actor, Command, Token, TokenStatus, view};
+use muster_state::{Actor, Command, TokenRecord, TokenStatus, view};
 
 impl OperatorContext {
     pub(super) async fn create_token(
@@ -37,7 +37,7 @@ impl OperatorContext {
         }
         let revoke = RevokeToken { token: token.clone(), by: caller.actor };
         self.propose(Command::RevokeToken(revoke)).await?;
-        let revoked = |token: &Token, now| token.status(now) == TokenStatus::Revoked;
+        let revoked = |token: &TokenRecord, now| token.status(now) == TokenStatus::Revoked;
         let token = self.updated_token(&token, revoked).await?;
         Ok(wire::RevokeTokenReply { token: Some(token) })
     }
@@ -64,7 +64,7 @@ impl OperatorContext {
     async fn updated_token(
         &self,
         id: &TokenId,
-        has_change: impl Fn(&Token, UnixMillis) -> bool,
+        has_change: impl Fn(&TokenRecord, UnixMillis) -> bool,
     ) -> Result<wire::Token, Status> {
         let own = self.group.state();
         let is_applied = own.token(id).is_some_and(|token| has_change(token, cluster_now(&own)));

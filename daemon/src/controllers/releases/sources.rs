@@ -14,7 +14,7 @@ use muster_types::NodeId;
 const MAX_REQUESTS: usize = 4;
 
 /// Chunks that one request names: the receiver sends one of them.
-const MAX_WANTED: usize = 8;
+const CHUNKS_PER_REQUEST: usize = 8;
 
 /// Interval at which a member is asked what it has.
 const DESCRIBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,7 +139,7 @@ impl Sources {
             .filter(|(holders, ..)| !source.is_complete() || *holders == 0)
             .collect();
         wanted.sort_unstable();
-        wanted.into_iter().take(MAX_WANTED).map(|(.., number)| number).collect()
+        wanted.into_iter().take(CHUNKS_PER_REQUEST).map(|(.., number)| number).collect()
     }
 
     /// Records the result of a call.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_state::command::{RolloutStep, StepRollout};
-use muster_state::rollout::{Decision, Rollout, RolloutPhase, next_step};
+use muster_state::rollout::{Rollout, RolloutDecision, RolloutPhase, next_step};
 use muster_state::{ClusterState, Command};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -68,7 +68,7 @@ pub async fn run(
 struct Plan {
     state: Arc<ClusterState>,
     rollout: Arc<Rollout>,
-    decision: Decision,
+    decision: RolloutDecision,
 }
 
 /// Observes the nodes and decides. `None` without a rollout.
@@ -95,12 +95,12 @@ async fn proceed(
     let plan = decide(group, observer, safeguards).await.map_err(chain)?;
     let Some(Plan { state, rollout, decision }) = plan else { return Ok(()) };
     let planned = match decision {
-        Decision::Propose(step) => step,
-        Decision::HandOver => {
+        RolloutDecision::Propose(step) => step,
+        RolloutDecision::HandOver => {
             group.hand_over().await;
             return Ok(());
         }
-        Decision::Wait(reasons) => {
+        RolloutDecision::Wait(reasons) => {
             debug!(?reasons, "the rollout waits");
             return Ok(());
         }
@@ -123,7 +123,8 @@ async fn proceed(
         // The nodes, or the rollout, may need something else by now.
         let again = decide(group, observer, safeguards).await.map_err(chain)?;
         let is_same = |plan: Plan| {
-            plan.rollout.id == rollout.id && plan.decision == Decision::Propose(planned.clone())
+            plan.rollout.id == rollout.id
+                && plan.decision == RolloutDecision::Propose(planned.clone())
         };
         if !again.is_some_and(is_same) {
             return Ok(());

@@ -16,7 +16,7 @@ use tracing::{debug, info};
 
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
-use crate::user_check::{self, Moment};
+use crate::user_check::{self, CheckPhase};
 
 /// Name of the copy in the state directory.
 const COPY: &str = "etcd-before-rollout.snapshot";
@@ -100,7 +100,7 @@ impl Safeguards {
             RolloutStep::Grant { node, .. } => {
                 let name = state.name_or_id(node);
                 match self.copy_etcd(state, rollout, node).await {
-                    Ok(()) => user_check::run(checks, &name, Moment::Before).await,
+                    Ok(()) => user_check::run(checks, &name, CheckPhase::Before).await,
                     Err(error) => Err(format!(
                         "etcd's data cannot be saved before {name} is disrupted: {}",
                         self.give_up(&chain(&error))?
@@ -110,7 +110,7 @@ impl Safeguards {
             RolloutStep::Settle { node, failure: None, .. }
                 if rollout.phase != RolloutPhase::Aborted =>
             {
-                user_check::run(checks, &state.name_or_id(node), Moment::After).await
+                user_check::run(checks, &state.name_or_id(node), CheckPhase::After).await
             }
             RolloutStep::Settle { .. } | RolloutStep::Halt { .. } => Ok(()),
         };

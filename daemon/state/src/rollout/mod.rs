@@ -25,7 +25,7 @@ use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use gate::{NodeHealth, RolloutObservation, SettleTime, obstacles};
-pub use step::{Decision, next_step};
+pub use step::{RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
 
 use super::{ClusterState, Refusal, RefusalKind};

@@ -152,7 +152,7 @@ impl World {
                 continue;
             }
             let decision = next_step(&self.state, &rollout, &self.observe(index), self.state.now());
-            if let Decision::Propose(step) = decision {
+            if let RolloutDecision::Propose(step) = decision {
                 for slot in 0..2 {
                     add(&|world| world.pending[slot] = Some(step.clone()));
                 }

@@ -12,7 +12,7 @@ use crate::{ClusterState, Member};
 
 /// The next action of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum RolloutDecision {
     /// Propose this step.
     Propose(RolloutStep),
     /// Let another control-plane node lead: only the leader itself is left.
@@ -27,7 +27,7 @@ pub fn next_step(
     rollout: &Rollout,
     observed: &RolloutObservation,
     now: UnixMillis,
-) -> Decision {
+) -> RolloutDecision {
     let (settle, deadline) =
         (SettleTime(rollout.options.settle.as_duration()), rollout.options.deadline);
     let mut waits = Vec::new();
@@ -35,7 +35,7 @@ pub fn next_step(
         let problem = match settled(observed, node, settle) {
             Ok(failure) => {
                 let (node, granted_at) = (node.node, node.since);
-                return Decision::Propose(RolloutStep::Settle { node, granted_at, failure });
+                return RolloutDecision::Propose(RolloutStep::Settle { node, granted_at, failure });
             }
             Err(problem) => format!("{} {problem}", state.name_or_id(&node.node)),
         };
@@ -43,16 +43,16 @@ pub fn next_step(
         let is_late = away > deadline.as_duration() && !is_back(observed, &node.node);
         if is_late && rollout.phase == RolloutPhase::Running {
             let reason = format!("{problem}, {} s after its disruption began", away.as_secs());
-            return Decision::Propose(RolloutStep::Halt { reason });
+            return RolloutDecision::Propose(RolloutStep::Halt { reason });
         }
         waits.push(problem);
     }
     if rollout.phase != RolloutPhase::Running {
-        return Decision::Wait(waits);
+        return RolloutDecision::Wait(waits);
     }
     next_grant(state, rollout, observed, now).unwrap_or_else(|gate| {
         waits.extend(gate);
-        Decision::Wait(waits)
+        RolloutDecision::Wait(waits)
     })
 }
 
@@ -87,7 +87,7 @@ fn next_grant(
     rollout: &Rollout,
     observed: &RolloutObservation,
     now: UnixMillis,
-) -> Result<Decision, Vec<String>> {
+) -> Result<RolloutDecision, Vec<String>> {
     let leader = observed.evidence.leader;
     let is_control_plane = |id: &NodeId| state.member(id).is_some_and(Member::is_control_plane);
     let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
@@ -125,9 +125,12 @@ fn next_grant(
             .iter()
             .any(|other| *other != leader && observed.evidence.voters.contains(other));
         if node == leader && can_hand_over {
-            return Ok(Decision::HandOver);
+            return Ok(RolloutDecision::HandOver);
         }
-        return Ok(Decision::Propose(RolloutStep::Grant { node, instance: health.instance }));
+        return Ok(RolloutDecision::Propose(RolloutStep::Grant {
+            node,
+            instance: health.instance,
+        }));
     }
     Err(reasons)
 }

@@ -297,7 +297,7 @@ fn no_worker_follows_before_the_canaries_are_done() {
     replica.done(grant(&replica, 4));
     let rollout = replica.state.rollout().unwrap();
     let next = next_step(&replica.state, rollout, &observed(), replica.now);
-    assert_eq!(next, Decision::Wait(vec!["node-4 is being restarted".to_owned()]));
+    assert_eq!(next, RolloutDecision::Wait(vec!["node-4 is being restarted".to_owned()]));
 }
 
 #[test]
@@ -307,20 +307,21 @@ fn the_leader_is_last_and_hands_over_first() {
     let decide = |replica: &Replica, observed: &RolloutObservation| {
         next_step(&replica.state, replica.state.rollout().unwrap(), observed, replica.now)
     };
-    let granted =
-        |node: u8| Decision::Propose(RolloutStep::Grant { node: id(node), instance: node.into() });
+    let granted = |node: u8| {
+        RolloutDecision::Propose(RolloutStep::Grant { node: id(node), instance: node.into() })
+    };
     assert_eq!(decide(&replica, &observed()), granted(2));
     replica.done(grant(&replica, 2));
     assert_eq!(
         decide(&replica, &observed()),
-        Decision::Wait(vec!["node-2 is being restarted".to_owned()])
+        RolloutDecision::Wait(vec!["node-2 is being restarted".to_owned()])
     );
     let mut returned = observed();
     let health = returned.nodes.get_mut(&id(2)).unwrap();
     (health.instance, health.disrupted) = (7, Some(Ok(())));
     let mut unstable = returned.clone();
     unstable.nodes.get_mut(&id(2)).unwrap().ready_for = Duration::from_secs(1);
-    let waits = Decision::Wait(vec!["node-2 has been ready for 1.0 s of 10.0 s".to_owned()]);
+    let waits = RolloutDecision::Wait(vec!["node-2 has been ready for 1.0 s of 10.0 s".to_owned()]);
     assert_eq!(decide(&replica, &unstable), waits);
     replica.advance(61_000);
     assert_eq!(decide(&replica, &unstable), waits, "it is back in time");
@@ -329,14 +330,18 @@ fn the_leader_is_last_and_hands_over_first() {
     let late = decide(&replica, &away);
     let is_named = |reason: &str| reason.starts_with("node-2 does not answer");
     assert!(
-        matches!(&late, Decision::Propose(RolloutStep::Halt { reason }) if is_named(reason)),
+        matches!(&late, RolloutDecision::Propose(RolloutStep::Halt { reason }) if is_named(reason)),
         "{late:?}"
     );
     let granted_at = last(&replica).nodes[1].since;
     let settled = RolloutStep::Settle { node: id(2), granted_at, failure: None };
-    assert_eq!(decide(&replica, &returned), Decision::Propose(settled), "later than the deadline");
+    assert_eq!(
+        decide(&replica, &returned),
+        RolloutDecision::Propose(settled),
+        "later than the deadline"
+    );
     replica.done(settle(&replica, 2, None));
-    assert_eq!(decide(&replica, &observed()), Decision::HandOver);
+    assert_eq!(decide(&replica, &observed()), RolloutDecision::HandOver);
     let mut other = observed();
     (other.evidence.leader, other.evidence.acknowledged) = (id(2), [1, 3].map(id).into());
     assert_eq!(decide(&replica, &other), granted(1));

@@ -12,7 +12,7 @@ use super::message::Message;
 use super::params::BirthParams;
 use super::record::{BirthRecord, Commitment, Decision};
 use super::step::{Effect, Event, State};
-use super::store::{PromiseStore, StoreError};
+use super::store::{BirthStoreError, PromiseStore};
 
 /// A message with its receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl BirthDriver {
         identity: Arc<Identity>,
         store: PromiseStore,
         hook: FailPointHook,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, BirthStoreError> {
         let state = State::restored(store.read()?);
         Ok(Self { params, identity, state, store, hook })
     }
@@ -56,7 +56,7 @@ impl BirthDriver {
     /// # Errors
     /// When a write failed. The content of the disk is then unknown: drop the driver and stop the
     /// node.
-    pub async fn handle(&mut self, event: Event) -> Result<Vec<Outgoing>, StoreError> {
+    pub async fn handle(&mut self, event: Event) -> Result<Vec<Outgoing>, BirthStoreError> {
         let effects = self.state.step(&self.params, &*self.identity, event);
         let mut outgoing = Vec::new();
         for effect in effects {
@@ -68,7 +68,7 @@ impl BirthDriver {
         Ok(outgoing)
     }
 
-    async fn persist(&self, record: BirthRecord) -> Result<(), StoreError> {
+    async fn persist(&self, record: BirthRecord) -> Result<(), BirthStoreError> {
         let stage = stage(&record);
         self.hook.hit(&format!("birth.persist.{stage}.before"));
         let store = self.store.clone();
@@ -162,6 +162,6 @@ mod tests {
         let (mut driver, proposal) = driver(disk.path(), FailPointHook::noop());
         disk.close().unwrap();
         let error = driver.handle(Event::Propose(proposal)).await.unwrap_err();
-        assert!(matches!(error, StoreError::Io { what: "write", .. }), "{error}");
+        assert!(matches!(error, BirthStoreError::Io { what: "write", .. }), "{error}");
     }
 }

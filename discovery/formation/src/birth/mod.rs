@@ -30,4 +30,4 @@ pub use draft::{Draft, Founder, ProposalError};
 pub use message::Message;
 pub use proposal::{Proposal, ProposalId, config_digest};
 pub use record::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
-pub use store::{PromiseStore, StoreError};
+pub use store::{BirthStoreError, PromiseStore};

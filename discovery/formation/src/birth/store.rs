@@ -40,7 +40,7 @@ const CHECKSUM: usize = 32;
 
 /// Failures to read or write the record. Each stops the node.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum BirthStoreError {
     #[error("birth record {} is missing, but this node has an identity", .0.display())]
     Missing(PathBuf),
     #[error("birth record {} belongs to another node ({})", path.display(), found.short())]
@@ -61,7 +61,7 @@ pub enum StoreError {
     Io { what: &'static str, path: PathBuf, source: io::Error },
 }
 
-impl StoreError {
+impl BirthStoreError {
     /// True if the record is lost for good, so that this node needs a new identity. An older copy
     /// of the file does not help: the node could promise again what it has promised since.
     pub fn is_permanent(&self) -> bool {
@@ -94,13 +94,13 @@ impl PromiseStore {
     ///
     /// # Errors
     /// When the directory holds the record of a node that has promised anything, or on I/O.
-    pub fn create(directory: &Path, node: NodeId) -> Result<Self, StoreError> {
+    pub fn create(directory: &Path, node: NodeId) -> Result<Self, BirthStoreError> {
         let store = Self { path: directory.join(FILE), node };
         match store.contents() {
-            Err(StoreError::Missing(_)) => {}
+            Err(BirthStoreError::Missing(_)) => {}
             Ok(Contents { record, .. }) if record == BirthRecord::NEW => {}
             Ok(Contents { node, .. }) => {
-                return Err(StoreError::WrongNode { path: store.path, found: node });
+                return Err(BirthStoreError::WrongNode { path: store.path, found: node });
             }
             Err(error) => return Err(error),
         }
@@ -112,17 +112,17 @@ impl PromiseStore {
     ///
     /// # Errors
     /// When it is missing, belongs to another node or is corrupt.
-    pub fn open(directory: &Path, node: NodeId) -> Result<(Self, BirthRecord), StoreError> {
+    pub fn open(directory: &Path, node: NodeId) -> Result<(Self, BirthRecord), BirthStoreError> {
         let store = Self { path: directory.join(FILE), node };
         let record = store.read()?;
         Ok((store, record))
     }
 
     /// The record as it is on disk.
-    pub fn read(&self) -> Result<BirthRecord, StoreError> {
+    pub fn read(&self) -> Result<BirthRecord, BirthStoreError> {
         let Contents { node, record } = self.contents()?;
         if node != self.node {
-            return Err(StoreError::WrongNode { path: self.path.clone(), found: node });
+            return Err(BirthStoreError::WrongNode { path: self.path.clone(), found: node });
         }
         let certificate = match &record.commitment {
             Commitment::Born(certificate) => Some(certificate),
@@ -137,14 +137,14 @@ impl PromiseStore {
             let path = || self.path.clone();
             certificate
                 .verify()
-                .map_err(|source| StoreError::Certificate { path: path(), source })?;
+                .map_err(|source| BirthStoreError::Certificate { path: path(), source })?;
         }
         Ok(record)
     }
 
     /// Makes the record durable. On success a power cut cannot lose it; on failure either record
     /// may be on disk.
-    pub fn write(&self, record: &BirthRecord) -> Result<(), StoreError> {
+    pub fn write(&self, record: &BirthRecord) -> Result<(), BirthStoreError> {
         replace(&self.path, &self.encode(record), PRIVATE_MODE)
             .map_err(|error| self.io("write", error.into()))
     }
@@ -155,10 +155,10 @@ impl PromiseStore {
         seal(FORMAT, &rmp_serde::to_vec_named(&contents).expect("a record can be encoded"))
     }
 
-    fn contents(&self) -> Result<Contents, StoreError> {
+    fn contents(&self) -> Result<Contents, BirthStoreError> {
         let mut file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(StoreError::Missing(self.path.clone()));
+                return Err(BirthStoreError::Missing(self.path.clone()));
             }
             opened => opened.map_err(|source| self.io("open", source))?,
         };
@@ -168,11 +168,11 @@ impl PromiseStore {
         self.parse(&bytes)
     }
 
-    fn parse(&self, bytes: &[u8]) -> Result<Contents, StoreError> {
+    fn parse(&self, bytes: &[u8]) -> Result<Contents, BirthStoreError> {
         let corrupt =
-            |why: &str| StoreError::Corrupt { path: self.path.clone(), why: why.to_owned() };
+            |why: &str| BirthStoreError::Corrupt { path: self.path.clone(), why: why.to_owned() };
         if bytes.len() as u64 > MAX_BYTES {
-            return Err(StoreError::TooLarge { path: self.path.clone() });
+            return Err(BirthStoreError::TooLarge { path: self.path.clone() });
         }
         let Some((body, checksum)) = bytes.split_last_chunk::<CHECKSUM>() else {
             return Err(corrupt("too short"));
@@ -185,7 +185,7 @@ impl PromiseStore {
             return Err(corrupt("checksum mismatch"));
         }
         NewerFormat::check(*format, FORMAT)
-            .map_err(|source| StoreError::Newer { path: self.path.clone(), source })?;
+            .map_err(|source| BirthStoreError::Newer { path: self.path.clone(), source })?;
         if *format != FORMAT {
             return Err(corrupt(&format!("no format has the number {format}")));
         }
@@ -196,8 +196,8 @@ impl PromiseStore {
         if reader.get_ref().is_empty() { Ok(contents) } else { Err(corrupt("trailing data")) }
     }
 
-    fn io(&self, what: &'static str, source: io::Error) -> StoreError {
-        StoreError::Io { what, path: self.path.clone(), source }
+    fn io(&self, what: &'static str, source: io::Error) -> BirthStoreError {
+        BirthStoreError::Io { what, path: self.path.clone(), source }
     }
 }
 
@@ -255,7 +255,7 @@ mod tests {
         PromiseStore::create(dir.path(), node(1)).unwrap();
         fs::remove_file(dir.path().join(FILE)).unwrap();
         let error = PromiseStore::open(dir.path(), node(1)).unwrap_err();
-        assert!(matches!(error, StoreError::Missing(_)), "{error}");
+        assert!(matches!(error, BirthStoreError::Missing(_)), "{error}");
     }
 
     #[test]
@@ -264,11 +264,11 @@ mod tests {
         let store = PromiseStore::create(dir.path(), node(1)).unwrap();
         // Crashed before its identity was saved: the next identity replaces the record.
         PromiseStore::create(dir.path(), node(2)).unwrap();
-        assert!(matches!(store.read().unwrap_err(), StoreError::WrongNode { .. }));
+        assert!(matches!(store.read().unwrap_err(), BirthStoreError::WrongNode { .. }));
         store.write(&promised()).unwrap();
         assert!(matches!(
             PromiseStore::create(dir.path(), node(3)).unwrap_err(),
-            StoreError::WrongNode { .. }
+            BirthStoreError::WrongNode { .. }
         ));
     }
 
@@ -289,7 +289,7 @@ mod tests {
             flipped[at] ^= 0x10;
             fs::write(&path, &flipped).unwrap();
             let error = store.read().unwrap_err();
-            assert!(matches!(error, StoreError::Corrupt { .. }), "byte {at} flipped: {error}");
+            assert!(matches!(error, BirthStoreError::Corrupt { .. }), "byte {at} flipped: {error}");
         }
         fs::write(&path, [whole.as_slice(), b"x"].concat()).unwrap();
         assert!(store.read().is_err());
@@ -298,7 +298,7 @@ mod tests {
         assert_eq!(store.read().unwrap(), record);
         for (format, payload) in [(FORMAT, [payload, b"x"].concat()), (0, payload.to_vec())] {
             fs::write(&path, seal(format, &payload)).unwrap();
-            assert!(matches!(store.read().unwrap_err(), StoreError::Corrupt { .. }));
+            assert!(matches!(store.read().unwrap_err(), BirthStoreError::Corrupt { .. }));
         }
     }
 
@@ -310,7 +310,10 @@ mod tests {
         let error = store.read().unwrap_err();
         assert!(!error.is_permanent());
         let newer = NewerFormat { found: 2, supported: 1 };
-        assert!(matches!(&error, StoreError::Newer { source, .. } if *source == newer), "{error}");
+        assert!(
+            matches!(&error, BirthStoreError::Newer { source, .. } if *source == newer),
+            "{error}"
+        );
         assert!(PromiseStore::create(dir.path(), node(1)).is_err(), "it is not overwritten");
     }
 
@@ -325,6 +328,6 @@ mod tests {
         store
             .write(&BirthRecord { epoch: 0, commitment: Commitment::Born(Arc::new(lacking)) })
             .unwrap();
-        assert!(matches!(store.read().unwrap_err(), StoreError::Certificate { .. }));
+        assert!(matches!(store.read().unwrap_err(), BirthStoreError::Certificate { .. }));
     }
 }

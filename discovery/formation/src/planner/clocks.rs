@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use muster_pki::leaf::BACKDATE;
 use muster_types::Role;
 
-use super::{FormationPlanner, Peer};
+use super::{FormationPlanner, KnownCandidate};
 use crate::candidate::CandidateState;
 
 impl FormationPlanner {
@@ -24,13 +24,13 @@ impl FormationPlanner {
 
     /// Names the machine whose clock differs from the others' by more than certificates are backdated.
     pub(super) fn clock_difference(&self, now: Instant) -> Option<String> {
-        let is_candidate = |peer: &Peer| {
+        let is_candidate = |peer: &KnownCandidate| {
             let is_member = matches!(peer.candidate.state, CandidateState::Member(_));
             peer.candidate.role == Role::ControlPlane
                 && !is_member
                 && self.own.may_found(&peer.candidate.name)
         };
-        let of_peer = |peer: &Peer| {
+        let of_peer = |peer: &KnownCandidate| {
             let elapsed = now.saturating_duration_since(peer.last_seen);
             peer.candidate.clock.map(|clock| clock.saturating_add(elapsed))
         };

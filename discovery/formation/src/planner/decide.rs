@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use muster_types::{NodeId, Role};
 
 use super::{
-    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, LocalNode, PEER_TTL, Peer, RANK_DELAY,
-    STABLE_TIME,
+    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, KnownCandidate, LocalNode, PEER_TTL,
+    RANK_DELAY, STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Founder};
 use crate::candidate::{Candidate, CandidateState};
@@ -71,7 +71,7 @@ impl FormationPlanner {
     /// With twice as many candidates as founders, two disjoint sets of them could each found a cluster.
     fn too_many_candidates(&self, now: Instant) -> Option<String> {
         let LocalNode { expect, founders, .. } = &self.own;
-        let is_candidate = |(_, peer): &(&NodeId, &Peer)| {
+        let is_candidate = |(_, peer): &(&NodeId, &KnownCandidate)| {
             let is_member = matches!(peer.candidate.state, CandidateState::Member(_));
             peer.candidate.role == Role::ControlPlane && !is_member
         };
@@ -90,7 +90,7 @@ impl FormationPlanner {
     /// verify no tokens; then the most recently seen.
     fn members(&self, record: &BirthRecord, now: Instant) -> Vec<NodeId> {
         let own = record.cluster_id();
-        let joinable = |peer: &Peer| match peer.candidate.state {
+        let joinable = |peer: &KnownCandidate| match peer.candidate.state {
             CandidateState::Member(cluster) => own.is_none_or(|own| own == cluster),
             CandidateState::Fresh | CandidateState::Bound => false,
         };
@@ -102,7 +102,7 @@ impl FormationPlanner {
     /// Differing settings that prevent a birth, with both values.
     fn config_difference(&self, now: Instant) -> Option<String> {
         let own = &self.own.candidate;
-        let differing = |(_, peer): (&NodeId, &Peer)| {
+        let differing = |(_, peer): (&NodeId, &KnownCandidate)| {
             let other = &peer.candidate;
             let paths: BTreeSet<_> =
                 own.birth_fields.keys().chain(other.birth_fields.keys()).collect();
@@ -169,7 +169,8 @@ impl FormationPlanner {
         if !self.own.may_found(&own.name) {
             return wait(format!("the founders {} to found the cluster", list(founders)), None);
         }
-        let reached = |peer: &Peer| peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
+        let reached =
+            |peer: &KnownCandidate| peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
         let mut candidates = vec![own];
         for (_, peer) in self.present(now) {
             let candidate = &peer.candidate;

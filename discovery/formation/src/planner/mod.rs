@@ -55,7 +55,7 @@ pub const MAX_PEERS: usize = 512;
 
 /// A peer that has proved the token.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub struct KnownCandidate {
     pub candidate: Candidate,
     /// Time of its last message.
     pub last_seen: Instant,
@@ -103,7 +103,7 @@ pub struct FormationPlanner {
     clock: Option<UnixMillis>,
     started: Instant,
     addresses: BTreeMap<SocketAddr, addresses::AddressState>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, KnownCandidate>,
     /// Addresses at which this node reached itself.
     self_addresses: BTreeSet<SocketAddr>,
     /// The founders to propose, with the time since which they have not changed.
@@ -142,12 +142,12 @@ impl FormationPlanner {
         &self.own
     }
 
-    pub fn peer(&self, id: &NodeId) -> Option<&Peer> {
+    pub fn peer(&self, id: &NodeId) -> Option<&KnownCandidate> {
         self.peers.get(id)
     }
 
     /// Peers whose last message is younger than [`PEER_TTL`].
-    pub fn present(&self, now: Instant) -> impl Iterator<Item = (&NodeId, &Peer)> {
+    pub fn present(&self, now: Instant) -> impl Iterator<Item = (&NodeId, &KnownCandidate)> {
         self.peers
             .iter()
             .filter(move |(_, peer)| now.saturating_duration_since(peer.last_seen) < PEER_TTL)
@@ -207,8 +207,10 @@ impl FormationPlanner {
             same.and_then(|before| before.bound_since).unwrap_or(now)
         });
         let reached = via.map(|_| now).or(before.and_then(|before| before.last_reached));
-        self.peers
-            .insert(id, Peer { candidate, last_seen: now, last_reached: reached, bound_since });
+        self.peers.insert(
+            id,
+            KnownCandidate { candidate, last_seen: now, last_reached: reached, bound_since },
+        );
     }
 
     /// Updates this machine's wall clock. Called before each decision.
@@ -254,7 +256,8 @@ impl FormationPlanner {
         &self,
         now: Instant,
     ) -> impl Iterator<Item = (&NodeId, &Candidate, bool)> {
-        let is_announced = |(_, peer): &(&NodeId, &Peer)| peer.candidate.role == Role::ControlPlane;
+        let is_announced =
+            |(_, peer): &(&NodeId, &KnownCandidate)| peer.candidate.role == Role::ControlPlane;
         self.present(now).filter(is_announced).map(move |(id, peer)| {
             let reached = peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
             (id, &peer.candidate, reached)

@@ -6,16 +6,16 @@ use std::time::Instant;
 
 use super::probe::RINGS;
 use crate::identity::{Generation, MAX_CLAIMED_GENERATION, MemberIdentity, gossip_to, is_gossip};
-use crate::roster::Slot;
+use crate::roster::MemberIndex;
 
 /// Number of members that updates go to, in turn.
 const MAX_RECENT: usize = 2 * RINGS;
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    last_heard: HashMap<Slot, Instant>,
+    last_heard: HashMap<MemberIndex, Instant>,
     /// Members whose generation was above [`MAX_CLAIMED_GENERATION`], because of false claims.
-    above_claims: BTreeSet<Slot>,
+    above_claims: BTreeSet<MemberIndex>,
     /// The members that sent last, in any order.
     recent: Vec<MemberIdentity>,
     turn: usize,
@@ -23,13 +23,13 @@ pub(super) struct Contacts {
 
 impl Contacts {
     pub(super) fn on_datagram(&mut self, from: MemberIdentity, now: Instant) {
-        self.last_heard.insert(from.slot, now);
-        if let Some(known) = self.recent.iter_mut().find(|contact| contact.slot == from.slot) {
+        self.last_heard.insert(from.index, now);
+        if let Some(known) = self.recent.iter_mut().find(|contact| contact.index == from.index) {
             *known = from;
             return;
         }
         if self.recent.len() == MAX_RECENT {
-            let heard = |at: &usize| self.last_heard(self.recent[*at].slot);
+            let heard = |at: &usize| self.last_heard(self.recent[*at].index);
             let oldest = (0..MAX_RECENT).min_by_key(heard).unwrap_or_default();
             self.recent.swap_remove(oldest);
         }
@@ -38,35 +38,35 @@ impl Contacts {
 
     /// Notes the generation that a member has by its own word. Returns true if it has restarted below
     /// one that no member can correct: then forget the earlier one.
-    pub(super) fn on_generation(&mut self, slot: Slot, generation: Generation) -> bool {
+    pub(super) fn on_generation(&mut self, index: MemberIndex, generation: Generation) -> bool {
         if generation > MAX_CLAIMED_GENERATION {
-            self.above_claims.insert(slot);
+            self.above_claims.insert(index);
             return false;
         }
-        self.above_claims.remove(&slot)
+        self.above_claims.remove(&index)
     }
 
-    pub(super) fn last_heard(&self, slot: Slot) -> Option<Instant> {
-        self.last_heard.get(&slot).copied()
+    pub(super) fn last_heard(&self, index: MemberIndex) -> Option<Instant> {
+        self.last_heard.get(&index).copied()
     }
 
-    pub(super) fn forget(&mut self, slot: Slot) {
-        self.last_heard.remove(&slot);
-        self.above_claims.remove(&slot);
-        self.on_down(slot);
+    pub(super) fn forget(&mut self, index: MemberIndex) {
+        self.last_heard.remove(&index);
+        self.above_claims.remove(&index);
+        self.on_down(index);
     }
 
-    pub(super) fn on_down(&mut self, slot: Slot) {
-        self.recent.retain(|contact| contact.slot != slot);
+    pub(super) fn on_down(&mut self, index: MemberIndex) {
+        self.recent.retain(|contact| contact.index != index);
     }
 
     /// Redirects a packet that only carries updates to the next recent contact.
-    pub(super) fn redirect(&mut self, to: Slot, packet: Vec<u8>) -> (Slot, Vec<u8>) {
+    pub(super) fn redirect(&mut self, to: MemberIndex, packet: Vec<u8>) -> (MemberIndex, Vec<u8>) {
         if self.recent.is_empty() || !is_gossip(&packet) {
             return (to, packet);
         }
         self.turn = (self.turn + 1) % self.recent.len();
         let contact = self.recent[self.turn];
-        (contact.slot, gossip_to(packet, contact))
+        (contact.index, gossip_to(packet, contact))
     }
 }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use super::Engine;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
-use crate::roster::Slot;
+use crate::roster::MemberIndex;
 use crate::settings::MAX_HEALTH_SCORE;
-use crate::wire::Note;
+use crate::wire::ControlMessage;
 
 /// Time after which the health score drops by one.
 const DECAY_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,8 +39,8 @@ impl LocalHealth {
         self.suspicions.retain(|(suspected, _)| *suspected != id);
     }
 
-    pub(super) fn forget(&mut self, slot: Slot) {
-        self.suspicions.retain(|(suspected, _)| suspected.slot != slot);
+    pub(super) fn forget(&mut self, index: MemberIndex) {
+        self.suspicions.retain(|(suspected, _)| suspected.index != index);
     }
 }
 
@@ -49,7 +49,7 @@ impl Engine {
     pub(super) fn notify_suspect(&mut self, now: Instant, id: MemberIdentity, incarnation: u16) {
         self.health.clear_suspicion(id);
         self.health.suspicions.push((id, incarnation));
-        self.send_note_to(id, &Note::Suspect { incarnation });
+        self.send_control_to(id, &ControlMessage::Suspect { incarnation });
         if !self.health.is_renotify_scheduled {
             self.health.is_renotify_scheduled = true;
             self.timers.add(now + self.settings.renotify_interval, Task::Renotify);
@@ -74,7 +74,7 @@ impl Engine {
         suspicions.retain(|(id, incarnation)| self.is_suspect(*id, *incarnation));
         let refuted = before - suspicions.len();
         for (id, incarnation) in &suspicions {
-            self.send_note_to(*id, &Note::Suspect { incarnation: *incarnation });
+            self.send_control_to(*id, &ControlMessage::Suspect { incarnation: *incarnation });
         }
         if !suspicions.is_empty() {
             self.health.is_renotify_scheduled = true;
@@ -100,13 +100,13 @@ impl Engine {
         self.health.rechecks = self.health.rechecks.wrapping_add(1);
         let turns =
             u32::try_from(self.roster.len().div_ceil(MAX_ASKERS)).unwrap_or(u32::MAX).max(1);
-        let me = self.foca.identity().slot;
+        let me = self.foca.identity().index;
         for (id, incarnation) in &suspects {
-            let turn = me.wrapping_add(id.slot).wrapping_add(self.health.rechecks);
+            let turn = me.wrapping_add(id.index).wrapping_add(self.health.rechecks);
             if self.health.known_suspects.contains(&(*id, *incarnation))
                 && turn.is_multiple_of(turns)
             {
-                self.send_note_to(*id, &Note::Suspect { incarnation: *incarnation });
+                self.send_control_to(*id, &ControlMessage::Suspect { incarnation: *incarnation });
             }
         }
         self.health.known_suspects = suspects;

@@ -9,8 +9,8 @@ use muster_transport::limits::RateLimiter;
 use super::Engine;
 use crate::identity::Generation;
 use crate::outbox::Task;
-use crate::roster::Slot;
-use crate::wire::{self, NodeMeta, Note, Preamble};
+use crate::roster::MemberIndex;
+use crate::wire::{self, ControlMessage, NodeMeta, Preamble};
 
 /// Maximum burst of changes that one member's metadata makes here, and the interval after which one
 /// more is accepted. Every member writes a changed address to its disk.
@@ -34,9 +34,9 @@ struct Known {
 pub(super) struct MetadataStore {
     own: Option<NodeMeta>,
     own_version: u32,
-    known: HashMap<Slot, Known>,
-    changes: RateLimiter<Slot>,
-    to_send: VecDeque<Slot>,
+    known: HashMap<MemberIndex, Known>,
+    changes: RateLimiter<MemberIndex>,
+    to_send: VecDeque<MemberIndex>,
     is_scheduled: bool,
 }
 
@@ -59,11 +59,11 @@ impl MetadataStore {
         self.own_version
     }
 
-    pub(super) fn of(&self, slot: Slot, me: Slot) -> Option<NodeMeta> {
-        if slot == me {
+    pub(super) fn of(&self, index: MemberIndex, me: MemberIndex) -> Option<NodeMeta> {
+        if index == me {
             return self.own.clone();
         }
-        self.known.get(&slot).and_then(|known| known.meta.clone())
+        self.known.get(&index).and_then(|known| known.meta.clone())
     }
 
     /// Stores the metadata. Returns true if it is new. Metadata that changes too often is not stored
@@ -71,24 +71,24 @@ impl MetadataStore {
     pub(super) fn store(
         &mut self,
         now: Instant,
-        slot: Slot,
+        index: MemberIndex,
         preamble: &Preamble,
         meta: NodeMeta,
     ) -> bool {
-        let known = self.known.entry(slot).or_default();
+        let known = self.known.entry(index).or_default();
         let version = (preamble.generation, preamble.meta_version);
         let is_newer = version > known.version;
         let is_change = known.meta.as_ref().is_some_and(|known| *known != meta);
-        if !is_newer || is_change && !self.changes.try_acquire(slot, now) {
+        if !is_newer || is_change && !self.changes.try_acquire(index, now) {
             return false;
         }
         *known = Known { version, meta: Some(meta), requested: None };
         true
     }
 
-    pub(super) fn forget(&mut self, slot: Slot) {
-        self.known.remove(&slot);
-        self.to_send.retain(|to| *to != slot);
+    pub(super) fn forget(&mut self, index: MemberIndex) {
+        self.known.remove(&index);
+        self.to_send.retain(|to| *to != index);
     }
 }
 
@@ -107,7 +107,7 @@ impl Engine {
         // Other members may have no other way to this one than its new address. In a large group they
         // learn it from the registry. The rest is requested by the members that next hear from us.
         if addresses_changed && self.roster.len() <= self.settings.meta_push_max_members {
-            self.metadata.to_send = self.foca.iter_members().map(|m| m.id().slot).collect();
+            self.metadata.to_send = self.foca.iter_members().map(|m| m.id().index).collect();
             self.schedule_meta(now);
         }
     }
@@ -122,28 +122,33 @@ impl Engine {
     pub(super) fn send_queued_meta(&mut self, now: Instant) {
         self.metadata.is_scheduled = false;
         for _ in 0..self.settings.meta_fanout {
-            let Some(slot) = self.metadata.to_send.pop_front() else { break };
-            self.send_meta(slot);
+            let Some(index) = self.metadata.to_send.pop_front() else { break };
+            self.send_meta(index);
         }
         self.schedule_meta(now);
     }
 
-    pub(super) fn send_meta(&mut self, slot: Slot) {
+    pub(super) fn send_meta(&mut self, index: MemberIndex) {
         if let Some(meta) = self.metadata.own.clone() {
-            self.send_note(slot, &Note::Meta(meta));
+            self.send_control(index, &ControlMessage::Meta(meta));
         }
     }
 
     /// Requests the sender's metadata if the datagram names a newer version.
-    pub(super) fn request_meta_if_newer(&mut self, now: Instant, slot: Slot, preamble: &Preamble) {
-        let known = self.metadata.known.entry(slot).or_default();
+    pub(super) fn request_meta_if_newer(
+        &mut self,
+        now: Instant,
+        index: MemberIndex,
+        preamble: &Preamble,
+    ) {
+        let known = self.metadata.known.entry(index).or_default();
         let newer = preamble.meta_version > 0
             && (preamble.generation, preamble.meta_version) > known.version;
         let requested =
             known.requested.is_some_and(|at| now.saturating_duration_since(at) < REQUEST_INTERVAL);
         if newer && !requested {
             known.requested = Some(now);
-            self.send_note(slot, &Note::RequestMeta);
+            self.send_control(index, &ControlMessage::RequestMeta);
         }
     }
 }

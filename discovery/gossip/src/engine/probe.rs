@@ -16,7 +16,7 @@ use muster_types::NodeId;
 use super::Engine;
 use crate::identity::{LocalCodec, MemberIdentity};
 use crate::outbox::Task;
-use crate::roster::{Roster, Slot};
+use crate::roster::{MemberIndex, Roster};
 
 /// Number of rings. A member has lasting sessions with at most twice as many others: those that it
 /// probes, and those that probe it. The union of a few random rings spreads updates as quickly as
@@ -40,7 +40,7 @@ struct Probe {
 #[derive(Debug, Default)]
 pub(super) struct Prober {
     /// Members to probe. `None` after a change of the members.
-    targets: Option<Vec<Slot>>,
+    targets: Option<Vec<MemberIndex>>,
     /// Number of targets probed so far.
     turn: usize,
     /// Number of helpers asked so far.
@@ -78,16 +78,17 @@ impl Prober {
         };
     }
 
-    fn next_target(&mut self) -> Option<Slot> {
+    fn next_target(&mut self) -> Option<MemberIndex> {
         let targets = self.targets.as_ref().filter(|targets| !targets.is_empty())?;
         self.turn = self.turn.wrapping_add(1);
         Some(targets[self.turn % targets.len()])
     }
 
     /// Returns the next `count` targets that can help to probe `probed`.
-    fn next_helpers(&mut self, probed: Slot, count: usize) -> Vec<Slot> {
+    fn next_helpers(&mut self, probed: MemberIndex, count: usize) -> Vec<MemberIndex> {
         let targets = self.targets.as_deref().unwrap_or_default();
-        let mut helpers: Vec<_> = targets.iter().copied().filter(|slot| *slot != probed).collect();
+        let mut helpers: Vec<_> =
+            targets.iter().copied().filter(|index| *index != probed).collect();
         if !helpers.is_empty() {
             let first = self.helper_turn % helpers.len();
             helpers.rotate_left(first);
@@ -110,7 +111,7 @@ impl Engine {
         if self.prober.targets.is_none() {
             self.prober.targets = Some(self.targets());
         }
-        let target = self.prober.next_target().and_then(|slot| self.alive(slot).next());
+        let target = self.prober.next_target().and_then(|index| self.alive(index).next());
         if let Some((target, incarnation)) = target {
             self.prober.number = self.prober.number.wrapping_add(1);
             let (number, helpers) = (self.prober.number, Vec::new());
@@ -131,9 +132,9 @@ impl Engine {
             return;
         };
         self.send_message(target, Message::Ping(number));
-        let slots = self.prober.next_helpers(target.slot, self.settings.indirect_probes);
+        let indices = self.prober.next_helpers(target.index, self.settings.indirect_probes);
         let helpers: Vec<_> =
-            slots.into_iter().filter_map(|slot| Some(self.alive(slot).next()?.0)).collect();
+            indices.into_iter().filter_map(|index| Some(self.alive(index).next()?.0)).collect();
         for helper in &helpers {
             self.send_message(*helper, Message::PingReq { target, probe_number: number });
         }
@@ -144,7 +145,7 @@ impl Engine {
 
     /// Suspects a member that has not answered. It is down unless it refutes in time.
     fn suspect(&mut self, now: Instant, id: MemberIdentity, incarnation: u16) {
-        if self.alive(id.slot).all(|(alive, _)| alive != id) {
+        if self.alive(id.index).all(|(alive, _)| alive != id) {
             return;
         }
         let suspected = std::iter::once(Member::new(id, incarnation, State::Suspect));
@@ -153,7 +154,7 @@ impl Engine {
             return; // it has refuted an earlier suspicion
         }
         self.notify_suspect(now, id, incarnation);
-        let is_known = self.contacts.last_heard(id.slot).is_some();
+        let is_known = self.contacts.last_heard(id.index).is_some();
         let factor = if is_known { 1 } else { FIRST_CONTACT_FACTOR };
         let timeout = self.settings.suspicion_timeout(self.health.score()) * factor;
         let token = self.prober.cycle;
@@ -161,28 +162,28 @@ impl Engine {
         self.timers.add(now + timeout, Task::Foca(expiry));
     }
 
-    /// Returns the member in a slot with its incarnation, unless it is down.
-    fn alive(&self, slot: Slot) -> impl Iterator<Item = (MemberIdentity, u16)> {
-        let members = self.foca.iter_members().filter(move |member| member.id().slot == slot);
+    /// Returns the member in an index with its incarnation, unless it is down.
+    fn alive(&self, index: MemberIndex) -> impl Iterator<Item = (MemberIdentity, u16)> {
+        let members = self.foca.iter_members().filter(move |member| member.id().index == index);
         members.map(|member| (*member.id(), member.incarnation()))
     }
 
-    fn targets(&self) -> Vec<Slot> {
-        let Some(me) = self.roster.node(self.foca.identity().slot) else { return Vec::new() };
-        let alive = self.foca.iter_members().map(|member| member.id().slot);
-        successors(&me, alive.filter_map(|slot| Some((slot, self.roster.node(slot)?))).collect())
+    fn targets(&self) -> Vec<MemberIndex> {
+        let Some(me) = self.roster.node(self.foca.identity().index) else { return Vec::new() };
+        let alive = self.foca.iter_members().map(|member| member.id().index);
+        successors(&me, alive.filter_map(|index| Some((index, self.roster.node(index)?))).collect())
     }
 }
 
 /// Returns the members that `me` probes while all of the roster are alive.
-pub(super) fn first_targets(roster: &Roster, me: Slot) -> Vec<Slot> {
+pub(super) fn first_targets(roster: &Roster, me: MemberIndex) -> Vec<MemberIndex> {
     let Some(id) = roster.node(me) else { return Vec::new() };
-    successors(&id, roster.iter().filter(|(slot, _)| *slot != me).collect())
+    successors(&id, roster.iter().filter(|(index, _)| *index != me).collect())
 }
 
 /// Returns the successor of `me` in each ring, each member at most once. In a small cluster these
 /// are all others.
-fn successors(me: &NodeId, mut others: Vec<(Slot, NodeId)>) -> Vec<Slot> {
+fn successors(me: &NodeId, mut others: Vec<(MemberIndex, NodeId)>) -> Vec<MemberIndex> {
     let successor = |ring| {
         let start = position(me, ring);
         let distance = |at: &usize| position(&others[*at].1, ring).wrapping_sub(start);
@@ -208,14 +209,14 @@ mod tests {
 
     use super::*;
 
-    fn members(count: Slot) -> Vec<(Slot, NodeId)> {
+    fn members(count: MemberIndex) -> Vec<(MemberIndex, NodeId)> {
         let mut rng = StdRng::seed_from_u64(1);
-        (0..count).map(|slot| (slot, NodeId::from_bytes(rng.random()))).collect()
+        (0..count).map(|index| (index, NodeId::from_bytes(rng.random()))).collect()
     }
 
-    fn targets(members: &[(Slot, NodeId)]) -> BTreeMap<Slot, BTreeSet<Slot>> {
-        let others = |me| members.iter().copied().filter(|(slot, _)| *slot != me).collect();
-        let targets = |(me, id): &(Slot, NodeId)| {
+    fn targets(members: &[(MemberIndex, NodeId)]) -> BTreeMap<MemberIndex, BTreeSet<MemberIndex>> {
+        let others = |me| members.iter().copied().filter(|(index, _)| *index != me).collect();
+        let targets = |(me, id): &(MemberIndex, NodeId)| {
             (*me, successors(id, others(*me)).into_iter().collect::<BTreeSet<_>>())
         };
         members.iter().map(targets).collect()
@@ -226,11 +227,11 @@ mod tests {
         for count in [2, 5, 13, 14, 40, 500] {
             let all = targets(&members(count));
             let expected = RINGS.min(count as usize - 1);
-            for slot in 0..count {
-                assert_eq!(all[&slot].len(), expected);
-                let probers = all.values().filter(|targets| targets.contains(&slot)).count();
-                assert!(probers >= expected / 2, "{slot} of {count}: {probers}");
-                assert!(probers <= 2 * RINGS, "{slot} of {count}: {probers}");
+            for index in 0..count {
+                assert_eq!(all[&index].len(), expected);
+                let probers = all.values().filter(|targets| targets.contains(&index)).count();
+                assert!(probers >= expected / 2, "{index} of {count}: {probers}");
+                assert!(probers <= 2 * RINGS, "{index} of {count}: {probers}");
             }
         }
     }
@@ -242,8 +243,8 @@ mod tests {
         let before = targets(&members);
         let (gone, _) = members.pop().unwrap();
         let changed: Vec<_> =
-            targets(&members).into_iter().filter(|(slot, now)| before[slot] != *now).collect();
-        assert!(changed.iter().all(|(slot, _)| before[slot].contains(&gone)));
+            targets(&members).into_iter().filter(|(index, now)| before[index] != *now).collect();
+        assert!(changed.iter().all(|(index, _)| before[index].contains(&gone)));
         assert!(changed.len() <= 2 * RINGS, "{}", changed.len());
     }
 }

@@ -13,7 +13,7 @@ use super::Engine;
 use super::probe::first_targets;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
-use crate::roster::{Roster, Slot};
+use crate::roster::{MemberIndex, Roster};
 use crate::settings::Settings;
 
 /// Number of members that search at the full rate. In a larger group each searches less often.
@@ -21,12 +21,12 @@ const SEARCHERS: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Reconnect {
-    missing: BTreeSet<Slot>,
+    missing: BTreeSet<MemberIndex>,
     /// Members to ask first, the last one before the others: those that this one will probe. It needs
     /// a session with them anyway.
-    first: Vec<Slot>,
-    /// Last slot asked. Starts at random, so that not all members ask the same one first.
-    cursor: Slot,
+    first: Vec<MemberIndex>,
+    /// Last index asked. Starts at random, so that not all members ask the same one first.
+    cursor: MemberIndex,
     pause: Duration,
     /// Factor on a shared pause, 0 to 2, so that not all search at the same moment.
     phase: f64,
@@ -37,9 +37,14 @@ pub(super) struct Reconnect {
 }
 
 impl Reconnect {
-    pub(super) fn new(roster: &Roster, me: Slot, settings: &Settings, rng: &mut StdRng) -> Self {
+    pub(super) fn new(
+        roster: &Roster,
+        me: MemberIndex,
+        settings: &Settings,
+        rng: &mut StdRng,
+    ) -> Self {
         let missing: BTreeSet<_> =
-            roster.iter().map(|(slot, _)| slot).filter(|slot| *slot != me).collect();
+            roster.iter().map(|(index, _)| index).filter(|index| *index != me).collect();
         let last = missing.last().copied().unwrap_or_default();
         let cursor = rng.random_range(0..=last);
         Self {
@@ -53,22 +58,22 @@ impl Reconnect {
         }
     }
 
-    pub(super) fn found(&mut self, slot: Slot) {
-        self.found_any |= self.missing.remove(&slot);
+    pub(super) fn found(&mut self, index: MemberIndex) {
+        self.found_any |= self.missing.remove(&index);
     }
 
-    pub(super) fn lost(&mut self, slot: Slot) {
-        self.missing.insert(slot);
+    pub(super) fn lost(&mut self, index: MemberIndex) {
+        self.missing.insert(index);
     }
 
     pub(super) fn reset_backoff(&mut self, settings: &Settings) {
         self.pause = settings.reconnect_min_interval;
     }
 
-    fn next(&mut self) -> Option<Slot> {
-        while let Some(slot) = self.first.pop() {
-            if self.missing.contains(&slot) {
-                return Some(slot);
+    fn next(&mut self) -> Option<MemberIndex> {
+        while let Some(index) = self.first.pop() {
+            if self.missing.contains(&index) {
+                return Some(index);
             }
         }
         let after = self.missing.range(self.cursor.saturating_add(1)..).next();
@@ -85,8 +90,8 @@ impl Engine {
         self.timers.remove_reconnect();
         self.reconnect.next_round = None;
         for _ in 0..self.settings.reconnect_fanout.min(self.reconnect.missing.len()) {
-            let Some(slot) = self.reconnect.next() else { break };
-            let target = self.known(slot).unwrap_or(MemberIdentity { slot, generation: 0 });
+            let Some(index) = self.reconnect.next() else { break };
+            let target = self.known(index).unwrap_or(MemberIdentity { index, generation: 0 });
             self.call_foca(now, |foca, out| foca.announce(target, out));
         }
         self.schedule_reconnect(now);

@@ -167,7 +167,7 @@ fn metadata_is_accepted_from_its_owner_only_once_per_version() {
     assert!(b.take_changed());
     // An old one that comes late.
     let preamble = Preamble { generation: 1, incarnation: 0, to_generation: 1, meta_version: 1 };
-    let late = wire::encode(&preamble, &Note::Meta(meta(9)));
+    let late = wire::encode(&preamble, &ControlMessage::Meta(meta(9)));
     b.receive(now, id(1), &late).unwrap();
     assert_eq!(b.view(now)[&id(1)].meta, Some(meta(1)));
 }
@@ -196,7 +196,7 @@ fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
 /// A datagram of a member with one entry about another.
 fn claim(about: u8, generation: Generation, state: foca::State) -> Vec<u8> {
     let preamble = Preamble { generation: 1, incarnation: 0, to_generation: 1, meta_version: 0 };
-    let mut datagram = wire::encode(&preamble, &Note::Refute).to_vec();
+    let mut datagram = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     datagram[0] = 0x10;
     datagram.extend([8, 0, 0, 1, 23]); // updates only: one entry of 23 bytes
     datagram.extend([about; 16]);
@@ -223,7 +223,7 @@ fn no_claim_of_a_generation_holds_a_member_down() {
         b.receive(now, id(3), &claim(2, generation, foca::State::Down)).unwrap();
         let preamble =
             Preamble { generation: 1, incarnation: 0, to_generation: generation, meta_version: 0 };
-        b.receive(now, id(3), &wire::encode(&preamble, &Note::Refute)).unwrap();
+        b.receive(now, id(3), &wire::encode(&preamble, &ControlMessage::Refute)).unwrap();
         settle(&mut a, &mut b, &mut now);
     }
     assert_eq!(b.generation(), MAX_CLAIMED_GENERATION + 1);
@@ -239,16 +239,17 @@ fn a_sender_with_an_earlier_generation_is_corrected() {
     let mut b = engine(2, &[1, 2], now);
     b.take_effects();
     let earlier = Preamble { generation: 1, incarnation: 0, to_generation: 0, meta_version: 0 };
-    b.receive(now, id(1), &wire::encode(&earlier, &Note::Refute)).unwrap();
+    b.receive(now, id(1), &wire::encode(&earlier, &ControlMessage::Refute)).unwrap();
     let roster = roster(&[1, 2]);
     let sent = b.take_effects().into_iter().filter_map(|effect| match effect {
         Effect::Send { to, datagram, .. } if to == id(1) => {
-            let me = MemberIdentity { slot: roster.slot(&id(1)).unwrap(), generation: 1 };
-            wire::decode(&datagram, &roster, me.slot, me).unwrap()
+            let me = MemberIdentity { index: roster.index(&id(1)).unwrap(), generation: 1 };
+            wire::decode(&datagram, &roster, me.index, me).unwrap()
         }
         _ => None,
     });
-    let answers: Vec<_> = sent.filter(|(_, body)| *body == Body::Note(Note::Refute)).collect();
+    let answers: Vec<_> =
+        sent.filter(|(_, body)| *body == Body::Control(ControlMessage::Refute)).collect();
     assert_eq!(answers.len(), 1);
     assert_eq!((answers[0].0.generation, answers[0].0.to_generation), (1, 1));
 }
@@ -312,7 +313,7 @@ fn an_unknown_datagram_is_counted_apart_and_changes_nothing() {
     a.take_effects();
     let before = a.view(now);
     let preamble = Preamble { generation: 9, incarnation: 0, to_generation: 9, meta_version: 9 };
-    let mut unknown = wire::encode(&preamble, &Note::Refute).to_vec();
+    let mut unknown = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     unknown[0] = 0x15;
     assert_eq!(a.receive(now, id(2), &unknown), Err(WireError::UnknownKind(0x15)));
     assert_eq!(a.receive(now, id(2), &unknown[..1]), Err(WireError::UnknownKind(0x15)));

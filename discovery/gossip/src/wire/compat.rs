@@ -50,7 +50,7 @@ const PREAMBLE_OF_1: Preamble =
 /// Checks that 2 reads the sample, and the same from a later version, as `expected`.
 fn read_as(name: &str, encoded: &[u8], roster: &Roster, expected: &Body) {
     let sample = check(&format!("gossip/{name}.hex"), encoded);
-    let (from, me) = (roster.slot(&id(1)).unwrap(), at(roster, 2, 22));
+    let (from, me) = (roster.index(&id(1)).unwrap(), at(roster, 2, 22));
     for datagram in [sample.clone(), as_later_version(&sample)] {
         let (preamble, body) = decode(&datagram, roster, from, me).unwrap().unwrap();
         assert_eq!((preamble, &body), (PREAMBLE_OF_1, expected), "{name}");
@@ -107,21 +107,21 @@ fn every_other_datagram_is_read_from_its_sample_and_from_a_later_version() {
         config_version: 300,
     };
     let notes = [
-        ("suspect", Note::Suspect { incarnation: 4 }),
-        ("refute", Note::Refute),
-        ("request-meta", Note::RequestMeta),
-        ("meta", Note::Meta(meta)),
+        ("suspect", ControlMessage::Suspect { incarnation: 4 }),
+        ("refute", ControlMessage::Refute),
+        ("request-meta", ControlMessage::RequestMeta),
+        ("meta", ControlMessage::Meta(meta)),
     ];
-    for (name, note) in notes {
-        let datagram = encode(&PREAMBLE_OF_1, &note);
-        read_as(name, &datagram, &roster, &Body::Note(note));
+    for (name, control) in notes {
+        let datagram = encode(&PREAMBLE_OF_1, &control);
+        read_as(name, &datagram, &roster, &Body::Control(control));
     }
 }
 
 #[test]
 fn a_swim_message_of_a_later_version_is_unknown_and_not_malformed() {
     let (roster, _) = rosters();
-    let mut datagram = encode(&PREAMBLE_OF_1, &Note::Refute).to_vec();
+    let mut datagram = encode(&PREAMBLE_OF_1, &ControlMessage::Refute).to_vec();
     datagram[0] = SWIM;
     datagram.extend([10, 0]);
     let me = at(&roster, 2, 22);
@@ -132,7 +132,7 @@ fn a_swim_message_of_a_later_version_is_unknown_and_not_malformed() {
 #[test]
 fn lengths_that_do_not_fit_are_malformed() {
     let (roster, _) = rosters();
-    let (from, me) = (roster.slot(&id(1)).unwrap(), at(&roster, 2, 22));
+    let (from, me) = (roster.index(&id(1)).unwrap(), at(&roster, 2, 22));
     let ping = muster_compat::sample("gossip/ping.hex");
     let count = 2 + usize::from(PREAMBLE) + 2;
     let changes = [(1, PREAMBLE - 1), (1, u8::MAX), (count + 1, 4), (count + 2, ENTRY - 1)];

@@ -12,7 +12,7 @@ pub(super) fn id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 32])
 }
 
-/// Returns two rosters of the same members with different slots.
+/// Returns two rosters of the same members with different indices.
 pub(super) fn rosters() -> (Roster, Roster) {
     let all = |numbers: &[u8]| numbers.iter().map(|n| id(*n)).collect();
     let a = Roster::default().with_members(&all(&[1, 2, 3]));
@@ -20,12 +20,12 @@ pub(super) fn rosters() -> (Roster, Roster) {
         .with_members(&all(&[3]))
         .with_members(&all(&[2, 3]))
         .with_members(&all(&[1, 2, 3]));
-    assert_ne!(a.slot(&id(1)), b.slot(&id(1)));
+    assert_ne!(a.index(&id(1)), b.index(&id(1)));
     (a, b)
 }
 
 pub(super) fn at(roster: &Roster, n: u8, generation: Generation) -> MemberIdentity {
-    MemberIdentity { slot: roster.slot(&id(n)).unwrap(), generation }
+    MemberIdentity { index: roster.index(&id(n)).unwrap(), generation }
 }
 
 pub(super) fn packet(
@@ -44,7 +44,7 @@ pub(super) fn packet(
 }
 
 #[test]
-fn a_packet_means_the_same_in_another_members_slots() {
+fn a_packet_means_the_same_in_another_members_indices() {
     let (a, b) = rosters();
     for message in [0, 1] {
         let message = |roster: &Roster| match message {
@@ -69,7 +69,8 @@ fn a_packet_means_the_same_in_another_members_slots() {
         assert!(datagram.len() <= sent.len(), "foca's size limit must bound the datagram");
 
         let me = at(&b, 2, 22);
-        let (preamble, body) = decode(&datagram, &b, b.slot(&id(1)).unwrap(), me).unwrap().unwrap();
+        let (preamble, body) =
+            decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
         assert_eq!(
             preamble,
             Preamble { generation: 11, incarnation: 5, to_generation: 22, meta_version: 3 }
@@ -97,18 +98,18 @@ fn nodes_outside_the_receivers_directory_are_dropped() {
     let members = [3, 1].map(|n| Member::new(at(&a, n, 1), 0, State::Alive));
     let (datagram, _) =
         encode_swim(&packet(&header(Message::Gossip), &members), &a, None, 0).unwrap();
-    let (_, body) = decode(&datagram, &b, me.slot, me).unwrap().unwrap();
+    let (_, body) = decode(&datagram, &b, me.index, me).unwrap().unwrap();
     let Body::Swim(Swim { packet: kept, .. }) = body else { panic!("{body:?}") };
     assert_eq!(kept[HEADER..HEADER + 2], [0, 1]);
     assert_eq!(kept.len(), HEADER + 2 + MEMBER);
 
     let about = Message::PingReq { target: at(&a, 3, 1), probe_number: 1 };
     let (datagram, _) = encode_swim(&packet(&header(about), &[]), &a, None, 0).unwrap();
-    assert_eq!(decode(&datagram, &b, me.slot, me), Ok(None));
+    assert_eq!(decode(&datagram, &b, me.index, me), Ok(None));
 
     let asked = Message::IndirectPing { origin: at(&a, 3, 1), probe_number: 1 };
     let (datagram, _) = encode_swim(&packet(&header(asked), &[]), &a, None, 0).unwrap();
-    let (_, body) = decode(&datagram, &b, me.slot, me).unwrap().unwrap();
+    let (_, body) = decode(&datagram, &b, me.index, me).unwrap().unwrap();
     let Body::Swim(Swim { unknown_origin, .. }) = body else { panic!("{body:?}") };
     assert_eq!(unknown_origin, Some(short_id(&id(3))), "a probe on another's behalf is answered");
 }
@@ -126,7 +127,7 @@ fn an_update_about_an_earlier_own_generation_is_recognised() {
         let news = [Member::new(at(&a, 2, generation), 0, State::Down)];
         let (datagram, _) = encode_swim(&packet(&header, &news), &a, None, 0).unwrap();
         let me = at(&b, 2, 22);
-        let (_, body) = decode(&datagram, &b, b.slot(&id(1)).unwrap(), me).unwrap().unwrap();
+        let (_, body) = decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
         let Body::Swim(Swim { packet, own_generation, .. }) = body else { panic!("{body:?}") };
         assert_eq!(own_generation, generation.max(22));
         assert_eq!(packet[HEADER + 1], kept);
@@ -143,9 +144,9 @@ fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
         version: format!("1.2 {}", "x".repeat(100)),
         config_version: u64::MAX,
     };
-    let datagram = encode(&preamble, &Note::Meta(big.clone()));
+    let datagram = encode(&preamble, &ControlMessage::Meta(big.clone()));
     let (seen, body) = decode(&datagram, &a, 0, me).unwrap().unwrap();
-    let Body::Note(Note::Meta(meta)) = body else { panic!("{body:?}") };
+    let Body::Control(ControlMessage::Meta(meta)) = body else { panic!("{body:?}") };
     assert_eq!(seen, preamble);
     assert_eq!((meta.addresses.len(), meta.version.len()), (8, 32));
 
@@ -177,16 +178,16 @@ fn the_largest_metadata_fits_into_a_datagram() {
     };
     let preamble = Preamble { generation: 1, incarnation: 2, to_generation: 3, meta_version: 4 };
     let (a, _) = rosters();
-    let datagram = encode(&preamble, &Note::Meta(meta.clone()));
+    let datagram = encode(&preamble, &ControlMessage::Meta(meta.clone()));
     let decoded = decode(&datagram, &a, 0, at(&a, 2, 22)).unwrap().unwrap();
-    assert_eq!(decoded, (preamble, Body::Note(Note::Meta(meta))));
+    assert_eq!(decoded, (preamble, Body::Control(ControlMessage::Meta(meta))));
 }
 
 /// foca rejects a packet above its limit, so the largest datagram must become such a packet again.
 #[test]
 fn the_largest_packet_fits_into_a_datagram_and_back() {
     let (a, _) = rosters();
-    let (from, me) = (a.slot(&id(1)).unwrap(), at(&a, 2, 22));
+    let (from, me) = (a.index(&id(1)).unwrap(), at(&a, 2, 22));
     let limit = crate::Settings::default().foca(3).max_packet_size.get();
     let third = Message::PingReq { target: at(&a, 3, 33), probe_number: 9 };
     for (message, length) in [(Message::Ping(9), HEADER), (third, HEADER_WITH_THIRD)] {
@@ -253,12 +254,12 @@ proptest! {
         let mut damaged = datagram.to_vec();
         let place = at_byte % damaged.len();
         damaged[place] = to;
-        let decoded = decode(&damaged, &a, a.slot(&id(1)).unwrap(), at(&a, 2, 22));
+        let decoded = decode(&damaged, &a, a.index(&id(1)).unwrap(), at(&a, 2, 22));
         if let Ok(Some((_, Body::Swim(Swim { packet, .. })))) = decoded {
             let mut rest = packet.as_slice();
             let header = LocalCodec.decode_header(&mut rest).unwrap();
-            prop_assert_eq!(header.src.slot, a.slot(&id(1)).unwrap());
-            prop_assert_eq!(header.dst.slot, a.slot(&id(2)).unwrap());
+            prop_assert_eq!(header.src.index, a.index(&id(1)).unwrap());
+            prop_assert_eq!(header.dst.index, a.index(&id(2)).unwrap());
         }
     }
 }

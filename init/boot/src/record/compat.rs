@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use muster_compat::{check, with_new_fields_json};
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
-use super::{BootRecord, Content, Fallback, Release, Slot, Trial};
+use super::{BootRecord, BootTrial, Content, FailedRelease, InstalledRelease, Slot};
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::record_file::{ParseError, encode, parse, seal, unseal};
 
 pub(super) fn record() -> BootRecord {
-    let release = |version: &str| Release {
+    let release = |version: &str| InstalledRelease {
         version: version.to_owned(),
         digest: Digest::of(version.as_bytes()),
         feature_level: FeatureLevel(2),
@@ -28,13 +28,13 @@ pub(super) fn record() -> BootRecord {
             (Slot::A, content("0.2.0", true)),
             (Slot::B, content("0.3.1", false)),
         ]),
-        trial: Some(Trial {
+        trial: Some(BootTrial {
             slot: Slot::B,
             attempts_left: 2,
             left: DurationMillis::from_millis(299_000),
             last_failure: Some("it ended after 1 s with exit code 1".to_owned()),
         }),
-        fallback: Some(Fallback {
+        fallback: Some(FailedRelease {
             release: release("0.3.0"),
             reason: "the cluster did not confirm it in time".to_owned(),
             at: UnixMillis::from_millis(1_700_000_000_000),

@@ -13,7 +13,7 @@ use super::Slots;
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{SlotError, check_program};
-use crate::record::{Content, Release, Slot};
+use crate::record::{Content, InstalledRelease, Slot};
 
 /// Mode of an installed program.
 const PROGRAM_MODE: u32 = 0o700;
@@ -66,7 +66,11 @@ pub enum InstallError {
 impl Slots {
     /// Copies a release into the idle slot and checks the copies. One that is installed already is only
     /// checked. Replaces the release that was good before the last one.
-    pub fn install(&self, release: &Release, programs: &[Program]) -> Result<(), InstallError> {
+    pub fn install(
+        &self,
+        release: &InstalledRelease,
+        programs: &[Program],
+    ) -> Result<(), InstallError> {
         check(release, programs)?;
         let lock = self.directory.lock()?;
         let mut record = self.directory.read()?;
@@ -101,7 +105,7 @@ impl Slots {
     }
 }
 
-fn check(release: &Release, programs: &[Program]) -> Result<(), InstallError> {
+fn check(release: &InstalledRelease, programs: &[Program]) -> Result<(), InstallError> {
     let is_name = |name: &str| {
         name.len() <= MAX_NAME
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::*;
-use crate::record::{Content, Release, TrialLimits};
+use crate::record::{Content, InstalledRelease, TrialLimits};
 
 /// The release that the cluster never confirms.
 const BAD: u8 = 2;
@@ -26,7 +26,7 @@ fn digest(release: u8) -> Digest {
 
 fn content(release: u8) -> Content {
     let (version, feature_level) = (release.to_string(), FeatureLevel::FIRST);
-    let release = Release { version, digest: digest(release), feature_level };
+    let release = InstalledRelease { version, digest: digest(release), feature_level };
     Content { release, programs: BTreeMap::new(), is_proven: false }
 }
 

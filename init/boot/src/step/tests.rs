@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::record::{Content, Release, SwitchRefusal, TrialLimits};
+use crate::record::{Content, InstalledRelease, SwitchRefusal, TrialLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -10,9 +10,9 @@ fn facts() -> Facts {
     Facts { now, data_level: FeatureLevel::FIRST, installed: Some(Digest::of(b"installed")) }
 }
 
-fn release(version: &str, level: u8) -> Release {
+fn release(version: &str, level: u8) -> InstalledRelease {
     let (version, digest) = (version.to_owned(), Digest::of(version.as_bytes()));
-    Release { version, digest, feature_level: FeatureLevel(level) }
+    InstalledRelease { version, digest, feature_level: FeatureLevel(level) }
 }
 
 fn content(version: &str, level: u8, is_proven: bool) -> Content {

@@ -10,7 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use muster_boot::{
-    Digest, Environment, Fallback, MUSTERD, Program, Release, Slot, Slots, TrialLimits,
+    Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program, Slot, Slots,
+    TrialLimits,
 };
 use muster_types::FeatureLevel;
 use rustix::process::{Pid, Signal, kill_process};
@@ -74,7 +75,7 @@ impl Machine {
         let _lock = WRITE_OR_START.lock().unwrap();
         let digest = Digest::of_file(&path).unwrap();
         let (version, feature_level) = ("0.2.0".to_owned(), FeatureLevel::FIRST);
-        let release = Release { version, digest, feature_level };
+        let release = InstalledRelease { version, digest, feature_level };
         let program = Program { name: MUSTERD.to_owned(), path, digest };
         self.slots(running).install(&release, &[program]).unwrap();
         digest
@@ -112,7 +113,7 @@ impl Machine {
     }
 
     /// Waits for the end of the switch, and returns the release that was given up.
-    pub(crate) fn until_fallback(&self) -> Fallback {
+    pub(crate) fn until_fallback(&self) -> FailedRelease {
         let fallback = || self.slots(Slot::Installed).status().unwrap().fallback;
         until("a fallback", || fallback().is_some());
         fallback().unwrap()

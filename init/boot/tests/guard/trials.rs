@@ -3,7 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_boot::{InstallError, Phase, Program, Release, Slot, SwitchError, TrialLimits};
+use muster_boot::{
+    BootPhase, InstallError, InstalledRelease, Program, Slot, SwitchError, TrialLimits,
+};
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
@@ -16,13 +18,13 @@ fn a_release_that_is_confirmed_runs_from_then_on() {
     let machine = Machine::with_installed(GOOD);
     machine.switch_to(&format!(": two; {GOOD}"), LONG);
     let status = machine.slots(Slot::Installed).status().unwrap();
-    assert!(matches!(status.phase, Phase::WaitsForRestart { .. }), "{status:?}");
+    assert!(matches!(status.phase, BootPhase::WaitsForRestart { .. }), "{status:?}");
     let init = machine.start();
     machine.until_starts(&["a"]);
     let slots = machine.slots(Slot::A);
-    assert_eq!(slots.status().unwrap().phase, Phase::OnTrial { attempts_left: 2 });
+    assert_eq!(slots.status().unwrap().phase, BootPhase::OnTrial { attempts_left: 2 });
     slots.confirm().unwrap();
-    assert_eq!(slots.status().unwrap().phase, Phase::Good);
+    assert_eq!(slots.status().unwrap().phase, BootPhase::Good);
     init.stop();
     // The next release goes into the other slot.
     let third = machine.install(Slot::A, &format!(": three; {GOOD}"));
@@ -35,7 +37,7 @@ fn a_release_that_is_confirmed_runs_from_then_on() {
     machine.start().stop_after(&machine, &["a", "b", "b", "b"]);
     machine.start().stop_after(&machine, &["a", "b", "b", "b", "a"]);
     let status = slots.status().unwrap();
-    assert_eq!((status.phase, status.fallback.unwrap().release.digest), (Phase::Good, third));
+    assert_eq!((status.phase, status.fallback.unwrap().release.digest), (BootPhase::Good, third));
 }
 
 impl crate::machine::Init {
@@ -60,7 +62,7 @@ fn a_release_that_ends_by_itself_is_given_up_after_three_starts() {
     slots.clear_denied().unwrap();
     slots.switch(&fallback.release.digest, TrialLimits::default()).unwrap();
     slots.cancel_switch().unwrap();
-    assert_eq!(slots.status().unwrap().phase, Phase::Good);
+    assert_eq!(slots.status().unwrap().phase, BootPhase::Good);
     init.stop();
 }
 
@@ -169,7 +171,7 @@ fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
     let machine = Machine::with_installed(GOOD);
     let good = machine.install(Slot::Installed, GOOD);
     let slots = machine.slots(Slot::Installed);
-    let release = Release {
+    let release = InstalledRelease {
         version: "0.3.0".to_owned(),
         digest: muster_boot::Digest::of(b"three"),
         feature_level: FeatureLevel::FIRST,

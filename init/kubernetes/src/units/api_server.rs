@@ -8,7 +8,7 @@ use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
 use serde_json::json;
 
-use super::definition::{Definition, Dependency, FIRST_USER, HealthCheck, Renderer};
+use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
     ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKey, EtcdAuthority,
@@ -34,7 +34,7 @@ pub(super) static UNIT: Definition = Definition {
     ],
     ports: &[API_SERVER_PORT],
     privileges: Privileges::User(FIRST_USER),
-    check: HealthCheck::ApiServer,
+    check: UnitProbe::ApiServer,
     read_once: None,
     render,
 };

@@ -5,7 +5,7 @@ use muster_init::units::UnitName;
 use muster_types::kubernetes::CONTAINERD;
 use serde_json::json;
 
-use super::definition::{Definition, Dependency, HealthCheck, Renderer};
+use super::definition::{Definition, Dependency, Renderer, UnitProbe};
 use crate::host::{CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, RUN_DIR};
 use crate::images::SANDBOX_IMAGE;
 
@@ -15,7 +15,7 @@ pub(super) static UNIT: Definition = Definition {
     keys: &[],
     ports: &[],
     privileges: Privileges::ContainerHost,
-    check: HealthCheck::Runtime,
+    check: UnitProbe::Runtime,
     read_once: None,
     render,
 };

@@ -4,7 +4,7 @@ use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::kubernetes::{CONTROLLER_MANAGER, SCHEDULER};
 
-use super::definition::{Definition, Dependency, FIRST_USER, HealthCheck, Renderer};
+use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
 use crate::spec::KeyFile::{
     self, Authority, AuthorityKey, ControllerManagerClient, ControllerManagerServer,
     SchedulerClient, SchedulerServer, ServiceAccountKey,
@@ -22,7 +22,7 @@ pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
     ],
     ports: &[10257],
     privileges: Privileges::User(FIRST_USER + 1),
-    check: HealthCheck::Controller,
+    check: UnitProbe::Controller,
     read_once: None,
     render: render_controller_manager,
 };
@@ -33,7 +33,7 @@ pub(super) static SCHEDULER_UNIT: Definition = Definition {
     keys: &[Authority, SchedulerServer, SchedulerClient],
     ports: &[10259],
     privileges: Privileges::User(FIRST_USER + 2),
-    check: HealthCheck::Controller,
+    check: UnitProbe::Controller,
     read_once: None,
     render: |unit| render_common(unit, SchedulerServer, SchedulerClient),
 };

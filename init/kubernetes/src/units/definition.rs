@@ -37,7 +37,7 @@ pub struct Definition {
     /// Its TCP ports. The first one serves its health.
     pub(crate) ports: &'static [u16],
     pub(super) privileges: Privileges,
-    pub(super) check: HealthCheck,
+    pub(super) check: UnitProbe,
     /// A certificate that it reads at its start only. It is restarted for a new one.
     pub(super) read_once: Option<KeyFile>,
     pub(super) render: fn(&mut Renderer<'_>),
@@ -55,7 +55,7 @@ pub enum Dependency {
 
 /// The way in which a unit shows that it works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HealthCheck {
+pub(super) enum UnitProbe {
     /// It listens, and has the sandbox image.
     Runtime,
     /// `/healthz` over HTTP.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::definition::HealthCheck;
+use super::definition::UnitProbe;
 use super::launch::Launcher;
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Cache;
@@ -40,9 +40,9 @@ pub(super) struct Prober {
 impl Prober {
     pub(super) fn new(launcher: &Arc<Launcher>, nodes: &Cache<KubernetesNode>, pid: u32) -> Self {
         let tls = match launcher.unit.check {
-            HealthCheck::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
-            HealthCheck::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
-            HealthCheck::Runtime | HealthCheck::Http | HealthCheck::Node => None,
+            UnitProbe::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
+            UnitProbe::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
+            UnitProbe::Runtime | UnitProbe::Http | UnitProbe::Node => None,
         };
         let port = launcher.unit.ports.first().copied().unwrap_or_default();
         let client = Client::new(&launcher.specs, (Ipv4Addr::LOCALHOST, port).into(), tls);
@@ -59,10 +59,10 @@ impl Prober {
 
     pub(super) async fn probe(&mut self) -> UnitHealth {
         let checked = match self.launcher.unit.check {
-            HealthCheck::Runtime => self.check_runtime().await,
-            HealthCheck::Http | HealthCheck::Controller => self.ask("/healthz").await,
-            HealthCheck::Node => self.check_node().await,
-            HealthCheck::ApiServer => self.check_api_server().await,
+            UnitProbe::Runtime => self.check_runtime().await,
+            UnitProbe::Http | UnitProbe::Controller => self.ask("/healthz").await,
+            UnitProbe::Node => self.check_node().await,
+            UnitProbe::ApiServer => self.check_api_server().await,
         };
         checked.err().unwrap_or(Healthy)
     }

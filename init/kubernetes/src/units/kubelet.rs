@@ -6,7 +6,7 @@ use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use serde_json::json;
 
-use super::definition::{CIPHER_SUITES, Definition, Dependency, HealthCheck, Renderer};
+use super::definition::{CIPHER_SUITES, Definition, Dependency, Renderer, UnitProbe};
 use crate::host::CONTAINERD_SOCKET;
 use crate::spec::DNS_ADDRESS;
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
@@ -17,7 +17,7 @@ pub(super) static UNIT: Definition = Definition {
     keys: &[Authority, KubeletServer, KubeletClient],
     ports: &[10248, 10250],
     privileges: Privileges::ContainerHost,
-    check: HealthCheck::Node,
+    check: UnitProbe::Node,
     // Since 1.32 it reads the file again, but not for clients that connect by address, as the API server does.
     read_once: Some(KubeletServer),
     render,

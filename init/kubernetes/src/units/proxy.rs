@@ -4,7 +4,7 @@ use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::kubernetes::PROXY;
 
-use super::definition::{Definition, Dependency, HealthCheck, Renderer};
+use super::definition::{Definition, Dependency, Renderer, UnitProbe};
 use crate::spec::KeyFile::{Authority, ProxyClient};
 
 pub(super) static UNIT: Definition = Definition {
@@ -13,7 +13,7 @@ pub(super) static UNIT: Definition = Definition {
     keys: &[Authority, ProxyClient],
     ports: &[10256, 10249],
     privileges: Privileges::Inherited,
-    check: HealthCheck::Http,
+    check: UnitProbe::Http,
     read_once: None,
     render,
 };

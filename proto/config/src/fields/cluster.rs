@@ -4,7 +4,7 @@
 use super::super::field::Patchable::Never;
 use super::super::field::{Disturbs, Entry, Field, MappingList, Patchable};
 use super::super::kind;
-use super::super::limits::{MAX_FOUNDERS, MAX_OPERATORS};
+use super::super::limits::{MAX_FOUNDERS, MAX_FOUNDING_OPERATORS};
 use super::table;
 use muster_types::{NodeName, OperatorKey, OperatorRole};
 
@@ -35,7 +35,7 @@ table! {
         .note("Required if 2 x `expect` or more control-plane machines start before the cluster exists: they wait otherwise.")
         .example("[cp-1, cp-2, cp-3]");
 
-    OPERATORS: MappingList = Field::items("cluster.operators", MAX_OPERATORS)
+    OPERATORS: MappingList = Field::items("cluster.operators", MAX_FOUNDING_OPERATORS)
         .not_empty("is empty: no operator could use the cluster; create a key with `musterctl init`")
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)

@@ -7,7 +7,7 @@ use super::super::field::Patchable::{Always, ByName, Never};
 use super::super::field::Unit::{Etcd, Musterd};
 use super::super::field::{Disturbs, Entry, Field};
 use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};
-use super::super::value::Peer;
+use super::super::value::HostPort;
 use super::super::{DEFAULT_STATE_DIR, SecretText, kind};
 use super::table;
 use muster_types::{NodeName, Role, Subnet};
@@ -74,7 +74,7 @@ table! {
         .disturbs(Disturbs::Restart(Musterd))
         .doc("DNS servers to query.");
 
-    STATIC_PEERS: Vec<Peer> =
+    STATIC_PEERS: Vec<HostPort> =
         Field::list("machine.discovery.static", &kind::PEER, MAX_STATIC_PEERS, "")
         .patchable(Always)
         .disturbs(Disturbs::Restart(Musterd))
