@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod fuzz;
 
+use muster_types::limits::MAX_NESTING;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,9 +17,6 @@ pub struct DecodeError {
     #[source]
     source: rmp_serde::decode::Error,
 }
-
-/// Levels of nesting that are read. The deepest value of this version has about ten.
-const MAX_DEPTH: usize = 64;
 
 /// Returns true for the default value: a field that was added later is not encoded then.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -41,7 +39,7 @@ pub fn decode_prefix<T: DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<(T, &[u8]), rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::new(bytes);
-    reader.set_max_depth(MAX_DEPTH);
+    reader.set_max_depth(MAX_NESTING);
     let value = T::deserialize(&mut reader)?;
     Ok((value, *reader.get_ref()))
 }
@@ -63,8 +61,8 @@ mod tests {
             bytes.push(0xc0);
             bytes
         };
-        decode::<Empty>(&nested(MAX_DEPTH - 2), "value").unwrap();
-        for levels in [MAX_DEPTH, 1000, 100_000] {
+        decode::<Empty>(&nested(MAX_NESTING - 2), "value").unwrap();
+        for levels in [MAX_NESTING, 1000, 100_000] {
             decode::<Empty>(&nested(levels), "value").unwrap_err();
             decode::<Outcome>(&nested(levels), "value").unwrap_err();
         }

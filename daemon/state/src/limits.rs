@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 pub use muster_types::limits::{
-    MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_DESCRIPTION, MAX_FOUNDERS, MAX_FOUNDING_OPERATORS,
-    MAX_NAME, MAX_VERSION,
+    MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_BLOCKED, MAX_DESCRIPTION, MAX_FOUNDERS,
+    MAX_FOUNDING_OPERATORS, MAX_NAME, MAX_VERSION,
 };
 
 /// Members at one time.
@@ -49,8 +49,6 @@ pub const MIN_TRIAL: Duration = Duration::from_secs(10);
 pub const MAX_TRIAL: Duration = Duration::from_hours(24);
 /// Releases of the catalogue. Each node keeps all of them.
 pub const MAX_RELEASES: usize = 4;
-/// Versions that one release blocks, as in its manifest.
-pub const MAX_BLOCKED: usize = 64;
 /// Removed nodes listed in the view of the cluster, the latest first.
 pub const MAX_VIEW_REMOVED: usize = 1024;
 /// Rollouts that are kept after their end, and the nodes in all of them.

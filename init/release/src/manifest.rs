@@ -7,6 +7,7 @@ use std::str::FromStr;
 use muster_types::FeatureLevel;
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::limits::MAX_VERSION;
+use muster_types::limits::{MAX_BLOCKED, MAX_COMPONENT_NAME, MAX_COMPONENTS};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
@@ -19,17 +20,8 @@ const FORMAT: u32 = 1;
 /// Bytes of a manifest. The largest one, with [`MAX_SIZE`] of programs, has about 90 KiB.
 pub(crate) const MAX_MANIFEST: usize = 128 << 10;
 
-/// Components of a release.
-const MAX_COMPONENTS: usize = 16;
-
 /// Bytes of all components. A release is some 100 MiB, and each node keeps several.
 const MAX_SIZE: u64 = 1 << 30;
-
-/// Versions that a release blocks.
-const MAX_BLOCKED: usize = 64;
-
-/// Bytes of a component's name.
-const MAX_COMPONENT_NAME: usize = 32;
 
 /// The component that every release has.
 const MUSTERD: &str = "musterd";

@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
 /// Keys that a cluster trusts, and signatures of a release.
-pub const MAX_KEYS: usize = 8;
+pub const MAX_KEYS: usize = muster_types::limits::MAX_RELEASE_KEYS;
 
 /// Bytes of a signature with its comments. minisign limits them to 1 KiB and 8 KiB; its own have some 100.
 pub(crate) const MAX_SIGNATURE: usize = 1 << 10;

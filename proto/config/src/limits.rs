@@ -2,7 +2,7 @@
 //! hold beyond it too are `muster_types::limits`.
 
 pub use muster_types::limits::MAX_FOUNDING_OPERATORS;
-pub(super) use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS};
+pub(super) use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS, MAX_RELEASE_KEYS};
 
 /// The largest document that is read, in bytes.
 pub const MAX_BYTES: usize = 256 << 10;
@@ -27,9 +27,6 @@ pub(super) const MAX_SYSCTLS: usize = 256;
 
 /// Most files. Each is read back at intervals.
 pub(super) const MAX_FILES: usize = 256;
-
-/// Most keys that sign releases. A release has no more signatures.
-pub(super) const MAX_RELEASE_KEYS: usize = 8;
 
 /// Most patches, and most patterns of one patch. Every pattern with a wildcard is matched with every
 /// named node.

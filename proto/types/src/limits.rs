@@ -69,3 +69,18 @@ pub const MAX_VIEW: usize = 16 << 20;
 
 /// Bytes of a message from a peer without a certificate.
 pub const MAX_HELLO_MESSAGE: usize = 64 << 10;
+
+/// Levels of nesting in MessagePack. The decoder's default of 1,024 overflows a thread's stack.
+pub const MAX_NESTING: usize = 64;
+
+/// Keys that a cluster trusts for releases, and signatures of one release.
+pub const MAX_RELEASE_KEYS: usize = 8;
+
+/// Components of a release.
+pub const MAX_COMPONENTS: usize = 16;
+
+/// Bytes of a component's name.
+pub const MAX_COMPONENT_NAME: usize = 32;
+
+/// Versions from which a release refuses an upgrade.
+pub const MAX_BLOCKED: usize = 64;

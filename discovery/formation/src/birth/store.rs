@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use muster_types::NodeId;
 use muster_types::format::NewerFormat;
+use muster_types::limits::MAX_NESTING;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +31,6 @@ const FORMAT: u8 = 1;
 
 /// Far above the largest record: two proposals of `MAX_PROPOSAL` bytes and their signatures.
 const MAX_BYTES: u64 = 256 << 10;
-
-/// Levels of nested values in a record, unknown ones included; the deepest of this version has a
-/// dozen. The reader recurses, and its own limit of 1,024 levels overflows a thread's stack.
-const MAX_DEPTH: usize = 64;
 
 /// Bytes of the SHA-256 at the end of the file, over everything before it, in every format.
 const CHECKSUM: usize = 32;
@@ -190,7 +187,7 @@ impl PromiseStore {
             return Err(corrupt(&format!("no format has the number {format}")));
         }
         let mut reader = rmp_serde::Deserializer::new(payload);
-        reader.set_max_depth(MAX_DEPTH);
+        reader.set_max_depth(MAX_NESTING);
         let contents =
             Contents::deserialize(&mut reader).map_err(|error| corrupt(&error.to_string()))?;
         if reader.get_ref().is_empty() { Ok(contents) } else { Err(corrupt("trailing data")) }

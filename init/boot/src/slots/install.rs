@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_files::{PendingFile, WriteError};
 use muster_types::limits::MAX_VERSION;
+use muster_types::limits::{MAX_COMPONENT_NAME, MAX_COMPONENTS};
 use rustix::fs::{Access, Advice, access, fadvise};
 
 use super::Slots;
@@ -20,12 +21,6 @@ const PROGRAM_MODE: u32 = 0o700;
 
 /// Bytes that are copied at a time.
 const PIECE: usize = 256 << 10;
-
-/// Most programs of a release. It bounds the boot record, with [`MAX_NAME`].
-const MAX_PROGRAMS: usize = 16;
-
-/// Longest name of a program, in bytes.
-const MAX_NAME: usize = 32;
 
 /// A program of a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,13 +102,13 @@ impl Slots {
 
 fn check(release: &InstalledRelease, programs: &[Program]) -> Result<(), InstallError> {
     let is_name = |name: &str| {
-        name.len() <= MAX_NAME
+        name.len() <= MAX_COMPONENT_NAME
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
     let problem = if release.version.is_empty() || release.version.len() > MAX_VERSION {
         "its version has no text, or too much"
-    } else if programs.len() > MAX_PROGRAMS {
+    } else if programs.len() > MAX_COMPONENTS {
         "it has too many programs"
     } else if !programs.iter().all(|program| is_name(&program.name)) {
         "a program has no valid name"
