@@ -264,4 +264,12 @@ mod tests {
         assert!(subjects[2].starts_with("log entries 2 to "), "{}", subjects[2]);
         assert_eq!(subjects.last().unwrap(), "501");
     }
+
+    /// The audit log had a sanitiser of its own, which kept this character.
+    #[test]
+    fn an_entry_cannot_reverse_the_direction_of_writing() {
+        let mut replica = Replica::founded(1);
+        act(&mut replica, "a\u{202e}b");
+        assert_eq!(replica.state.audit().last().unwrap().subject, "a b");
+    }
 }

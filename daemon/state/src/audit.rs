@@ -8,6 +8,7 @@ mod action;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use muster_types::text::sanitize_within;
 use muster_types::{ConfigVersion, LogIndex, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -121,13 +122,7 @@ fn evict(entries: &mut Entries) -> LogIndex {
 
 /// Makes the text one line of bounded length: untrusted text must not look like two entries.
 fn clip(text: &mut String, max: usize) {
-    if text.chars().any(char::is_control) {
-        *text = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    }
-    if text.len() > max {
-        let end = (0..=max).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);
-        text.truncate(end);
-    }
+    *text = sanitize_within(text, max);
 }
 
 const fn etcd_action(change: &EtcdChange) -> AuditAction {

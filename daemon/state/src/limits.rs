@@ -60,5 +60,5 @@ pub const MAX_ROLLOUT_TIME: Duration = Duration::from_hours(24);
 pub const MAX_ROLLOUT_CONDITIONS: usize = 8;
 /// Bytes of each.
 pub const MAX_ROLLOUT_CONDITION: usize = 512;
-/// Characters of the reason for a pause or a failure.
+/// Bytes of the reason for a pause or a failure.
 pub const MAX_ROLLOUT_REASON: usize = 512;

@@ -38,7 +38,7 @@ impl LastLines {
 
     fn close(&mut self) {
         let text = String::from_utf8_lossy(&self.open);
-        let text = text.replace(|c: char| c.is_control() && c != '\t', "");
+        let text = text.replace(|c: char| !muster_types::text::is_safe(c) && c != '\t', "");
         self.open.clear();
         // A frame of a stack of Go is a function and its place. Hundreds may follow the cause of a crash.
         if text.starts_with('\t') && [".go:", ".s:"].iter().any(|end| text.contains(end)) {

@@ -7,9 +7,14 @@ const MAX_LINE: usize = 512;
 /// One line of at most 512 bytes: control characters and those that change the direction
 /// of writing become spaces.
 pub fn sanitize(text: &str) -> String {
+    sanitize_within(text, MAX_LINE)
+}
+
+/// Like [`sanitize`], with at most `max` bytes.
+pub fn sanitize_within(text: &str, max: usize) -> String {
     let mut line = String::new();
     for c in text.chars().map(|c| if is_safe(c) { c } else { ' ' }) {
-        if line.len() + c.len_utf8() > MAX_LINE {
+        if line.len() + c.len_utf8() > max {
             break;
         }
         line.push(c);

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use muster_messages::OperatorMethod;
+use muster_types::text::sanitize_within;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 
 use super::{
@@ -357,6 +358,5 @@ impl Rollout {
 
 /// Makes a text of another node one line of bounded length.
 fn bounded(text: &str) -> String {
-    let line = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-    line.take(limits::MAX_ROLLOUT_REASON).collect()
+    sanitize_within(text, limits::MAX_ROLLOUT_REASON)
 }

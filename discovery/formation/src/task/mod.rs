@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use muster_messages::hello::{self, GreetReply, GreetRequest, Hint};
 use muster_pki::identity;
 use muster_types::limits::MAX_HINTS;
+use muster_types::limits::MAX_WAITING_FOR;
+use muster_types::text::sanitize_within;
 use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -311,7 +313,7 @@ impl<N: Network> FormationTask<N> {
         let waiting_for = if self.is_formed() {
             String::new()
         } else {
-            self.waiting_for.chars().take(1000).collect()
+            sanitize_within(&self.waiting_for, MAX_WAITING_FOR)
         };
         let wire = own.to_wire(waiting_for);
         self.candidate.send_if_modified(|old| {
