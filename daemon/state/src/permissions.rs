@@ -40,6 +40,12 @@ pub enum AuthorizationError {
         .call.as_str()
     )]
     NodeForbidden { name: String, nodes: String, call: OperatorMethod },
+    #[error("operator {name} has the role {role}; only an admin may read {what}")]
+    SecretForbidden { name: String, role: OperatorRole, what: String },
+    #[error(
+        "operator {name} is limited to some nodes; only an admin for all nodes may read {what}"
+    )]
+    ClusterSecretForbidden { name: String, what: String },
 }
 
 impl From<AuthorizationError> for Refusal {
@@ -87,6 +93,26 @@ impl ClusterState {
                 Err(AuthorizationError::ClusterForbidden { name: name(), nodes: nodes(), call })
             }
         }
+    }
+
+    /// Checks that an operator whose call is authorized may read secrets with it: those of the call's node
+    /// ([`Scope::Node`]), or of the cluster. `what` names them in the error.
+    pub fn authorize_secret(
+        &self,
+        key: &OperatorKey,
+        scope: Scope,
+        what: &str,
+    ) -> Result<(), AuthorizationError> {
+        let operator =
+            self.operator(key).ok_or(AuthorizationError::UnknownOperator { key: *key })?;
+        let (name, role, what) = (operator.name.clone(), operator.role, what.to_owned());
+        if role != OperatorRole::Admin {
+            return Err(AuthorizationError::SecretForbidden { name, role, what });
+        }
+        if scope != Scope::Node && operator.is_limited() {
+            return Err(AuthorizationError::ClusterSecretForbidden { name, what });
+        }
+        Ok(())
     }
 
     /// Checks the author of a command. Members and the cluster's controllers need no role.

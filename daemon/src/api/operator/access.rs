@@ -133,6 +133,8 @@ fn denied(error: &AuthorizationError) -> Status {
         }
         AuthorizationError::RoleForbids { .. }
         | AuthorizationError::ClusterForbidden { .. }
+        | AuthorizationError::SecretForbidden { .. }
+        | AuthorizationError::ClusterSecretForbidden { .. }
         | AuthorizationError::NodeForbidden { .. } => Status::permission_denied(error.to_string()),
     }
 }

@@ -8,7 +8,7 @@ use muster_messages::operator as wire;
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{AuditAction, ClusterState, Command, Outcome, Revision};
 use muster_types::time::whole_millis;
-use muster_types::{ConfigVersion, DurationMillis, NodeName, OperatorRole, Role, UnixMillis};
+use muster_types::{ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
 
 use super::OperatorContext;
@@ -60,16 +60,10 @@ impl OperatorContext {
 
     /// Rejects operators that may not read the configuration's secrets, and records the others.
     async fn allow_secrets(&self, caller: &CallContext, subject: &str) -> Result<(), Status> {
-        let state = self.group.state();
-        let operator = state.operator(&caller.key);
-        let operator = operator.ok_or_else(|| Status::unauthenticated("no longer an operator"))?;
-        if operator.role != OperatorRole::Admin || operator.is_limited() {
-            return Err(Status::permission_denied(format!(
-                "operator {} has the role {}; only an admin for all nodes may read the secrets of the \
-                 configuration",
-                operator.name, operator.role
-            )));
-        }
+        self.group
+            .state()
+            .authorize_secret(&caller.key, wire::Scope::Cluster, "the secrets of the configuration")
+            .map_err(|error| Status::permission_denied(error.to_string()))?;
         self.record_audit(caller, AuditAction::ReadConfig, subject).await
     }
 

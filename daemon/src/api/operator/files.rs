@@ -5,7 +5,6 @@ use muster_machine::files::parse_path;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_services::BoxStream;
 use muster_state::AuditAction;
-use muster_types::OperatorRole;
 use tonic::Status;
 
 use super::OperatorContext;
@@ -78,17 +77,16 @@ impl OperatorContext {
     /// Rejects a path that the caller's role may not read. Returns true if every role may.
     fn check_path(&self, caller: &CallContext, path: &str) -> Result<bool, Status> {
         let path = parse_path(path).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let is_public = is_public(path);
-        let state = self.group.state();
-        let role = state.operator(&caller.key).map(|operator| operator.role);
-        if is_public || role == Some(OperatorRole::Admin) {
-            return Ok(is_public);
+        if is_public(path) {
+            return Ok(true);
         }
-        Err(Status::permission_denied(format!(
-            "only an admin may read {}, because it may have secrets; others may read: {}",
+        let what = format!(
+            "{}, because it may have secrets; others may read: {}",
             muster_types::text::sanitize(path),
             PUBLIC.join(" ")
-        )))
+        );
+        let allowed = self.group.state().authorize_secret(&caller.key, wire::Scope::Node, &what);
+        allowed.map(|()| false).map_err(|error| Status::permission_denied(error.to_string()))
     }
 }
 
