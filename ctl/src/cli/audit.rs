@@ -229,6 +229,7 @@ mod tests {
             outcome: "ok".to_owned(),
             operator_key: "ecdsa-p256:AgcH".to_owned(),
             address: "10.0.0.9".to_owned(),
+            ..AuditEntry::default()
         }
     }
 

@@ -1,6 +1,7 @@
 //! `ls` and `read`: files of nodes.
 
 use clap::Args;
+use muster_messages::operator::file::Kind;
 use muster_messages::operator::{File, ListFilesReply, ListFilesRequest};
 use muster_messages::operator::{ReadFileReply, ReadFileRequest};
 use serde::Serialize;
@@ -116,6 +117,7 @@ impl FilesView {
 impl FileView {
     fn of(node: String, file: File) -> Self {
         let File { name, kind, size, mode, user, group, modified_ms, target } = file;
+        let kind = Kind::word_of(kind);
         let (mode, modified) = (format!("{mode:04o}"), rfc3339(modified_ms));
         Self { node, name, kind, size, mode, user, group, modified, target: non_empty(target) }
     }

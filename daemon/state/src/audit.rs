@@ -33,7 +33,7 @@ pub struct AuditEntry {
     pub actor: String,
     pub action: String,
     pub subject: String,
-    /// "ok", or the message of the refusal.
+    /// "ok", "begun" (recorded before the action), or the message of the refusal.
     pub outcome: String,
     /// The operator's key and address; `None` for other actors.
     #[serde(default, skip_serializing_if = "Option::is_none")]

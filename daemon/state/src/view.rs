@@ -8,6 +8,7 @@ use muster_messages::hello::refusal::Reason as WireReason;
 use muster_messages::hello::{NodeRole, Peer, Refusal as WireRefusal};
 use muster_messages::node::{ClusterView, ConfigFallback, ConfigFile, FetchConfigReply};
 use muster_messages::operator as wire;
+use muster_messages::operator::audit_entry::{ActorKind, OutcomeKind};
 use muster_messages::operator::member::{RaftRole, State};
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect;
@@ -281,7 +282,19 @@ pub fn audit_after(
 pub fn audit_entry(entry: &AuditEntry) -> wire::AuditEntry {
     let AuditEntry { index, time, actor, action, subject, outcome, origin } = entry.clone();
     let (key, address) = origin.map(|o| (o.key.to_string(), o.address.to_string())).unzip();
+    let actor_kind = match actor.as_str() {
+        "cluster" if origin.is_none() => ActorKind::Cluster,
+        name if name.starts_with("node ") => ActorKind::Node,
+        _ => ActorKind::Operator,
+    };
+    let outcome_kind = match outcome.as_str() {
+        "ok" => OutcomeKind::Ok,
+        "begun" => OutcomeKind::Begun,
+        _ => OutcomeKind::Refused,
+    };
     wire::AuditEntry {
+        actor_kind: actor_kind.into(),
+        outcome_kind: outcome_kind.into(),
         index: index.0,
         time_ms: time.as_millis(),
         actor,

@@ -8,6 +8,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use muster_messages::operator::file::Kind;
 use muster_messages::operator::{File as Described, ListFilesReply};
 use rustix::fs::{FileType as NodeType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 use rustix::io::Errno;
@@ -79,7 +80,7 @@ fn describe(name: String, path: &Path, metadata: &fs::Metadata) -> Described {
     let target = metadata.is_symlink().then(|| fs::read_link(path).ok()).flatten();
     Described {
         name,
-        kind: kind(metadata.file_type()).to_owned(),
+        kind: kind(metadata.file_type()).into(),
         size: metadata.len(),
         mode: metadata.mode() & 0o7777,
         user: metadata.uid(),
@@ -89,14 +90,14 @@ fn describe(name: String, path: &Path, metadata: &fs::Metadata) -> Described {
     }
 }
 
-fn kind(file_type: FileType) -> &'static str {
+fn kind(file_type: FileType) -> Kind {
     match file_type {
-        kind if kind.is_file() => "file",
-        kind if kind.is_dir() => "directory",
-        kind if kind.is_symlink() => "link",
-        kind if kind.is_fifo() => "pipe",
-        kind if kind.is_socket() => "socket",
-        _ => "device",
+        kind if kind.is_file() => Kind::File,
+        kind if kind.is_dir() => Kind::Directory,
+        kind if kind.is_symlink() => Kind::Link,
+        kind if kind.is_fifo() => Kind::Pipe,
+        kind if kind.is_socket() => Kind::Socket,
+        _ => Kind::Device,
     }
 }
 
@@ -259,9 +260,9 @@ mod tests {
         let listed = list(directory.path().to_str().unwrap()).unwrap().files;
         let found: Vec<_> = listed
             .iter()
-            .map(|file| (file.name.as_str(), file.kind.as_str(), file.target.as_str()))
+            .map(|file| (file.name.as_str(), file.kind(), file.target.as_str()))
             .collect();
-        assert_eq!(found, [("a", "link", "b"), ("b", "file", "")]);
+        assert_eq!(found, [("a", Kind::Link, "b"), ("b", Kind::File, "")]);
         assert_eq!(listed[1].size, 5);
         let one = list(directory.path().join("b").to_str().unwrap()).unwrap().files;
         assert_eq!((one.len(), one[0].name.as_str(), one[0].size), (1, "b", 5));

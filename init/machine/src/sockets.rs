@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use muster_messages::operator::Socket;
+use muster_messages::operator::socket::Protocol;
 use procfs::ProcResult;
 use procfs::net::{TcpNetEntry, UdpNetEntry, tcp, tcp6, udp, udp6};
 use procfs::process::{FDTarget, all_processes};
@@ -18,19 +19,19 @@ pub(crate) fn list() -> ProcResult<Vec<Socket>> {
         let addresses = (entry.local_address, entry.remote_address);
         let queues = (entry.rx_queue, entry.tx_queue);
         let state = format!("{:?}", entry.state);
-        socket("tcp", addresses, queues, &state, owners.get(&entry.inode))
+        socket(Protocol::Tcp, addresses, queues, &state, owners.get(&entry.inode))
     };
     let of_udp = |entry: UdpNetEntry| {
         let addresses = (entry.local_address, entry.remote_address);
         let queues = (entry.rx_queue, entry.tx_queue);
         let state = format!("{:?}", entry.state);
-        socket("udp", addresses, queues, &state, owners.get(&entry.inode))
+        socket(Protocol::Udp, addresses, queues, &state, owners.get(&entry.inode))
     };
     Ok(tcp.map(of_tcp).chain(udp.map(of_udp)).collect())
 }
 
 fn socket(
-    protocol: &str,
+    protocol: Protocol,
     (local, remote): (SocketAddr, SocketAddr),
     (receive_queue, send_queue): (u32, u32),
     state: &str,
@@ -38,7 +39,7 @@ fn socket(
 ) -> Socket {
     let (pid, process) = owner.cloned().unwrap_or_default();
     Socket {
-        protocol: protocol.to_owned(),
+        protocol: protocol.into(),
         local: local.to_string(),
         remote: if remote.port() == 0 { String::new() } else { remote.to_string() },
         state: words(state),

@@ -1,6 +1,7 @@
 use std::net::{TcpListener, UdpSocket};
 
 use super::*;
+use muster_messages::operator::socket::Protocol;
 
 fn ask(subject: Subject) -> DescribeMachineReply {
     let reply = describe(&DescribeMachineRequest { subject: subject.into() }).unwrap();
@@ -65,13 +66,15 @@ fn an_open_socket_is_listed_with_its_process() {
     let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.1:0"));
     let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
     let sockets = ask(Subject::Sockets).sockets;
-    for (protocol, address) in [("tcp", tcp.local_addr()), ("udp", udp.local_addr())] {
+    for (protocol, address) in
+        [(Protocol::Tcp, tcp.local_addr()), (Protocol::Udp, udp.local_addr())]
+    {
         let address = address.unwrap().to_string();
         let found =
-            sockets.iter().find(|socket| socket.protocol == protocol && socket.local == address);
+            sockets.iter().find(|socket| socket.protocol() == protocol && socket.local == address);
         let found = found.unwrap();
         assert_eq!((found.pid, found.remote.as_str()), (std::process::id(), ""), "{found:?}");
-        assert!(protocol == "udp" || found.state == "listen", "{found:?}");
+        assert!(protocol == Protocol::Udp || found.state == "listen", "{found:?}");
     }
 }
 

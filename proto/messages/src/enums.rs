@@ -4,7 +4,7 @@
 use muster_types::{OperatorRole, Role};
 
 use super::hello::NodeRole;
-use super::operator::{AuthorityKind, access, member, rollout, token, unit};
+use super::operator::{AuthorityKind, access, file, member, rollout, socket, token, unit};
 
 /// Adds the words of each enum.
 macro_rules! words {
@@ -30,11 +30,13 @@ words!(
     AuthorityKind,
     NodeRole,
     access::Role,
+    file::Kind,
     member::EtcdMemberPhase,
     member::RaftRole,
     member::State,
     rollout::Phase,
     rollout::Progress,
+    socket::Protocol,
     token::State,
     unit::Phase
 );

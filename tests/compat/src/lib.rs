@@ -60,6 +60,19 @@ pub fn write_once(name: &str, encoded: &[u8]) {
     }
 }
 
+/// Appends a line to a file of samples.
+///
+/// # Panics
+/// Unless [`BLESS`] is set, or if it cannot be written.
+pub fn append(name: &str, line: &str) {
+    assert!(
+        std::env::var_os(BLESS).is_some(),
+        "{name} lacks a line; add it with {BLESS}=1:\n{line}"
+    );
+    let text = [&sample(name), line.as_bytes(), b"\n"].concat();
+    fs::write(path(name), text).expect("write the sample");
+}
+
 /// Returns the sample after comparing it with the encoding that this build writes.
 ///
 /// # Panics

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use muster_messages::operator::describe_machine_request::Subject;
+use muster_messages::operator::socket::Protocol;
 use muster_messages::operator::{Interface, Route, Socket};
 use serde::Serialize;
 
@@ -173,7 +174,7 @@ struct SocketRow {
 impl From<Socket> for SocketRow {
     fn from(socket: Socket) -> Self {
         Self {
-            protocol: socket.protocol,
+            protocol: Protocol::word_of(socket.protocol),
             local: socket.local,
             remote: non_empty(socket.remote),
             state: socket.state,
