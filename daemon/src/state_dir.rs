@@ -353,4 +353,20 @@ mod tests {
             assert_eq!(fs::read_dir(&path).unwrap().count(), before);
         }
     }
+
+    #[test]
+    fn the_format_file_is_read_as_it_was_written() {
+        let (_root, path) = fresh();
+        StateDir::open(&path)
+            .unwrap()
+            .record_feature_level(FeatureLevel(2), Some("0.1.0"))
+            .unwrap();
+        let sample =
+            muster_compat::check("node/format.txt", &fs::read(path.join("format")).unwrap());
+        let newer = String::from_utf8(sample).unwrap() + "a new line\n";
+        assert_eq!(
+            (check_format(&newer), state_format::feature_level(&newer)),
+            (Ok(()), FeatureLevel(2))
+        );
+    }
 }

@@ -272,4 +272,13 @@ mod tests {
         act(&mut replica, "a\u{202e}b");
         assert_eq!(replica.state.audit().last().unwrap().subject, "a b");
     }
+
+    #[test]
+    fn a_line_is_read_as_it_was_written() {
+        let entry = missing(LogIndex(3), LogIndex(7), UnixMillis::from_millis(1_700_000_000_000));
+        let line = serde_json::to_vec(&Line::of(&entry)).unwrap();
+        let sample = muster_compat::check("node/audit-line.json", &line);
+        let newer = muster_compat::with_new_fields_json(&sample, &[]);
+        assert_eq!(serde_json::from_slice::<Written>(&newer).unwrap().index, entry.index);
+    }
 }

@@ -83,6 +83,7 @@ mod tests {
         let answer = ResetAnswer { message: "read on".to_owned(), outcome: ResetOutcome::Pending };
         let lines = [serde_json::to_string(&request), serde_json::to_string(&answer)];
         let text = lines.map(|line| line.unwrap() + "\n");
+        muster_compat::check("node/operator-reset.jsonl", text.concat().as_bytes());
         assert_eq!(parse(&text[0]), Some((request.clone(), None)));
         assert_eq!(parse(&text.concat()), Some((request, Some(answer))));
         target("reset_file").seed(text.concat().into_bytes()).memory(1 << 20, 64).run(|bytes| {

@@ -387,7 +387,20 @@ fn a_state_is_read_as_it_was_written() {
     guarded("cluster-state-with-config", &state_with_config());
     guarded("cluster-state-with-rollout", &state_with_rollout());
     guarded("cluster-state-with-release", &state_with_release());
+    guarded("cluster-state-with-kubernetes", &state_with_kubernetes());
     guarded("cluster-state-empty", &ClusterState::default());
+}
+
+/// A state with Kubernetes, a checkpoint and a pending reset of the operators.
+fn state_with_kubernetes() -> ClusterState {
+    let mut replica = Replica::founded(1);
+    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    replica.done(crate::fixtures::enable_kubernetes("10.244.0.0/16", 1));
+    replica.run(Command::Checkpoint);
+    let consent =
+        Consent { public_key: operator_key(9), name: "alice".to_owned(), given_at: START };
+    replica.state.consents.0.insert(id(1), consent);
+    replica.state
 }
 
 /// A state at feature level 2, with a configuration on trial.

@@ -23,7 +23,7 @@ const LABEL: &[u8] = b"muster operator reset 1\0";
 /// The last consent of each node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Consents(BTreeMap<NodeId, Consent>);
+pub(super) struct Consents(pub(super) BTreeMap<NodeId, Consent>);
 
 impl Consent {
     /// The bytes that the node signs.

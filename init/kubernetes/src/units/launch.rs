@@ -84,7 +84,7 @@ impl Launcher {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let version = runtime.block_on(self.unit.version(&self.host))?;
         if let Some(last) =
-            self.version_file().and_then(|path| fs::read_to_string(path).ok()?.parse().ok())
+            self.version_file().and_then(|path| parse_version_file(&fs::read_to_string(path).ok()?))
         {
             check_upgrade(last, version).map_err(io::Error::other)?;
         }
@@ -139,5 +139,24 @@ impl Launcher {
             Privileges::User(id) => id,
             Privileges::Inherited | Privileges::ContainerHost => 0,
         }
+    }
+}
+
+/// Reads the first line. Later ones are for newer versions.
+fn parse_version_file(text: &str) -> Option<Version> {
+    text.lines().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_file_is_read_as_it_was_written() {
+        let version: Version = "1.34.3".parse().unwrap();
+        let sample =
+            muster_compat::check("node/kubernetes-version.txt", format!("{version}\n").as_bytes());
+        let newer = String::from_utf8(sample).unwrap() + "a new line\n";
+        assert_eq!(parse_version_file(&newer), Some(version));
     }
 }
