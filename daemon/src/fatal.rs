@@ -25,6 +25,8 @@ pub enum Fatal {
     /// Like `StateDir`, for a fault of the disk: it is full, read-only or not mounted.
     #[error("state directory {}: {problem}", path.display())]
     StateDisk { path: PathBuf, problem: String },
+    #[error("this node was removed from the cluster; to join as a new node, move {} away and start musterd", .0.display())]
+    Removed(PathBuf),
     /// Something that this machine may get later.
     #[error("{0}")]
     Missing(String),
@@ -62,6 +64,7 @@ impl Fatal {
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
+            | Self::Removed(_)
             | Self::StateDir { .. }
             | Self::StateDisk { .. }
             | Self::Missing(_) => true,
@@ -96,6 +99,7 @@ impl Fatal {
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
+            | Self::Removed(_)
             | Self::StateDir { .. } => 78,
         })
     }

@@ -36,7 +36,11 @@ impl Machines {
     /// Returns a command that boots the host's machine with this program.
     pub fn command(&self, host: &Host, program: PathBuf) -> Command {
         let mut command = host.command(&self.script);
-        command.arg(host.dir()).arg(&self.programs).arg(program);
+        command.arg(host.dir()).arg(&self.programs);
+        // A real machine stays up when a removed node ends.
+        command
+            .args(["dash", "-c", "\"$@\"; [ $? = 78 ] && sleep infinity; exit 1", "dash"])
+            .arg(program);
         command
     }
 }

@@ -34,7 +34,7 @@ use crate::ports::OperatorPort;
 use crate::prepare::Prepared;
 use crate::raft;
 use crate::state_dir::StateDir;
-use crate::status::{KubernetesPart, StatusReader, StatusWriter};
+use crate::status::{KubernetesPart, Stage, StatusReader, StatusWriter};
 use crate::tasks::Tasks;
 use crate::trust_store::TrustStore;
 
@@ -203,6 +203,7 @@ impl MemberRuntime {
         self.status.set_member();
 
         let stop_tasks = stop.child_token();
+        let (status, state_dir) = (self.status.reader(), self.prepared.state.path().to_owned());
         let mut member_tasks = MemberTasks {
             tasks: Tasks::default(),
             stop_etcd: stop_tasks.clone(),
@@ -235,6 +236,9 @@ impl MemberRuntime {
             member_tasks.stop.cancel();
         }
         member_tasks.run().await;
+        if status.get(|node| node.stage == Stage::Removed) {
+            fatal_sender.send(Fatal::Removed(state_dir)).await.ok();
+        }
         stop.cancelled().await;
     }
 

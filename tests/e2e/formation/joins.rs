@@ -1,6 +1,6 @@
 //! Joins, removals, and removed nodes that come back.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::{Cluster, Plan, scenario, until};
 use serde_json::{Value, json};
@@ -65,7 +65,9 @@ fn a_removed_node_is_out_at_once_and_cannot_return_with_its_old_identity() {
         let etcd = cluster.ctl(&["etcd", "members", "-o", "json"])?.json()?;
         ensure!(etcd["members"].as_array().is_some_and(|l| l.len() == 3), "{etcd}");
         for name in ["worker-1", "cp-4"] {
-            cluster.kill(name)?;
+            let mut process = cluster.node_mut(name).process.take().context("it was started")?;
+            let status = process.wait_exit(HEALTHY)?;
+            ensure!(status.code() == Some(78), "{name} ended with {status}");
             let log = cluster.node(name).host.dir().join("musterd.log");
             std::fs::rename(&log, log.with_extension("before.log"))?;
             cluster.start(name)?;

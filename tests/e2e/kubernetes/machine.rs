@@ -17,6 +17,6 @@ pub(super) fn pid(host: &Host, unit: &str) -> Result<u32> {
 /// Runs a script on the machine, in the directory of the units' files.
 pub(super) fn shell(host: &Host, script: &str) -> Result<CommandOutput> {
     let mut command = std::process::Command::new("nsenter");
-    command.args(["--mount", "--net", "--pid", "--target", &pid(host, "musterd")?.to_string()]);
+    command.args(["--mount", "--net", "--pid", "--target", &pid(host, "dash")?.to_string()]);
     output_of(command.args(["sh", "-c", &format!("cd /run/muster && {script}")]))
 }
