@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{candidates, parse};
-use crate::client::{NodeSelector, parse_endpoint};
+use crate::client::{NodeArgument, parse_endpoint};
 use crate::output::Format;
 
 /// Options of every command.
@@ -36,7 +36,7 @@ pub(crate) struct Global {
         add = candidates::selectors(),
         help_heading = "Global"
     )]
-    pub(crate) nodes: Vec<NodeSelector>,
+    pub(crate) nodes: Vec<NodeArgument>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, help_heading = "Global")]
     pub(crate) output: Format,

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::bootstrap;
 use super::classify::{NextStep, classify};
 use super::error::{Attempt, CallError, CallKind, FailureKind};
-use super::selector::NodeSelector;
+use super::selector::NodeArgument;
 use super::session::{Client, Session};
 use crate::context::{Context, ContextError};
 
@@ -32,7 +32,7 @@ pub(crate) struct Api {
     /// Endpoints from the command line; they replace those of the context.
     endpoints: Vec<String>,
     /// Items of `--node`.
-    pub(super) selectors: Vec<NodeSelector>,
+    pub(super) selectors: Vec<NodeArgument>,
     /// Node that the calls are about.
     pub(super) node: Option<MetadataValue<Ascii>>,
     timeout: Duration,
@@ -43,7 +43,7 @@ impl Api {
     pub(crate) fn new(
         context: Context,
         endpoints: Vec<String>,
-        selectors: Vec<NodeSelector>,
+        selectors: Vec<NodeArgument>,
         timeout: Duration,
     ) -> Self {
         Self { context, endpoints, selectors, node: None, timeout, session: None }

@@ -19,5 +19,5 @@ pub(crate) use self::endpoint::parse as parse_endpoint;
 pub(crate) use self::error::FailureKind;
 pub(crate) use self::error::{Attempt, CallError, CallKind, UnformedNode};
 pub(crate) use self::nodes::NodeAnswers;
-pub(crate) use self::selector::NodeSelector;
+pub(crate) use self::selector::NodeArgument;
 pub(crate) use self::session::Client;

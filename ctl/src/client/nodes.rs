@@ -5,7 +5,7 @@ use muster_messages::operator::MembersReply;
 
 use super::api::Api;
 use super::error::CallError;
-use super::selector::{NodeSelector, select};
+use super::selector::{NodeArgument, select};
 
 /// Calls at a time. The operator port takes 64 on one connection, streams that stay open included.
 const MAX_CALLS: usize = 48;
@@ -25,7 +25,7 @@ impl Api {
 
     /// Selects one node by name or id, as `--node` does.
     pub(crate) fn select_node(&mut self, node: String) {
-        self.selectors = vec![NodeSelector::Node(node)];
+        self.selectors = vec![NodeArgument::Node(node)];
     }
 
     /// Returns the names of the nodes that `--node` selects; `None` without `--node`. `what` completes
@@ -51,7 +51,7 @@ impl Api {
             Some(nodes) => nodes,
             None => vec![self.fetch_version(what).await?.node],
         };
-        self.selectors = nodes.iter().cloned().map(NodeSelector::Node).collect();
+        self.selectors = nodes.iter().cloned().map(NodeArgument::Node).collect();
         Ok(nodes)
     }
 
@@ -87,7 +87,7 @@ impl Api {
 impl Api {
     /// Returns true if `--node` is the name or id of one node.
     pub(crate) fn names_one_node(&self) -> bool {
-        matches!(self.selectors.as_slice(), [NodeSelector::Node(_)])
+        matches!(self.selectors.as_slice(), [NodeArgument::Node(_)])
     }
 
     /// Like [`Self::on_each_node`], for calls whose replies stay open: all at a time.

@@ -8,7 +8,7 @@ use muster_messages::operator::{
 use super::api::Api;
 use super::error::{CallError, CallKind};
 use super::nodes::NodeAnswers;
-use super::selector::NodeSelector;
+use super::selector::NodeArgument;
 
 impl Api {
     /// Asks any node for its list of members.
@@ -81,7 +81,7 @@ impl Api {
         &mut self,
         what: &'static str,
     ) -> Result<String, CallError> {
-        if let [NodeSelector::Node(given)] = self.selectors.as_slice() {
+        if let [NodeArgument::Node(given)] = self.selectors.as_slice() {
             let given = given.clone();
             self.node = Some(self.parse_node(&given)?);
             return Ok(given);

@@ -10,7 +10,7 @@ use super::error::CallError;
 
 /// One item of `--node`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum NodeSelector {
+pub(crate) enum NodeArgument {
     /// `all`. A node of this name is selected by its id.
     All,
     /// `role=worker`.
@@ -19,7 +19,7 @@ pub(crate) enum NodeSelector {
     Node(String),
 }
 
-impl FromStr for NodeSelector {
+impl FromStr for NodeArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -39,7 +39,7 @@ impl FromStr for NodeSelector {
     }
 }
 
-impl NodeSelector {
+impl NodeArgument {
     fn selects(&self, member: &Member) -> bool {
         match self {
             Self::All => true,
@@ -60,12 +60,12 @@ impl NodeSelector {
 
 /// Returns the names of the selected members, each once, in the order of the list.
 pub(super) fn select(
-    selectors: &[NodeSelector],
+    selectors: &[NodeArgument],
     members: &[Member],
 ) -> Result<Vec<String>, CallError> {
-    let is_unmatched = |selector: &&NodeSelector| !members.iter().any(|m| selector.selects(m));
+    let is_unmatched = |selector: &&NodeArgument| !members.iter().any(|m| selector.selects(m));
     let unmatched: Vec<_> =
-        selectors.iter().filter(is_unmatched).map(NodeSelector::unmatched).collect();
+        selectors.iter().filter(is_unmatched).map(NodeArgument::unmatched).collect();
     if !unmatched.is_empty() {
         let known = members.iter().map(|member| member.name.clone()).collect();
         return Err(CallError::NoSuchNode { unmatched, known });
@@ -89,7 +89,7 @@ mod tests {
             member("worker-1", "b", NodeRole::Worker),
             member("worker-2", "c", NodeRole::Worker),
         ];
-        let selectors: Vec<NodeSelector> =
+        let selectors: Vec<NodeArgument> =
             text.split(',').map(str::parse).collect::<Result<_, _>>()?;
         select(&selectors, &members).map_err(|error| error.to_string())
     }
