@@ -22,9 +22,9 @@ pub enum Fatal {
     Machine(String),
     #[error("state directory {}: {problem}", path.display())]
     StateDir { path: PathBuf, problem: String },
-    /// Like `StateDir`, for a fault of the disk: it is full, read-only or not mounted.
+    /// Like `StateDir`, for a fault that may pass: it is locked, or its disk is full, read-only or not mounted.
     #[error("state directory {}: {problem}", path.display())]
-    StateDisk { path: PathBuf, problem: String },
+    StateUnavailable { path: PathBuf, problem: String },
     #[error("this node was removed from the cluster; to join as a new node, move {} away and start musterd", .0.display())]
     Removed(PathBuf),
     /// Something that this machine may get later.
@@ -52,7 +52,7 @@ impl Fatal {
     pub fn state(path: &Path, problem: String, cause: &(dyn Error + 'static)) -> Self {
         let path = path.to_owned();
         if may_pass(cause) {
-            Self::StateDisk { path, problem }
+            Self::StateUnavailable { path, problem }
         } else {
             Self::StateDir { path, problem }
         }
@@ -66,7 +66,7 @@ impl Fatal {
             | Self::Machine(_)
             | Self::Removed(_)
             | Self::StateDir { .. }
-            | Self::StateDisk { .. }
+            | Self::StateUnavailable { .. }
             | Self::Missing(_) => true,
             Self::Runtime(_)
             | Self::Start { .. }
@@ -94,7 +94,7 @@ impl Fatal {
             Self::Store(_) => 74,
             Self::TaskExited(_) | Self::TaskPanicked(_) => 70,
             Self::Runtime(_) | Self::Start { .. } => 71,
-            Self::StateDisk { .. } | Self::Missing(_) => 75,
+            Self::StateUnavailable { .. } | Self::Missing(_) => 75,
             Self::ReadConfig { source, .. } if may_pass(source) => 75,
             Self::ReadConfig { .. }
             | Self::Config { .. }

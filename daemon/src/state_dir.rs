@@ -241,7 +241,7 @@ fn not_locked(path: &Path, error: Errno) -> Fatal {
     if error != Errno::WOULDBLOCK {
         return failed(path, "cannot lock it", &error.into());
     }
-    Fatal::StateDir {
+    Fatal::StateUnavailable {
         path: path.to_owned(),
         problem: "another musterd is using it; stop that one or give another with --state-dir"
             .to_owned(),

@@ -131,7 +131,7 @@ pub(super) fn choose(
     let configured = given.map_or_else(|| network.addresses.clone(), |address| vec![address]);
     let rule = Rule { configured, subnets: network.subnets.clone(), port: network.port };
     let found =
-        facts::addresses().map_err(|error| Fatal::Machine(muster_types::error::chain(&error)))?;
+        facts::addresses().map_err(|error| Fatal::Missing(muster_types::error::chain(&error)))?;
     let directory = member.map(|(me, membership)| (me, membership.directory()));
     let own = directory.as_ref().and_then(|(me, directory)| directory.get(me));
     let kept = own.and_then(|own| own.addresses.first()).map(SocketAddr::ip);

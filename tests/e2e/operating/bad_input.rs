@@ -361,7 +361,7 @@ fn the_state_directory_of_a_member_serves_that_member_alone() -> Result<()> {
     let in_use = "another musterd is using it";
     for address in [machine.address().to_string(), LoopbackMachine::new()?.address().to_string()] {
         let second = within(&mut elsewhere(&machine, &address)?, HEALTHY)?;
-        let err = second.failure(78)?;
+        let err = second.failure(75)?;
         ensure!(err.lines().count() == 1 && err.contains(in_use), "{err}");
     }
     let stranger = LoopbackMachine::new()?;
