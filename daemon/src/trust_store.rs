@@ -148,7 +148,8 @@ impl TrustStoreTask {
         // Not on a runtime thread: a stalled disk must not stall Raft and every session.
         let (to_save, path) = (membership.clone(), self.path.clone());
         let saved = tokio::task::spawn_blocking(move || to_save.save(&path)).await;
-        if let Err(error) = saved.expect("saving neither panics nor is aborted") {
+        // A runtime that stops cancels the task, and a panic is logged by its hook.
+        if let Ok(Err(error)) = saved {
             // A full disk must not keep removed members trusted.
             warn!(error = chain_of(&error), "cannot save the membership; applied in memory only");
         }
