@@ -27,6 +27,9 @@ const CONVERGED_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which another node checks if it leads.
 const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Delay after etcd has rejected a change for a reason that does not pass by itself.
+const REJECTION_DELAY: Duration = Duration::from_secs(2);
+
 /// Runs until `stop`; acts only while this node leads.
 pub async fn run(group: Group, stop: CancellationToken) {
     let (mut clients, mut learner) = (EtcdClients::default(), LearnerWatch::default());
@@ -86,6 +89,7 @@ async fn reconcile(
         }
         Err(error) => {
             warn!(%error, "etcd rejected the change; retrying");
+            sleep(REJECTION_DELAY).await;
             return Ok(());
         }
     };
