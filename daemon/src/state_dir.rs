@@ -148,6 +148,13 @@ impl StateDir {
         muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
     }
 
+    /// Returns true if a directory at this path is on a tmpfs, or would be.
+    pub fn is_volatile(path: &Path) -> bool {
+        let file_system = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+        // `TMPFS_MAGIC` of statfs(2).
+        file_system.is_some_and(|found| found.f_type == 0x0102_1994)
+    }
+
     /// Path of the node's Ed25519 key (PKCS #8).
     pub fn identity(&self) -> PathBuf {
         Self::identity_in(&self.path)
@@ -368,5 +375,11 @@ mod tests {
             (check_format(&newer), state_format::feature_level(&newer)),
             (Ok(()), FeatureLevel(2))
         );
+    }
+
+    #[test]
+    fn a_directory_in_memory_is_recognised_before_it_exists() {
+        assert!(StateDir::is_volatile(Path::new("/dev/shm/no/such/state")));
+        assert!(!StateDir::is_volatile(Path::new("/proc/no/such/state")));
     }
 }

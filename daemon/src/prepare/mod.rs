@@ -218,6 +218,9 @@ fn check_ports(
 impl Checked {
     /// Logs what does not keep this node from starting, but needs an operator.
     pub fn log_warnings(&self) {
+        if StateDir::is_volatile(&self.state_dir) {
+            warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
+        }
         if let Some(ignored) = &self.ignored_name {
             warn!(name = %self.config.name, ignored, "a member keeps its name");
         }
