@@ -76,6 +76,11 @@ fn move_members(name: &str, plan: &Plan) {
         for (member, address) in members.iter().zip(new) {
             member.assert_followed(&cluster, address, HEALTHY)?;
         }
+        let log = std::fs::read_to_string(cluster.node("cp-3").host.dir().join("musterd.log"))?;
+        ensure!(
+            log.contains(&format!("before={third} now={}", new[2])),
+            "the change is not logged"
+        );
         cluster.until_healthy()?;
         clients.until_more_writes(SOME)?;
         let violations = invariants::check(&clients.finish()?);
