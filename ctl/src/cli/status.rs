@@ -2,11 +2,12 @@
 
 use clap::Args;
 use muster_messages::operator::{
-    MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
+    AuditEntry, MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
 };
 use serde::Serialize;
 
 use super::answers::show_answers;
+use super::audit::EntryView;
 use super::failure::Failure;
 use super::pki::LeafView;
 use super::watch::Watch;
@@ -34,8 +35,8 @@ async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
     let fetched =
         if api.has_target_node() { fetch_selected(api).await } else { fetch_all(api).await };
     match fetched {
-        Ok((cluster, answered)) => {
-            show_answers(answered, out, |nodes| StatusView::of(cluster, nodes))
+        Ok((cluster, answered, refused)) => {
+            show_answers(answered, out, |nodes| StatusView::of(cluster, nodes, refused))
         }
         Err(CallError::NoCluster { nodes, attempts }) => {
             Ok(out.show(&StatusView::without_cluster(nodes, attempts))?)
@@ -44,25 +45,25 @@ async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
     }
 }
 
-/// The cluster, and the status of its nodes.
-type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>);
+/// The cluster, the status of its nodes, and the machines that it has refused.
+type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, Vec<AuditEntry>);
 
 /// Asks the nodes that `--node` selects for their status.
 async fn fetch_selected(api: &mut Api) -> Result<Fetched, CallError> {
     let answered = api.node_status("ask the node for its status").await?;
-    Ok((api.list_members().await?, answered))
+    Ok((api.list_members().await?, answered, Vec::new()))
 }
 
 /// Asks a node for the status of all.
 async fn fetch_all(api: &mut Api) -> Result<Fetched, CallError> {
     let what = "ask the nodes for their status";
-    let StatusReply { nodes } = api
+    let StatusReply { nodes, refused } = api
         .call(CallKind::Idempotent, what, StatusRequest {}, async |client, request| {
             client.status(request).await
         })
         .await?;
     let answers = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-    Ok((api.list_members().await?, NodeAnswers { answers, failures: Vec::new() }))
+    Ok((api.list_members().await?, NodeAnswers { answers, failures: Vec::new() }, refused))
 }
 
 #[derive(Debug, Serialize)]
@@ -71,6 +72,7 @@ struct StatusView {
     cluster_name: Option<String>,
     cluster_id: Option<String>,
     nodes: Vec<NodeView>,
+    refused: Vec<EntryView>,
 }
 
 #[derive(Debug, Serialize)]
@@ -136,8 +138,13 @@ impl From<Unit> for UnitView {
 }
 
 impl StatusView {
-    fn of(cluster: MembersReply, nodes: Vec<(String, NodeStatusReply)>) -> Self {
+    fn of(
+        cluster: MembersReply,
+        nodes: Vec<(String, NodeStatusReply)>,
+        refused: Vec<AuditEntry>,
+    ) -> Self {
         Self {
+            refused: refused.into_iter().map(EntryView::from).collect(),
             cluster_name: non_empty(cluster.cluster_name),
             cluster_id: non_empty(cluster.cluster_id),
             nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
@@ -165,7 +172,7 @@ impl StatusView {
                 .into_iter()
                 .map(|a| node(None, None, Some(format!("{}: {}", a.endpoint, a.why)), None)),
         );
-        Self { cluster_name: None, cluster_id: None, nodes: all }
+        Self { cluster_name: None, cluster_id: None, nodes: all, refused: Vec::new() }
     }
 }
 
@@ -188,7 +195,13 @@ impl Render for StatusView {
                 node.waits_for(),
             ]
         });
-        table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows)
+        let nodes = table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows);
+        if self.refused.is_empty() {
+            return nodes;
+        }
+        let refused = self.refused.iter().map(EntryView::columns);
+        let refused = refused.map(|[time, .., subject, outcome]| [subject, time, outcome]);
+        format!("{nodes}\n\n{}", table(["REFUSED", "AT", "REASON"], refused))
     }
 
     fn prose(&self) -> String {
@@ -233,6 +246,15 @@ mod tests {
             cluster_name: Some("demo".to_owned()),
             cluster_id: Some("x".repeat(52)),
             nodes: vec![node.into(), gone.into()],
+            refused: vec![
+                AuditEntry {
+                    time_ms: 1_700_000_000_000,
+                    subject: "node box4".to_owned(),
+                    outcome: "the token does not admit a control-plane node".to_owned(),
+                    ..AuditEntry::default()
+                }
+                .into(),
+            ],
         };
         insta::assert_snapshot!(all_formats(&view));
     }

@@ -62,3 +62,9 @@ pub const MAX_ROLLOUT_CONDITIONS: usize = 8;
 pub const MAX_ROLLOUT_CONDITION: usize = 512;
 /// Bytes of the reason for a pause or a failure.
 pub const MAX_ROLLOUT_REASON: usize = 512;
+
+/// Age up to which `status` shows a refusal. One that is repeated is recorded every ten minutes.
+pub const RECENT_REFUSAL: Duration = Duration::from_mins(11);
+
+/// Refusals that `status` shows.
+pub const MAX_RECENT_REFUSALS: usize = 10;

@@ -18,8 +18,8 @@ use muster_types::{ConfigVersion, LogIndex, NodeId, UnixMillis};
 
 use super::etcd::EtcdMemberPhase;
 use super::{
-    AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, TokenRecord, TokenStatus,
-    limits,
+    AuditAction, AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, TokenRecord,
+    TokenStatus, limits,
 };
 
 /// The view of the cluster for every member, workers included.
@@ -276,6 +276,28 @@ pub fn audit_after(
     let is_incomplete = state.evicted_audit_index() > index;
     let last = entries.last()?.index;
     Some(wire::WatchAuditReply { entries, index: last, is_incomplete })
+}
+
+/// The last refusal of each machine that was refused recently and has not joined since, newest first.
+pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::AuditEntry> {
+    let is_admission = |entry: &&AuditEntry| entry.action == AuditAction::Admit.as_str();
+    let admissions: Vec<_> =
+        state.audit().filter(is_admission).filter(|entry| entry.outcome == "ok").collect();
+    let mut subjects = BTreeSet::new();
+    state
+        .rejections()
+        .rev()
+        .take_while(|entry| now.saturating_duration_since(entry.time) < limits::RECENT_REFUSAL)
+        .filter(|entry| is_admission(entry) || entry.action == AuditAction::RefuseStranger.as_str())
+        .filter(|entry| {
+            !admissions
+                .iter()
+                .any(|later| later.index > entry.index && later.subject == entry.subject)
+        })
+        .filter(|entry| subjects.insert(&entry.subject))
+        .take(limits::MAX_RECENT_REFUSALS)
+        .map(audit_entry)
+        .collect()
 }
 
 /// An entry of the audit log as a message.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{Cluster, Plan, eventually, scenario, until};
 use serde_json::{Value, json};
 
 fn voters(members: &Value) -> usize {
@@ -119,6 +119,8 @@ fn a_wiped_machine_under_a_taken_name_is_refused_with_the_command_that_frees_it(
             find(m, "worker-1")
                 .is_some_and(|w| Some(&w["id"]) != old.as_ref() && w["state"] == "alive")
         })?;
+        let status = cluster.ctl(&["status"])?.success()?;
+        ensure!(!status.contains("is taken"), "a refusal is shown after the join: {status}");
         Ok(())
     });
 }
@@ -187,6 +189,11 @@ fn a_token_admits_only_what_it_is_for() {
         cluster.until_members("worker-2 with its own token", |m| find(m, "worker-2").is_some())?;
         until_log(&cluster, "worker-1", "does not admit a worker")?;
         until_log(&cluster, "worker-3", "refused")?;
+        eventually("status to show both refusals", || {
+            let status = cluster.ctl(&["status"])?.success()?;
+            ensure!(status.contains("node worker-1") && status.contains(&id), "{status}");
+            Ok(())
+        })?;
         let members = cluster.members()?;
         ensure!(find(&members, "worker-1").is_none(), "a control-plane token admitted a worker");
         ensure!(find(&members, "worker-3").is_none(), "a revoked token admitted a worker");

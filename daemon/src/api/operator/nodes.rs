@@ -44,7 +44,9 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::StatusRequest,
     ) -> Result<wire::StatusReply, Status> {
-        Ok(wire::StatusReply { nodes: self.status_of_all(&caller.key).await })
+        let state = self.group.state();
+        let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
+        Ok(wire::StatusReply { nodes: self.status_of_all(&caller.key).await, refused })
     }
 
     /// Asks all members in parallel. Reports a member that does not answer as unreachable.
