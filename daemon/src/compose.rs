@@ -305,4 +305,14 @@ mod tests {
         let timeout = Duration::from_secs(seconds.unwrap().parse().unwrap());
         assert!(timeout > 2 * SHUTDOWN_TIMEOUT + Duration::from_secs(10), "{timeout:?}");
     }
+
+    #[test]
+    fn systemd_waits_for_the_clock_and_keeps_the_node_when_a_unit_runs_out_of_memory() {
+        let unit = include_str!("../../deploy/musterd.service");
+        assert!(
+            unit.lines()
+                .any(|line| line.starts_with("After=") && line.contains("time-sync.target"))
+        );
+        assert!(unit.lines().any(|line| line == "OOMPolicy=continue"));
+    }
 }
