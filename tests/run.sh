@@ -8,13 +8,7 @@ cd "$(dirname "$0")/.."
 
 need_root
 need_cargo
-step 'prerequisites' deploy/prerequisites.sh \
-  age etcd-server etcd-client minisign openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-  e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv
-step 'etcd 3.5' tests/newer-etcd.sh
-step 'Kubernetes' deploy/kubernetes/prepare.sh
-step 'Python client' tests/python-client.sh
-step 'tools' tools
+prerequisites
 format_check
 advisories
 # clippy-driver is rustc with more lints, so one pass compiles and checks. A separate `cargo clippy` would

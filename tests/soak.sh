@@ -28,12 +28,8 @@ step() {
 
 need_root
 need_cargo
-deploy/prerequisites.sh \
-  age etcd-server etcd-client openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-  e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git g++
-tests/newer-etcd.sh
-deploy/kubernetes/prepare.sh
-tools
+prerequisites
+deploy/prerequisites.sh g++
 cargo build --locked --workspace --all-targets --quiet
 tests/other-versions.sh
 
