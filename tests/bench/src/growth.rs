@@ -17,10 +17,6 @@ use muster_tests::{Cluster, Plan};
 /// Timeout for all nodes to see all nodes that were started.
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// Number of nodes that start at once. 200 nodes that start together on one machine connect to each
-/// other at the same moment, and none makes progress. Elsewhere each has its own machine.
-const WAVE: usize = 25;
-
 pub(super) fn run(bench: &mut Bench) -> Result<()> {
     let sizes: &[(u8, u8)] = if bench.quick {
         &[(3, 0), (3, 10)]
@@ -37,17 +33,14 @@ fn one(bench: &mut Bench, control_planes: u8, workers: u8) -> Result<()> {
     let mut cluster = Cluster::plan(&lab, &Plan::of(control_planes).workers(workers))?;
     let mut views = views(&cluster);
     // The control plane comes first in this order.
-    let (mut started, mut seen) = (0, Duration::ZERO);
-    for wave in cluster.names().chunks(WAVE) {
-        wave.iter().try_for_each(|name| cluster.start(name))?;
-        let start = Instant::now();
-        started += wave.len();
-        let all = |one: &MemberView| one.seen.len() == started - 1;
-        seen = until_all("all to see all", LIMIT, &mut views[..started], all)? - start;
-    }
+    let start = Instant::now();
+    cluster.start_all()?;
+    let (started, others) = (Instant::now(), views.len() - 1);
+    let all = |one: &MemberView| one.seen.len() == others;
+    let seen = until_all("all to see all", LIMIT, &mut views, all)? - started;
     let what = format!("{size}: last start to seen by all");
     let measurement = Measurement::one((what, "musterd"), "s", seen.as_secs_f64(), 1);
-    bench.report.add(measurement.note(format!("started {WAVE} at a time")));
+    bench.report.add(measurement.note(format!("all started within {:.1?}", started - start)));
     healthy(&cluster)?;
     // Waits for work that a start leaves behind: twice as long again, within bounds.
     std::thread::sleep((seen * 2).clamp(Duration::from_secs(5), HEALTHY / 3));
