@@ -216,6 +216,10 @@ impl Group {
         if !self.is_leader() {
             return Err(LocalRaftError::NotLeader);
         }
+        self.reads.join(Box::pin(self.confirm_read_index())).await
+    }
+
+    async fn confirm_read_index(&self) -> Result<u64, LocalRaftError> {
         match self.raft.get_read_log_id().await {
             Ok((read, _applied)) => Ok(read.map_or(0, |id| id.index)),
             Err(RaftError::APIError(_)) => Err(LocalRaftError::NotLeader),

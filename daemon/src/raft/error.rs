@@ -28,7 +28,7 @@ pub enum GroupError {
 }
 
 /// The reason why this node did not answer as the leader.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum LocalRaftError {
     /// This node is not the leader (any more).
     NotLeader,

@@ -10,7 +10,9 @@ use openraft::Vote;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
+use super::error::LocalRaftError;
 use super::quorum_watch::WatchChannels;
+use super::read_batch::ReadBatch;
 use super::types::{Metrics, Raft};
 
 /// Handle to the Raft group. Cheap to clone.
@@ -36,6 +38,8 @@ pub struct Group {
     pub(super) confirmed_at: Arc<Mutex<Option<Instant>>>,
     /// Held on this node while Raft's membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
+    /// Confirmations of the read index, on the leader.
+    pub(super) reads: Arc<ReadBatch<Result<u64, LocalRaftError>>>,
     index_at_start: LogIndex,
 }
 
@@ -65,6 +69,7 @@ impl Group {
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),
             membership_lock: Arc::default(),
+            reads: Arc::new(ReadBatch::new()),
             index_at_start: LogIndex::default(),
         }
     }

@@ -16,6 +16,7 @@ mod network;
 mod pre_vote;
 mod quorum;
 mod quorum_watch;
+mod read_batch;
 mod receive;
 mod retry;
 mod rollback;
