@@ -7,10 +7,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_messages::node::RaftMessage;
 use muster_types::NodeId;
-use openraft::TokioRuntime;
 use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::info;
 
 use super::codec::{decode, encode};
@@ -21,9 +20,7 @@ use super::timing::{ELECTION_MAX, ELECTION_MIN};
 impl Group {
     /// Starts an election whenever one is due and can be won. Returns when Raft has stopped.
     pub(super) async fn run_elections(&self) {
-        let draw = || {
-            Duration::from_millis(self.raft.config().new_rand_election_timeout::<TokioRuntime>())
-        };
+        let draw = || rand::random_range(ELECTION_MIN..ELECTION_MAX);
         let mut election_timeout = draw();
         while let Some(state) = self.election_state().await {
             let leads = self.raft.metrics().borrow().state.is_leader();
@@ -71,13 +68,10 @@ impl Group {
         true
     }
 
-    /// Returns `peer` if it grants the pre-vote. An older version has no such call, and counts as granting.
+    /// Returns `peer` if it grants the pre-vote.
     async fn ask_pre_vote(&self, peer: NodeId, message: RaftMessage) -> Option<NodeId> {
-        let is_granted = match self.client(peer).request_pre_vote(message).await {
-            Ok(reply) => reply.into_inner().granted,
-            Err(status) => status.code() == Code::Unimplemented,
-        };
-        is_granted.then_some(peer)
+        let reply = self.client(peer).request_pre_vote(message).await.ok()?;
+        reply.into_inner().granted.then_some(peer)
     }
 
     /// Returns whether this node would vote for the sender. Changes nothing.

@@ -10,13 +10,9 @@ use tracing::{info, warn};
 
 use super::acknowledgements::SharedAcknowledgements;
 use super::quorum::{Effect, LeaderState, QuorumSample, core_silence, step};
-use super::timing::QUORUM_TIMERS;
+use super::timing::{HEARTBEAT, QUORUM_TIMERS};
 use super::types::{LogReader, Raft};
 use muster_storage::DiskStall;
-
-/// Sampling interval of the time since the last acknowledgement, which passes without any event. A
-/// leader without a majority steps down after two leases and at most one interval.
-const TICK: Duration = Duration::from_millis(225);
 
 /// Channels between the handle, the quorum watch and Raft's network.
 #[derive(Debug, Clone)]
@@ -52,8 +48,8 @@ impl Default for Leadership {
     }
 }
 
-/// Watches this node's leadership until `stop` and publishes it. Only this task turns heartbeats
-/// off and on: they are off while this node has stepped down or hands its leadership over.
+/// Watches this node's leadership until `stop` and publishes it. Sends a leader's heartbeats,
+/// except while this node has stepped down or hands its leadership over.
 pub(super) async fn watch_quorum(
     raft: Raft,
     publish: watch::Sender<Leadership>,
@@ -66,7 +62,7 @@ pub(super) async fn watch_quorum(
     let (mut sampled_at, mut sample) = (start, QuorumSample::default());
     let mut lead = LeaderState::Normal;
     let mut unknown_since: Option<Instant> = None;
-    let mut ticks = interval(TICK);
+    let mut ticks = interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -77,7 +73,8 @@ pub(super) async fn watch_quorum(
         let stepping_down = *stepping_down.borrow_and_update();
         let since_last = std::mem::replace(&mut sampled_at, Instant::now()).elapsed();
         let has_published = metrics.has_changed().unwrap_or(false);
-        sample.core_silence = core_silence(sample.core_silence, has_published, since_last, TICK);
+        sample.core_silence =
+            core_silence(sample.core_silence, has_published, since_last, HEARTBEAT);
         sample.stalled_for = stall.elapsed();
         let (leads, since, leader) = {
             let metrics = metrics.borrow_and_update();
@@ -95,7 +92,10 @@ pub(super) async fn watch_quorum(
         let (next, effect) = step(lead, start.elapsed(), unacknowledged, QUORUM_TIMERS);
         lead = next;
         let stepped_down = matches!(lead, LeaderState::SteppedDown { .. });
-        raft.runtime_config().heartbeat(!stepped_down && !stepping_down);
+        let is_probe = effect == Some(Effect::SendOneHeartbeat) && !sample.disk_hangs();
+        if leads && !stepping_down && (!stepped_down || is_probe) {
+            raft.trigger().heartbeat().await.ok(); // Raft's end is reported by its metrics
+        }
         publish.send_if_modified(|known| {
             known.core_silence = sample.core_silence;
             if leader.is_some() && !stepped_down {
@@ -104,15 +104,9 @@ pub(super) async fn watch_quorum(
             std::mem::replace(&mut known.stepped_down, stepped_down) != stepped_down
         });
         match effect {
-            None => {}
+            None | Some(Effect::SendOneHeartbeat) => {}
             Some(Effect::StopHeartbeats) => {
                 warn!(?unacknowledged, "this leader lost its quorum and steps down");
-            }
-            Some(Effect::SendOneHeartbeat) if stepping_down || sample.disk_hangs() => {}
-            Some(Effect::SendOneHeartbeat) => {
-                if let Err(error) = raft.trigger().heartbeat().await {
-                    warn!(%error, "cannot send a probe heartbeat");
-                }
             }
             Some(Effect::StartHeartbeats) => info!("heartbeats resumed"),
         }

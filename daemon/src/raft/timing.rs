@@ -7,10 +7,12 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::quorum::QuorumTimers;
 
-/// Heartbeat interval. openraft checks its clock once per interval, so up to one and a half
-/// intervals pass between heartbeats. Also the timeout of one append, so it must allow for a slow
-/// disk.
-const HEARTBEAT: Duration = Duration::from_millis(120);
+/// Heartbeat interval.
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(180);
+
+/// Timeout of one append: a round trip and a write to the follower's disk. A later answer is lost, and the
+/// repetition adds to the load that delayed it. So this is as long as openraft allows: less than the lease.
+const APPEND_TIMEOUT: Duration = Duration::from_millis(440);
 
 /// The minimum time that a follower waits after the lease before it starts an election.
 pub(super) const ELECTION_MIN: Duration = Duration::from_millis(250);
@@ -35,11 +37,13 @@ pub(super) fn config(cluster: &ClusterId, snapshot_every: u64) -> Config {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: cluster.short(),
-        heartbeat_interval: ms(HEARTBEAT),
-        election_timeout_min: ms(ELECTION_MIN),
-        election_timeout_max: ms(ELECTION_MAX),
-        // See `super::election`.
+        // `super::quorum_watch` sends heartbeats and `super::election` starts elections. Then openraft uses
+        // its three timers as the timeout of an append, that of a vote, and the lease.
+        enable_heartbeat: false,
         enable_elect: false,
+        heartbeat_interval: ms(APPEND_TIMEOUT),
+        election_timeout_min: ms(APPEND_TIMEOUT) + 1,
+        election_timeout_max: ms(ELECTION_MAX),
         install_snapshot_timeout: 30_000,
         // Fewer if they are large: a read of the log ends after 1 MiB, and a message holds 4 MiB.
         max_payload_entries: 128,

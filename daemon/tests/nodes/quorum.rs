@@ -88,6 +88,17 @@ async fn a_follower_that_does_not_hear_the_leader_starts_no_election() -> Test {
     Ok(())
 }
 
+/// An append had 120 ms. With slower answers the group committed nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_whose_answers_are_slow_writes_and_reads() -> Test {
+    let lab = Lab::founded(LabOptions::default()).await;
+    lab.delay(150);
+    let group = lab.group(lab.leader().await);
+    group.propose(lab.numbered_write(1)).await?.into_result()?;
+    assert_eq!(lab.number(&*group.catch_up().await?), Some(1));
+    Ok(())
+}
+
 /// A proposal in flight to a leader that died waited three seconds for its reply, although there
 /// was another leader after half of them. This happened every time, so several attempts tell it
 /// from a slow machine.

@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -14,6 +15,7 @@ pub struct Cable {
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
     longest: Arc<AtomicUsize>,
+    delay_ms: Arc<AtomicU64>,
     _tasks: JoinSet<()>,
 }
 
@@ -31,9 +33,16 @@ impl Cable {
         let address = near.local_addr().unwrap();
         let is_cut = Arc::new(AtomicBool::new(false));
         let longest = Arc::new(AtomicUsize::new(usize::MAX));
+        let delay_ms = Arc::default();
         let mut tasks = JoinSet::new();
-        tasks.spawn(forward(near, far, Arc::clone(&is_cut), Arc::clone(&longest)));
-        Self { address, is_cut, longest, _tasks: tasks }
+        tasks.spawn(forward(
+            near,
+            far,
+            Arc::clone(&is_cut),
+            Arc::clone(&longest),
+            Arc::clone(&delay_ms),
+        ));
+        Self { address, is_cut, longest, delay_ms, _tasks: tasks }
     }
 
     /// Drops all packets from now on, in both directions.
@@ -44,6 +53,11 @@ impl Cable {
     /// Drops packets to the target with more than this number of bytes, without UDP's header.
     pub fn lose_above(&self, bytes: usize) {
         self.longest.store(bytes, Ordering::SeqCst);
+    }
+
+    /// Delays packets to the target by this number of milliseconds.
+    pub fn delay(&self, millis: u64) {
+        self.delay_ms.store(millis, Ordering::SeqCst);
     }
 
     /// Forwards packets again.
@@ -57,7 +71,9 @@ async fn forward(
     far: UdpSocket,
     is_cut: Arc<AtomicBool>,
     longest: Arc<AtomicUsize>,
+    delay_ms: Arc<AtomicU64>,
 ) {
+    let mut delayed = JoinSet::new();
     let (mut there, mut back) = (vec![0; 2048], vec![0; 2048]);
     let mut dialler = None;
     loop {
@@ -66,8 +82,20 @@ async fn forward(
                 let Ok((length, from)) = received else { continue };
                 dialler = Some(from);
                 if !is_cut.load(Ordering::SeqCst) && length <= longest.load(Ordering::SeqCst) {
-                    far.send(&there[..length]).await.ok();
+                    let delay = Duration::from_millis(delay_ms.load(Ordering::SeqCst));
+                    if delay.is_zero() {
+                        far.send(&there[..length]).await.ok();
+                    } else {
+                        let packet = there[..length].to_vec();
+                        delayed.spawn(async move {
+                            tokio::time::sleep(delay).await;
+                            packet
+                        });
+                    }
                 }
+            }
+            Some(Ok(packet)) = delayed.join_next() => {
+                far.send(&packet).await.ok();
             }
             received = far.recv(&mut back) => {
                 let (Ok(length), Some(dialler)) = (received, dialler) else { continue };

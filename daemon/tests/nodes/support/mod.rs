@@ -157,6 +157,13 @@ impl Lab {
         }
     }
 
+    /// Adds this number of milliseconds to every round trip.
+    pub(crate) fn delay(&self, millis: u64) {
+        for cable in self.cables.values() {
+            cable.delay(millis);
+        }
+    }
+
     pub(crate) fn isolate(&self, at: usize) {
         self.set_isolated(at, true);
     }
