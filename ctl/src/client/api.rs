@@ -166,6 +166,8 @@ impl Api {
         loop {
             let mut session = match self.session.take() {
                 Some(session) => session,
+                // The other endpoints are not tried, so they are not reported as silent.
+                None if Instant::now() >= deadline && !attempts.is_empty() => break,
                 None => match endpoints.next() {
                     Some(endpoint) => match self.open(&endpoint, deadline).await? {
                         Ok(session) => session,
