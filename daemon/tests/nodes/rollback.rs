@@ -74,7 +74,12 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
     lab.restart(2).await;
     let group = lab.group(2);
     let error = bounded("the third node notices", group.wait_for_rollback()).await;
-    assert!(error.starts_with("cannot follow n") && error.contains("node remove n3"), "{error}");
+    // If both sides are in one term, its vote may be the higher one. Then it is elected first.
+    let findings = ["cannot follow n", "a majority lacks entries that this node, its leader"];
+    assert!(
+        findings.iter().any(|found| error.starts_with(found)) && error.contains("node remove n3"),
+        "{error}"
+    );
     assert_eq!(lab.number(&group.state()), Some(9), "it keeps its own data");
     Ok(())
 }
