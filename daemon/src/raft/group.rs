@@ -23,8 +23,7 @@ pub struct Group {
     pub(super) endpoint: Endpoint,
     state: watch::Receiver<Arc<ClusterState>>,
     pub(super) channels: WatchChannels,
-    /// Time of the last append from a leader. openraft drops a silent leader only where it may
-    /// elect another, so a learner would keep it indefinitely.
+    /// Time of the last append from a leader.
     pub(super) last_append: Arc<watch::Sender<Option<Instant>>>,
     /// The error of a node whose group went back; see [`super::rollback`].
     pub(super) rollback: Arc<watch::Sender<Option<String>>>,

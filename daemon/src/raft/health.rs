@@ -15,14 +15,16 @@ use super::quorum::STUCK_AFTER;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Group {
-    /// The leader, as far as this node knows; `None` while this node leads in name only.
+    /// The leader, as far as this node knows; `None` while it is silent, or this node leads in name only.
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.raft.metrics().borrow().current_leader;
         let leads = || {
             !self.channels.leadership.borrow().stepped_down
                 && !*self.channels.stepping_down.borrow()
         };
-        leader.filter(|id| *id != self.me || leads())
+        // openraft keeps a silent leader until an election, which needs a majority's pre-votes.
+        let is_heard = || self.last_append.borrow().is_some_and(|at| at.elapsed() < LEADER_TIMEOUT);
+        leader.filter(|id| if *id == self.me { leads() } else { is_heard() })
     }
 
     pub fn is_leader(&self) -> bool {
@@ -37,10 +39,7 @@ impl Group {
     /// Returns whether this node leads with a majority, or receives appends from a leader that
     /// does.
     pub(crate) fn has_live_leader(&self) -> bool {
-        let last_append = *self.last_append.borrow();
-        self.is_leader()
-            || (self.leader().is_some()
-                && last_append.is_some_and(|at| at.elapsed() < LEADER_TIMEOUT))
+        self.leader().is_some()
     }
 
     /// Time since this node last knew a leader with a majority and could follow it.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use openraft::ServerState;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::acknowledgements::SharedAcknowledgements;
@@ -48,14 +47,14 @@ impl Default for Leadership {
     }
 }
 
-/// Watches this node's leadership until `stop` and publishes it. Sends a leader's heartbeats,
+/// Watches this node's leadership and publishes it. Sends a leader's heartbeats,
 /// except while this node has stepped down or hands its leadership over.
 pub(super) async fn watch_quorum(
     raft: Raft,
     publish: watch::Sender<Leadership>,
     stall: DiskStall,
     mut stepping_down: watch::Receiver<bool>,
-    stop: CancellationToken,
+    has_leader: impl Fn() -> bool,
 ) {
     let start = Instant::now();
     let mut metrics = raft.metrics();
@@ -68,7 +67,6 @@ pub(super) async fn watch_quorum(
         tokio::select! {
             _ = ticks.tick() => {}
             Ok(()) = stepping_down.changed() => {}
-            () = stop.cancelled() => return,
         }
         let stepping_down = *stepping_down.borrow_and_update();
         let since_last = std::mem::replace(&mut sampled_at, Instant::now()).elapsed();
@@ -76,10 +74,10 @@ pub(super) async fn watch_quorum(
         sample.core_silence =
             core_silence(sample.core_silence, has_published, since_last, HEARTBEAT);
         sample.stalled_for = stall.elapsed();
-        let (leads, since, leader) = {
+        let (leads, since) = {
             let metrics = metrics.borrow_and_update();
             let since = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-            (metrics.state == ServerState::Leader, since, metrics.current_leader)
+            (metrics.state == ServerState::Leader, since)
         };
         // A leader whose membership has just changed may have no acknowledgement at all. Then the
         // time without one starts when this was first seen.
@@ -96,9 +94,10 @@ pub(super) async fn watch_quorum(
         if leads && !stepping_down && (!stepped_down || is_probe) {
             raft.trigger().heartbeat().await.ok(); // Raft's end is reported by its metrics
         }
+        let has_leader = has_leader();
         publish.send_if_modified(|known| {
             known.core_silence = sample.core_silence;
-            if leader.is_some() && !stepped_down {
+            if has_leader && !stepped_down {
                 known.last_leader_at = Instant::now();
             }
             std::mem::replace(&mut known.stepped_down, stepped_down) != stepped_down

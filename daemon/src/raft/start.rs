@@ -57,10 +57,10 @@ impl RaftTask {
     pub async fn run(self, stop: CancellationToken) {
         let Self { group, leadership, stall, stepping_down } = self;
         let raft = &group.raft;
-        tokio::join!(
-            watch_quorum(raft.clone(), leadership, stall, stepping_down, stop.clone()),
-            stop.run_until_cancelled(group.run_elections()),
-        );
+        let watch = watch_quorum(raft.clone(), leadership, stall, stepping_down, || {
+            group.has_live_leader()
+        });
+        stop.run_until_cancelled(futures::future::join(watch, group.run_elections())).await;
         if let Err(error) = raft.shutdown().await {
             tracing::warn!(%error, "Raft's core panicked");
         }

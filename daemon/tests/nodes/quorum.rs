@@ -83,6 +83,10 @@ async fn a_follower_that_does_not_hear_the_leader_starts_no_election() -> Test {
     // Several election timeouts.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(term(), before);
+    until("it knows that it has no leader", async || {
+        (lab.group(away).leaderless_for() > Duration::from_secs(2)).then_some(())
+    })
+    .await;
     lab.heal(away);
     lab.group(away).catch_up().await?;
     Ok(())
