@@ -33,7 +33,7 @@ impl Machines {
         Ok(Self { script: in_workspace("deploy/kubernetes/machine.sh"), programs })
     }
 
-    /// Returns a command that boots the host's machine with this program.
+    /// Returns a command that boots the host's machine with this program. Only a kill ends the machine.
     pub fn command(&self, host: &Host, program: PathBuf) -> Command {
         let mut command = host.command(&self.script);
         command.arg(host.dir()).arg(&self.programs);

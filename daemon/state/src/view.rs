@@ -278,7 +278,8 @@ pub fn audit_after(
     Some(wire::WatchAuditReply { entries, index: last, is_incomplete })
 }
 
-/// The last refusal of each machine that was refused recently and has not joined since, newest first.
+/// The last refusal of each name or address that was refused recently, newest first. A name that has joined since
+/// is left out.
 pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::AuditEntry> {
     let is_admission = |entry: &&AuditEntry| entry.action == AuditAction::Admit.as_str();
     let admissions: Vec<_> =

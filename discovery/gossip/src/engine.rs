@@ -470,7 +470,7 @@ impl Engine {
         self.effects.push(Effect::Send { to: receiver, datagram, is_optional: false });
     }
 
-    /// Returns the member in `index` as foca last knew it, alive or not.
+    /// Returns the member at `index` as foca last knew it, alive or not.
     fn known(&self, index: MemberIndex) -> Option<MemberIdentity> {
         self.foca.iter_membership_state().map(|m| *m.id()).find(|id| id.index == index)
     }

@@ -124,7 +124,7 @@ pub(crate) enum ControlMessage {
     Meta(NodeMeta),
 }
 
-/// Reads a datagram from the member in index `from`. Returns None when it is about an unknown node.
+/// Reads a datagram from the member at index `from`. Returns None when it is about an unknown node.
 pub(crate) fn decode(
     datagram: &[u8],
     roster: &Roster,

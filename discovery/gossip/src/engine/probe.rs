@@ -162,7 +162,7 @@ impl Engine {
         self.timers.add(now + timeout, Task::Foca(expiry));
     }
 
-    /// Returns the member in an index with its incarnation, unless it is down.
+    /// Returns the member at an index with its incarnation, unless it is down.
     fn alive(&self, index: MemberIndex) -> impl Iterator<Item = (MemberIdentity, u16)> {
         let members = self.foca.iter_members().filter(move |member| member.id().index == index);
         members.map(|member| (*member.id(), member.incarnation()))
