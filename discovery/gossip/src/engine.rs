@@ -11,6 +11,7 @@
 //! * Time in which this process did not run is not counted.
 
 mod contacts;
+mod control;
 mod local_health;
 mod metadata;
 mod probe;
@@ -420,54 +421,6 @@ impl Engine {
         if preamble.to_generation < self.generation() {
             self.send_control(index, &ControlMessage::Refute);
         }
-    }
-
-    fn on_control(
-        &mut self,
-        now: Instant,
-        index: MemberIndex,
-        preamble: &Preamble,
-        control: ControlMessage,
-    ) {
-        let sender = MemberIdentity { index, generation: preamble.generation };
-        let lives = Member::new(sender, preamble.incarnation, foca::State::Alive);
-        self.call_foca(now, |foca, out| foca.apply_many(std::iter::once(lives), true, out));
-        self.refute_stale(index, preamble);
-        match control {
-            ControlMessage::Suspect { incarnation } => {
-                let me = *self.foca.identity();
-                if preamble.to_generation == me.generation {
-                    if incarnation >= self.incarnation {
-                        let suspected = Member::new(me, incarnation, foca::State::Suspect);
-                        let suspected = std::iter::once(suspected);
-                        self.call_foca(now, |foca, out| foca.apply_many(suspected, true, out));
-                    }
-                    self.send_control(index, &ControlMessage::Refute);
-                }
-            }
-            ControlMessage::Refute => {}
-            ControlMessage::RequestMeta => self.send_meta(index),
-            ControlMessage::Meta(meta) => {
-                self.changed |= self.metadata.store(now, index, preamble, meta);
-            }
-        }
-    }
-
-    fn send_control(&mut self, index: MemberIndex, control: &ControlMessage) {
-        let to_generation = self.known(index).map_or(0, |id| id.generation);
-        self.send_control_to(MemberIdentity { index, generation: to_generation }, control);
-    }
-
-    fn send_control_to(&mut self, to: MemberIdentity, control: &ControlMessage) {
-        let Some(receiver) = self.roster.node(to.index) else { return };
-        let preamble = Preamble {
-            generation: self.generation(),
-            incarnation: self.incarnation,
-            to_generation: to.generation,
-            meta_version: self.metadata.version(),
-        };
-        let datagram = wire::encode(&preamble, control);
-        self.effects.push(Effect::Send { to: receiver, datagram, is_optional: false });
     }
 
     /// Returns the member at `index` as foca last knew it, alive or not.
