@@ -192,6 +192,16 @@ fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {
 fn status(prepared: &Prepared) -> StatusWriter {
     let cluster = prepared.membership.as_ref().map(|membership| membership.cluster_id);
     let status = StatusWriter::new(cluster, Vec::new());
+    let own = prepared
+        .membership
+        .as_ref()
+        .and_then(|known| known.directory().remove(&prepared.identity.node_id()));
+    let before = own.and_then(|own| own.addresses.first().copied());
+    if let Some((before, now)) = before.zip(prepared.addresses.first.announced.first())
+        && before != *now
+    {
+        info!(before = %before.ip(), now = %now.ip(), "this node's address has changed since its last start");
+    }
     status.set_addresses(&prepared.addresses.first);
     status
 }

@@ -157,9 +157,6 @@ pub(super) fn choose(
                 .to_owned(),
         )
     })?;
-    if let Some(before) = kept.filter(|kept| *kept != local && !rule.configured.contains(kept)) {
-        tracing::info!(%before, now = %local, "this node's address has changed since its last start");
-    }
     let bind = match (given, local) {
         (Some(address), _) => address,
         (None, IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
