@@ -33,6 +33,16 @@ fn write(cluster: &Cluster, description: &str) -> Result<()> {
     cluster.ctl(&args)?.success().map(|_| ())
 }
 
+/// Makes a write of 16 KiB. The store needs space only after a segment of 512 KiB, which takes hundreds of tokens.
+fn write_much(cluster: &Cluster, number: usize) -> Result<()> {
+    let file = cluster.operator.dir().join("large.yaml");
+    std::fs::write(
+        &file,
+        format!("# {}\nmachine: {{nodeLabels: {{write: n{number}}}}}\n", "x".repeat(16 << 10)),
+    )?;
+    cluster.ctl(&["config", "apply", "-f", &file.display().to_string()])?.success().map(drop)
+}
+
 /// Writes until `victim` has exited. Returns its exit code and the acknowledged writes.
 fn write_until_it_ends(
     cluster: &mut Cluster,
@@ -50,6 +60,7 @@ fn write_until_it_ends(
         if write(cluster, &description).is_ok() {
             written.push(description);
         }
+        write_much(cluster, written.len()).ok();
         Err("still running")
     });
     ended?;
