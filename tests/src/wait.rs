@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+use crate::report::report;
+
 /// Pause between two checks of a condition.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -18,7 +20,7 @@ fn pause_after(spent: Duration) -> Duration {
 }
 
 /// Polls `probe` until it returns a value. On timeout the error holds the name of the condition and
-/// the last observation.
+/// the last observation. Reports a wait that would fail on a much slower machine.
 pub fn until<T, S: Debug>(
     what: &str,
     limit: Duration,
@@ -28,7 +30,15 @@ pub fn until<T, S: Debug>(
     loop {
         let checked = Instant::now();
         match probe() {
-            Ok(value) => return Ok(value),
+            Ok(value) => {
+                if start.elapsed() > limit / 8 {
+                    report(format_args!(
+                        "long wait: {:.0?} of {limit:?} for {what}",
+                        start.elapsed()
+                    ));
+                }
+                return Ok(value);
+            }
             Err(seen) if start.elapsed() > limit => {
                 bail!("waited {limit:?} for {what}; last seen: {seen:?}")
             }

@@ -34,6 +34,7 @@ pub(crate) fn until_reached(
         if happened {
             return;
         }
+        muster_tests::report(format_args!("long wait: {name} was not reached"));
     }
     panic!("{name}: three births did not reach that fail point");
 }
