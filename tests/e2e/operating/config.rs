@@ -120,21 +120,24 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
 
         cluster.ctl(&["config", "apply", "-f", &tried, "--try", "20s"])?.success()?;
         until_parameter(&cluster, &all, "81")?;
-        lab.isolate_all(&[&cluster.node("worker-1").host])?;
-        for name in &all[..3] {
-            cluster.kill(name)?;
-        }
-        until_parameter(&cluster, &["worker-1"], "80")?;
-        for name in &all[..3] {
-            cluster.start(name)?;
-        }
-        until_parameter(&cluster, &all[..3], "80")?;
+        lab.isolate_all(&all.map(|name| &cluster.node(name).host))?;
+        let (powerless, cut_off) = all.split_at(2);
+        powerless.iter().try_for_each(|name| cluster.kill(name))?;
+        until_parameter(&cluster, cut_off, "80")?;
+        cluster.kill("cp-3")?;
         lab.heal()?;
+        all[..3].iter().try_for_each(|name| cluster.start(name))?;
+        until_parameter(&cluster, powerless, "80")?;
         until("the worker to have the version after the trial", HEALTHY, || {
             let status = status_of(&cluster, "worker-1").map_err(|error| format!("{error:#}"))?;
             if status["state"] == "applied" { Ok(()) } else { Err(status.to_string()) }
         })?;
         ensure!(parameter(&cluster, "worker-1")? == "80");
+        for name in cut_off {
+            let log = std::fs::read_to_string(cluster.node(name).host.dir().join("musterd.log"))?;
+            let trials = log.matches("applied the configuration version=3").count();
+            ensure!(trials == 1, "{name} has applied the version on trial {trials} times");
+        }
         let audit = cluster.ctl(&["audit"])?.success()?;
         ensure!(audit.contains("revert-config"), "{audit}");
         Ok(())

@@ -54,17 +54,21 @@ impl SettingsController {
         };
         let mut desired = store.desired().clone();
         let mut unreadable = None;
+        let mut last_read = None;
         let mut status = ConfigStatus::default();
         while !stop.is_cancelled() {
             let current = self.current.borrow_and_update().clone();
-            if let Some(current) = current {
-                match self.desired(&current) {
+            // Once: the time that is left of a trial counts from its arrival.
+            if let Some(current) = current.filter(|current| last_read.as_ref() != Some(current)) {
+                match self.desired(last_read.insert(current)) {
                     Ok(read) => (desired, unreadable) = (read, None),
                     Err(why) => unreadable = Some(why),
                 }
             }
             let now = clock::now_millis();
-            let is_connected = self.status.reader().get(is_connected);
+            // A trial whose time is over does not begin again while the leader has yet to end it.
+            let is_connected =
+                status.version == desired.version && self.status.reader().get(is_connected);
             let wanted = desired.clone();
             let pass = tokio::task::spawn_blocking(move || {
                 let found = store.converge(&wanted, is_connected, now);
