@@ -1,10 +1,17 @@
 //! Faults of a running cluster (the failure table of docs/design/10-failures.md).
 
+use std::time::Instant;
+
 use anyhow::{Context as _, Result, ensure};
+use muster_messages::operator::NodeStatusRequest;
 use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
+use muster_tests::{Cluster, Discovery, Plan, scenario, until};
+use muster_types::wire::NODE_METADATA;
 use serde_json::Value;
+use tonic::Request;
 
 pub(super) fn leader(cluster: &Cluster) -> Result<String> {
     until("a leader", HEALTHY, || {
@@ -195,17 +202,27 @@ fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
         let member = members["members"].as_array().and_then(|list| list.iter().find(is_watched));
         let name = member.and_then(|member| member["name"].as_str()).context("no such member")?;
         let witness = if name == "cp-1" { "cp-2" } else { "cp-1" };
+        let (witness, operator) =
+            (cluster.node(witness).host.address(), OperatorCredentials::of(&cluster)?);
         let mut process = cluster.node_mut(name).process.take().context("it was started")?;
         std::thread::scope(|scope| {
             scope.spawn(|| process.stop(HEALTHY));
-            let mut seen = String::new();
-            eventually("the worker to watch another node", || {
-                seen += &cluster.ctl_at(witness, &["status", "-n", "worker-1"])?.out;
-                ensure!(watched()? != first);
+            inside(&cluster.operator, async || {
+                let (mut client, start) = (operator.connect(witness).await?, Instant::now());
+                let mut answers = 0;
+                // Without a pause and without the leader: the change takes half a second.
+                while watched()? == first {
+                    ensure!(start.elapsed() < HEALTHY, "the worker watches no other node");
+                    let mut request = Request::new(NodeStatusRequest::default());
+                    request.metadata_mut().insert(NODE_METADATA, "worker-1".parse()?);
+                    if let Ok(status) = client.node_status(request).await {
+                        ensure!(status.get_ref().ready, "{}", status.get_ref().waiting_for);
+                        answers += 1;
+                    }
+                }
+                ensure!(answers > 0, "the worker's status was never read");
                 Ok(())
-            })?;
-            ensure!(!seen.contains("a reply from a control-plane node"), "{seen}");
-            Ok(())
+            })
         })
     });
 }
