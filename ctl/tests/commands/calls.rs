@@ -200,7 +200,7 @@ fn ill_health_has_its_own_exit_code_and_a_complete_answer() {
         (&answer["healthy"], &answer["checks"][1]["passed"]),
         (&false.into(), &false.into())
     );
-    let output = user.run_at(&[node.address], &["health", "--wait", "--timeout", "3s"]);
+    let output = user.run_at(&[node.address], &["health", "--wait", "--timeout", "1s"]);
     assert!(output.failure(3).contains("health: not healthy: etcd"), "{output:?}");
 }
 

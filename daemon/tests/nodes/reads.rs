@@ -28,11 +28,13 @@ async fn a_leader_reads_everything_it_had_committed_before_a_power_cut() -> anyh
     for number in 1..=200 {
         lab.group(old).propose(lab.numbered_write(number)).await?.into_result()?;
     }
-    let leader = lab.leader_among(&[old, witness]).await;
-    lab.group(leader).catch_up().await?;
+    assert_eq!(
+        lab.leader_among(&[old, witness]).await,
+        old,
+        "another node leads now; the test shows nothing"
+    );
     lab.kill(old);
     lab.kill(witness);
-    let old = leader;
     delete_committed_index(&lab.nodes[old].raft_dir()).await;
     lab.restart(old).await;
     // Reads continue while the other node restarts.

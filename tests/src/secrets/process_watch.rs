@@ -110,10 +110,7 @@ mod tests {
         let poll_until = ProcessWatch::start();
         let mut shell = Command::new("sh");
         shell.args(["-c", "exec sleep 0.1 # unseen", "argument-of-a-child"]);
-        // Several, because a busy machine may not run the watch during one.
-        for _ in 0..5 {
-            shell.env("SOME", "variable-of-a-child").status().unwrap();
-        }
+        shell.env("SOME", "variable-of-a-child").status().unwrap();
         let seen = poll_until.seen().unwrap();
         let shows = |word: &str| {
             let word = word.as_bytes();
