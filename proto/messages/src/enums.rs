@@ -36,6 +36,8 @@ words!(
     member::State,
     rollout::Phase,
     rollout::Progress,
+    crate::operator::disruption::rotate::Key,
+    crate::operator::disruption::rotate::Phase,
     socket::Protocol,
     token::State,
     unit::Phase
