@@ -304,8 +304,7 @@ impl Checker<'_> {
                 "belongs in node.yaml: a machine needs it before it can reach the cluster",
             );
         }
-        let managed = MANAGED_ELSEWHERE.iter().find(|(managed, _)| *managed == path);
-        managed.map(|(_, reason)| *reason)
+        managed_elsewhere(&path)
     }
 
     /// The reason against a key inside a patch (`patches[0].patch.machine`), if the schema has the field.
@@ -333,13 +332,40 @@ fn in_patch(path: &str) -> Option<&str> {
     Some(within.trim_start_matches('.'))
 }
 
-/// Fields of Talos that Muster does not have, each with the place where the setting is made.
+/// Returns the place where a setting is made that Muster has no field for.
+pub fn managed_elsewhere(path: &str) -> Option<&'static str> {
+    MANAGED_ELSEWHERE.iter().find(|(managed, _)| *managed == path).map(|(_, reason)| *reason)
+}
+
+/// Fields of Talos, or of an earlier version, that Muster does not have, each with the place where the setting is made.
 const MANAGED_ELSEWHERE: [(&str, &str); 7] = [
     ("machine.install", "the host's own image or installer manages this"),
     ("machine.network.interfaces", "the host manages its interfaces (systemd-networkd, ifupdown)"),
     ("machine.network.nameservers", "the host manages its resolver"),
     ("machine.time", "the host manages its clock (chrony, systemd-timesyncd)"),
     ("machine.kernel", "the host manages its kernel modules (/etc/modules-load.d)"),
-    ("machine.ca", "the cluster creates its authorities at its birth"),
+    ("machine.disks", "the host manages its partitions and mounts (/etc/fstab)"),
     ("cluster.controlPlane", "there is no shared endpoint: any node answers `musterctl`"),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_is_dropped_leaves_instructions() {
+        let listed: Vec<_> =
+            include_str!("../../../tests/compat/config-fields.txt").lines().skip(1).collect();
+        let fields: Vec<_> =
+            NODE_FILE.fields().chain(CLUSTER_CONFIG.fields()).map(Entry::path).collect();
+        for path in &fields {
+            assert!(listed.contains(path), "add {path} to tests/compat/config-fields.txt");
+        }
+        for path in listed {
+            assert!(
+                fields.contains(&path) || managed_elsewhere(path).is_some(),
+                "add {path} to MANAGED_ELSEWHERE"
+            );
+        }
+    }
+}

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use super::SecretText;
 use super::checked::CheckedDocument;
-use super::fields::{cluster, machine};
+use super::fields::{authorities, cluster, machine};
 use super::kubernetes::KubernetesConfig;
 use super::value::HostPort;
 use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
@@ -50,6 +50,17 @@ pub struct Cluster {
     pub founders: Vec<NodeName>,
     /// Never empty; at least one is an admin.
     pub operators: Vec<Operator>,
+    /// Those for machines, etcd, Kubernetes and the front proxy; `None` for one that is generated.
+    pub authorities: [Option<GivenAuthority>; 4],
+}
+
+/// An authority that the cluster is born with. Certificate and key are PEM texts in base64.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GivenAuthority {
+    /// Its path in the document.
+    pub section: &'static str,
+    pub certificate: SecretText,
+    pub key: SecretText,
 }
 
 /// A person or program that may use the operator API.
@@ -129,7 +140,7 @@ impl Config {
     /// Settings that must be equal on every founder, keyed by their path in the document. Only
     /// public values; for the token, its id. At most 20 entries, each below 1,024 bytes.
     pub fn birth_fields(&self) -> BTreeMap<String, String> {
-        let Cluster { name, expect, founders, operators } = &self.cluster;
+        let Cluster { name, expect, founders, operators, .. } = &self.cluster;
         let mut named: Vec<&str> = founders.iter().map(NodeName::as_str).collect();
         named.sort_unstable();
         let token_id = self.token.expose().split('.').next().unwrap_or_default();
@@ -158,6 +169,13 @@ impl Cluster {
             expect: document.get(&cluster::EXPECT),
             founders: document.get(&cluster::FOUNDERS),
             operators: document.items(&cluster::OPERATORS).map(operator).collect(),
+            authorities: authorities::PAIRS.map(|[certificate, key]| {
+                Some(GivenAuthority {
+                    section: key.path().trim_end_matches(".key"),
+                    certificate: document.get(certificate)?,
+                    key: document.get(key)?,
+                })
+            }),
         }
     }
 }

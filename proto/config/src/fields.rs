@@ -7,6 +7,7 @@
 //!
 //! Names are those of Talos where Talos has the setting.
 
+pub(super) mod authorities;
 pub(super) mod cluster;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
@@ -27,8 +28,10 @@ macro_rules! table {
 use table;
 
 /// `node.yaml`: what a machine must know before it can reach its cluster.
-pub static NODE_FILE: Schema =
-    Schema::new("node.yaml", &[machine::ALL, cluster::ALL, kubernetes::ALL, patches::ALL]);
+pub static NODE_FILE: Schema = Schema::new(
+    "node.yaml",
+    &[machine::ALL, cluster::ALL, kubernetes::ALL, authorities::ALL, patches::ALL],
+);
 
 /// The configuration that all nodes of a cluster agree on.
 pub static CLUSTER_CONFIG: Schema = Schema::new(

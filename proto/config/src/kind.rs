@@ -232,3 +232,10 @@ pub(super) static FLAG: Kind<String> =
     Kind::text(["flag", "flags"], "^[a-z][a-z0-9-]{0,99}$", value::flag);
 
 pub(super) static FLAG_VALUE: Kind<String> = Kind::scalar(["value", "values"], value::flag_value);
+
+/// `musterd` reads it. A key may be given where a certificate belongs, so neither is repeated.
+pub(super) static PEM: Kind<SecretText> = Kind {
+    names: ["PEM in base64", "PEM in base64"],
+    form: Form::Secret { is_token: false },
+    parse: |text| Ok(SecretText::new(text.to_owned())),
+};

@@ -88,8 +88,13 @@ impl KubernetesSettings {
         }
     }
 
+    /// Returns the unit that must restart for the setting at this path; `None` for one that needs no restart.
+    pub fn unit_of(path: &str) -> Option<&'static str> {
+        FLAG_FIELDS.iter().find(|(_, field)| path.starts_with(field.path())).map(|(unit, _)| *unit)
+    }
+
     /// Every setting that differs from its default, as text, by its path in the document.
-    pub(super) fn values(&self) -> BTreeMap<String, String> {
+    pub fn values(&self) -> BTreeMap<String, String> {
         let mut values = BTreeMap::new();
         for (unit, field) in FLAG_FIELDS {
             let flags = self.flags.get(unit).into_iter().flatten();

@@ -9,6 +9,7 @@
 mod check;
 mod checked;
 mod cluster_config;
+mod difference;
 #[cfg(test)]
 mod docs;
 mod document;
@@ -38,12 +39,16 @@ mod tree;
 mod value;
 mod write;
 
+pub use check::managed_elsewhere;
 pub use cluster_config::{
     ClusterConfig, ConfigFiles, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust,
 };
+pub use difference::as_patch;
 pub use document::Document;
 pub use edit::merge_patch;
-pub use effective::{Audit, Cluster, Config, Discovery, Dns, Etcd, Network, Operator};
+pub use effective::{
+    Audit, Cluster, Config, Discovery, Dns, Etcd, GivenAuthority, Network, Operator,
+};
 pub use field::{Disturbs, Entry, Patchable, Unit};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
