@@ -4,6 +4,7 @@
 //! All are ECDSA P-256, which every TLS library verifies: the clients of etcd, of Kubernetes and of the
 //! operator API are written in many languages.
 
+mod import;
 mod service_account;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+pub use self::import::ImportError;
 pub use self::service_account::ServiceAccountKey;
 use crate::identity::{ParseCertificateError, parse};
 use crate::key::{Algorithm, KeyError, PrivateKey, Signer, pem};
@@ -124,6 +126,27 @@ impl Authority {
             .self_signed(&key.signer())
             .expect("a certificate without alternative names can be encoded");
         Self { kind, certificate: certificate.into(), key, validity }
+    }
+
+    /// Certifies the key and name of a successor, which [`Self::create`] has made. With this cross certificate a
+    /// client that trusts only this authority verifies the successor's leaves (RFC 4210 section 4.4).
+    pub fn cross_certify(&self, successor: &Self) -> CertificateDer<'static> {
+        let parsed = parse(&successor.certificate).expect("it was parsed when it was created");
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        for part in parsed.subject().iter_attributes() {
+            let oid: Vec<_> = part.attr_type().iter().into_iter().flatten().collect();
+            params
+                .distinguished_name
+                .push(rcgen::DnType::from_oid(&oid), part.as_str().unwrap_or_default());
+        }
+        params.serial_number = Some(random_serial());
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+        params.use_authority_key_identifier_extension = true;
+        successor.validity.apply_to(&mut params);
+        let signed = params.signed_by(&successor.key.public(), &self.issuer());
+        signed.expect("a certificate without alternative names can be encoded").into()
     }
 
     pub fn kind(&self) -> AuthorityKind {

@@ -162,7 +162,8 @@ pub fn issue(
     now: SystemTime,
 ) -> Result<Leaf, IssueError> {
     let validity = Validity::new(now, BACKDATE, profile.lifetime());
-    check(authority, profile, key, validity)?;
+    // An imported authority may be younger than the backdating.
+    check(authority, profile, key, Validity::new(now, Duration::ZERO, profile.lifetime()))?;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     if let Profile::KubernetesClient { group: Some(group), .. } = profile {

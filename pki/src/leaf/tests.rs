@@ -108,9 +108,9 @@ fn a_leaf_comes_only_from_the_authority_of_its_profile() {
 }
 
 #[test]
-fn a_leaf_lies_within_its_authority() {
+fn a_leaf_is_issued_and_ends_within_the_validity_of_its_authority() {
     use crate::authority::{BACKDATE, LIFETIME};
-    for wrong in [now() - BACKDATE, now() + LIFETIME] {
+    for wrong in [now() - BACKDATE - Duration::from_secs(1), now() + LIFETIME] {
         let (_, leaf) = issue_node(Role::Worker, wrong);
         assert!(matches!(leaf, Err(IssueError::OutsideAuthorityValidity { .. })), "{leaf:?}");
     }

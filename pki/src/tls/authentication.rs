@@ -82,6 +82,14 @@ impl Credentials {
         &self.bundle
     }
 
+    /// Returns true during a rotation if the certificate is not from the first authority, which issues now.
+    pub fn is_superseded(&self, now: SystemTime) -> bool {
+        let [first, _, ..] = self.roots.roots.as_slice() else { return false };
+        let presented = PresentedChain { leaf: &self.chain()[0], intermediates: &[] };
+        let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+        check_server(presented, &RootCertStore { roots: vec![first.clone()] }, now).is_err()
+    }
+
     /// Checks that a chain (leaf first) makes the holder of this key a control-plane node of the cluster.
     /// The caller has checked that the peer holds the key.
     pub fn check_control_plane(

@@ -46,6 +46,14 @@ impl ServerCertificate {
         Ok(Self { leaf, certified })
     }
 
+    /// Presents these cross certificates too, for clients that trust an earlier authority.
+    #[must_use]
+    pub fn with_cross_certificates(self, cross: &[Vec<u8>]) -> Self {
+        let mut certified = CertifiedKey::clone(&self.certified);
+        certified.cert.extend(cross.iter().cloned().map(CertificateDer::from));
+        Self { certified: Arc::new(certified), ..self }
+    }
+
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.leaf.chain[0]
     }
