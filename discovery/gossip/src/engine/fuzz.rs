@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_fuzz::{Verdict, refused, target};
-use muster_types::NodeId;
+use muster_types::{ConfigVersion, NodeId};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -37,7 +37,7 @@ fn conversation(sent: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     let meta = NodeMeta {
         addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
         version: "0.1.0".to_owned(),
-        config_version: 1,
+        config_version: ConfigVersion(1),
     };
     engines[1].set_meta(start, &meta);
     let mut said = Vec::new();

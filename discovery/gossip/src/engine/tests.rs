@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_types::ConfigVersion;
 use rand::SeedableRng;
 
 use super::*;
@@ -160,7 +161,7 @@ fn sends(engine: &mut Engine, from: Instant, span: Duration) -> usize {
 fn metadata_is_accepted_from_its_owner_only_once_per_version() {
     let now = Instant::now();
     let (mut a, mut b) = (engine(1, &[1, 2], now), engine(2, &[1, 2], now));
-    let meta = |n| NodeMeta { config_version: n, ..NodeMeta::default() };
+    let meta = |n| NodeMeta { config_version: ConfigVersion(n), ..NodeMeta::default() };
     a.set_meta(now, &meta(1));
     run(&mut [(1, &mut a), (2, &mut b)], now, Duration::from_secs(3));
     assert_eq!(b.view(now)[&id(1)].meta, Some(meta(1)));
@@ -178,7 +179,7 @@ fn metadata_is_accepted_from_its_owner_only_once_per_version() {
 fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
     let start = Instant::now();
     let (mut a, mut b) = (engine(1, &[1, 2], start), engine(2, &[1, 2], start));
-    let meta = |n| NodeMeta { config_version: n, ..NodeMeta::default() };
+    let meta = |n| NodeMeta { config_version: ConfigVersion(n), ..NodeMeta::default() };
     let mut changes = 0;
     for number in 1..=200_u32 {
         let now = start + Duration::from_millis(100) * number;

@@ -2,6 +2,7 @@
 
 use foca::{Header, Member, Message};
 use muster_compat::{check, with_new_field_protobuf};
+use muster_types::ConfigVersion;
 
 use super::tests::{at, id, packet, rosters};
 use super::*;
@@ -104,7 +105,7 @@ fn every_other_datagram_is_read_from_its_sample_and_from_a_later_version() {
     let meta = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 50_000).into(), "[2001:db8::1]:50000".parse().unwrap()],
         version: "1.2.3".to_owned(),
-        config_version: 300,
+        config_version: ConfigVersion(300),
     };
     let notes = [
         ("suspect", ControlMessage::Suspect { incarnation: 4 }),

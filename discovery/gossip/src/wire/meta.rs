@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use muster_messages::gossip::NodeMeta as MetaMessage;
+use muster_types::ConfigVersion;
 use muster_types::address::address_strings;
 use muster_types::limits::{MAX_GOSSIP_ADDRESSES, MAX_GOSSIP_VERSION};
 use prost::Message as _;
@@ -16,8 +17,8 @@ pub struct NodeMeta {
     pub addresses: Vec<SocketAddr>,
     /// Build that it runs; the first 32 characters.
     pub version: String,
-    /// Version of the cluster's config that it applies.
-    pub config_version: u64,
+    /// Version of the cluster's config that it applies, if it says so.
+    pub config_version: ConfigVersion,
 }
 
 /// Returns the metadata cut to the bounds that every receiver accepts.
@@ -32,13 +33,14 @@ pub(crate) fn truncated(meta: &NodeMeta) -> NodeMeta {
 pub(super) fn encode(meta: &NodeMeta) -> Vec<u8> {
     let NodeMeta { addresses, version, config_version } = truncated(meta);
     let addresses = address_strings(&addresses);
-    MetaMessage { addresses, version, config_version }.encode_to_vec()
+    MetaMessage { addresses, version, config_version: config_version.0 }.encode_to_vec()
 }
 
 /// Reads metadata within the bounds. Unknown fields are ignored.
 pub(super) fn decode(bytes: &[u8]) -> Result<NodeMeta, WireError> {
     let message = MetaMessage::decode(bytes).map_err(|_| WireError::Malformed)?;
     let MetaMessage { addresses, version, config_version } = message;
+    let config_version = ConfigVersion(config_version);
     let fits = addresses.len() <= MAX_GOSSIP_ADDRESSES
         && version.len() <= MAX_GOSSIP_VERSION
         && version.bytes().all(|b| b.is_ascii_graphic());

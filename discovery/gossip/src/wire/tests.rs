@@ -1,4 +1,4 @@
-use muster_types::NodeId;
+use muster_types::{ConfigVersion, NodeId};
 use proptest::prelude::*;
 
 use super::*;
@@ -142,7 +142,7 @@ fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
     let big = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 1).into(); 20],
         version: format!("1.2 {}", "x".repeat(100)),
-        config_version: u64::MAX,
+        config_version: ConfigVersion(u64::MAX),
     };
     let datagram = encode(&preamble, &ControlMessage::Meta(big.clone()));
     let (seen, body) = decode(&datagram, &a, 0, me).unwrap().unwrap();
@@ -174,7 +174,7 @@ fn the_largest_metadata_fits_into_a_datagram() {
     let meta = NodeMeta {
         addresses: vec![longest.parse().unwrap(); 8],
         version: "x".repeat(32),
-        config_version: u64::MAX,
+        config_version: ConfigVersion(u64::MAX),
     };
     let preamble = Preamble { generation: 1, incarnation: 2, to_generation: 3, meta_version: 4 };
     let (a, _) = rosters();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_gossip::{Gossip, GossipParams, LivenessState, NodeMeta, Settings};
 use muster_kit::{TIMEOUT, TestNode, form_cluster};
-use muster_types::NodeId;
+use muster_types::{ConfigVersion, NodeId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;
@@ -88,7 +88,7 @@ async fn metadata_is_learned_and_a_removed_member_is_forgotten() {
     let meta = NodeMeta {
         addresses: vec!["192.0.2.1:50000".parse().unwrap()],
         version: "1.0.0".to_owned(),
-        config_version: 7,
+        config_version: ConfigVersion(7),
     };
     all_see_all(&members).await;
     members[0].gossip.set_meta(meta.clone());

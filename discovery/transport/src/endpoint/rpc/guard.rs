@@ -16,7 +16,7 @@ use crate::endpoint::tls::trust::Trust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 8] = [
+const WORKER_CALLS: [&str; 9] = [
     "/muster.node.v1.Node/Report",
     "/muster.node.v1.Node/Watch",
     "/muster.node.v1.Node/FetchConfig",
@@ -25,6 +25,7 @@ const WORKER_CALLS: [&str; 8] = [
     "/muster.node.v1.Node/DescribeRelease",
     "/muster.node.v1.Node/FetchReleaseChunk",
     "/muster.node.v1.Node/JoinKubernetes",
+    "/muster.node.v1.Node/RecordEvent",
 ];
 
 /// Largest request of a worker, in bytes. A report is far smaller, and a worker may have hundreds
