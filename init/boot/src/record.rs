@@ -158,12 +158,15 @@ pub struct BootRecord {
     pub(crate) content: BTreeMap<Slot, Content>,
     pub(crate) trial: Option<BootTrial>,
     pub(crate) fallback: Option<FailedRelease>,
+    /// The release that was good before the last good one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<Digest>,
 }
 
 impl Default for BootRecord {
     fn default() -> Self {
         let (good, content) = (Slot::default(), BTreeMap::new());
-        Self { format: FORMAT, good, content, trial: None, fallback: None }
+        Self { format: FORMAT, good, content, trial: None, fallback: None, previous: None }
     }
 }
 
@@ -247,6 +250,7 @@ impl BootRecord {
     pub(crate) fn confirm(&mut self, running: Slot) {
         if self.is_on_trial(running) {
             self.trial = None;
+            self.previous = self.content.get(&self.good).map(|content| content.release.digest);
             self.good = running;
             if let Some(content) = self.content.get_mut(&running) {
                 content.is_proven = true;

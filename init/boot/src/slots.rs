@@ -70,6 +70,8 @@ pub struct Status {
     pub fallback: Option<FailedRelease>,
     /// Releases that [`Slots::switch`] accepts without an installation.
     pub others: Vec<InstalledRelease>,
+    /// The release before the last good one, unless another has taken its slot.
+    pub previous: Option<(Slot, InstalledRelease)>,
 }
 
 /// The slots of this node.
@@ -126,14 +128,23 @@ impl Slots {
             }
         };
         let others = record.content.iter().filter(|(slot, _)| **slot != running);
+        let previous = record.previous.and_then(|digest| record.find(&digest));
         Ok(Status {
             slot: running,
             version: self.version.clone(),
             digest: record.content.get(&running).map(|content| content.release.digest),
             phase,
             others: others.map(|(_, content)| content.release.clone()).collect(),
+            previous: previous.map(|slot| (slot, record.content[&slot].release.clone())),
             fallback: record.fallback,
         })
+    }
+
+    /// Returns the path of a program of the release in a slot; `None` if it has no such program.
+    pub fn program(&self, slot: Slot, name: &str) -> Option<PathBuf> {
+        (slot != Slot::Installed)
+            .then(|| self.directory.program(slot, name))
+            .filter(|path| path.exists())
     }
 
     /// Asks for a switch to an installed release. It happens at the next start of `musterd`, for which it

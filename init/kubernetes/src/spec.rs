@@ -42,7 +42,10 @@ pub struct NodeSpec {
 /// A file with certificates or keys. A certificate and its key share one, so that a renewal is atomic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyFile {
+    /// Every trusted one: two during a rotation.
     Authority,
+    /// The one that `AuthorityKey` belongs to.
+    SigningAuthority,
     AuthorityKey,
     EtcdAuthority,
     FrontProxyAuthority,
@@ -70,6 +73,7 @@ impl KeyFile {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Authority => "ca",
+            Self::SigningAuthority => "signing-ca",
             Self::AuthorityKey => "ca-key",
             Self::EtcdAuthority => "etcd-ca",
             Self::FrontProxyAuthority => "front-proxy-ca",

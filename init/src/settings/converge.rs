@@ -54,7 +54,7 @@ impl SettingsStore {
         let mut found = Converged { version, ..Converged::default() };
         let mut observed = Observed::new();
         for resource in settings.keys().chain(self.record.managed.keys()) {
-            match self.read(resource) {
+            match read(resource, &self.state_dir) {
                 Ok(content) => drop(observed.insert(resource.clone(), content)),
                 Err(why) => drop(found.problems.insert(resource.clone(), why)),
             }
@@ -85,11 +85,25 @@ impl SettingsStore {
         }
         found
     }
+}
 
-    fn read(&self, resource: &Resource) -> Result<Option<super::Content>, String> {
-        if matches!(resource, Resource::File(path) if path.starts_with(&self.state_dir)) {
-            return Err("is in the state directory of musterd".to_owned());
-        }
-        machine::read(resource).map_err(|error| error.to_string())
+fn read(resource: &Resource, state_dir: &Path) -> Result<Option<super::Content>, String> {
+    if matches!(resource, Resource::File(path) if path.starts_with(state_dir)) {
+        return Err("is in the state directory of musterd".to_owned());
     }
+    machine::read(resource).map_err(|error| error.to_string())
+}
+
+/// Returns the path of each setting that this machine could not make, with the reason. Writes nothing, so it does
+/// not find a value that the kernel refuses.
+pub fn foresee_problems(settings: &super::Settings, state_dir: &Path) -> BTreeMap<String, String> {
+    let problems = settings.iter().filter_map(|(resource, content)| {
+        let why = match read(resource, state_dir) {
+            Ok(Some(present)) if present == *content => return None,
+            Ok(_) => format!("cannot be written: {}", machine::check_writable(resource).err()?),
+            Err(why) => why,
+        };
+        Some((resource.to_string(), why))
+    });
+    problems.collect()
 }

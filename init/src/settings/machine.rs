@@ -39,6 +39,17 @@ pub(super) fn write(resource: &Resource, content: Option<&Content>) -> io::Resul
     }
 }
 
+/// Checks the permissions and the mount that [`write()`] needs.
+pub(super) fn check_writable(resource: &Resource) -> io::Result<()> {
+    let path = match resource {
+        Resource::KernelParameter(path) => &Path::new(PARAMETERS).join(path),
+        Resource::File(path) => {
+            path.ancestors().skip(1).find(|parent| parent.exists()).unwrap_or(path)
+        }
+    };
+    Ok(rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?)
+}
+
 /// Creates the missing directories above a file, readable by all, regardless of the umask.
 fn create_parents(path: &Path) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();

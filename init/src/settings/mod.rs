@@ -21,7 +21,7 @@ use muster_types::{ConfigVersion, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use claim::MachineClaim;
-pub use converge::{Converged, SettingsStore};
+pub use converge::{Converged, SettingsStore, foresee_problems};
 pub use record::RecordReadError;
 
 /// A thing of the machine that has content. Written as a path: a kernel parameter's is relative to

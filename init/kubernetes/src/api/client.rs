@@ -202,7 +202,9 @@ fn connector(
     user: KeyFile,
 ) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(keys.get(KeyFile::Authority).as_bytes())?)?;
+    for authority in CertificateDer::pem_slice_iter(keys.get(KeyFile::Authority).as_bytes()) {
+        roots.add(authority?)?;
+    }
     let own = keys.get(user).as_bytes();
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?

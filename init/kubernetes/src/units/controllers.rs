@@ -7,7 +7,7 @@ use muster_types::kubernetes::{CONTROLLER_MANAGER, SCHEDULER};
 use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
 use crate::spec::KeyFile::{
     self, Authority, AuthorityKey, ControllerManagerClient, ControllerManagerServer,
-    SchedulerClient, SchedulerServer, ServiceAccountKey,
+    SchedulerClient, SchedulerServer, ServiceAccountKey, SigningAuthority,
 };
 
 pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
@@ -15,6 +15,7 @@ pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
     after: Dependency::Api,
     keys: &[
         Authority,
+        SigningAuthority,
         AuthorityKey,
         ServiceAccountKey,
         ControllerManagerServer,
@@ -55,7 +56,8 @@ fn render_common(unit: &mut Renderer<'_>, server: KeyFile, client: KeyFile) {
 
 fn render_controller_manager(unit: &mut Renderer<'_>) {
     render_common(unit, ControllerManagerServer, ControllerManagerClient);
-    unit.key(&["root-ca-file", "cluster-signing-cert-file"], Authority);
+    unit.key(&["root-ca-file"], Authority);
+    unit.key(&["cluster-signing-cert-file"], SigningAuthority);
     unit.key(&["cluster-signing-key-file"], AuthorityKey);
     unit.key(&["service-account-private-key-file"], ServiceAccountKey);
     unit.flag("use-service-account-credentials", true);

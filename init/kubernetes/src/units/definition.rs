@@ -26,6 +26,9 @@ pub(super) const CIPHER_SUITES: [&str; 3] = [
 /// The first user of the control plane's units. Debian and systemd assign none from here to 61183.
 pub(super) const FIRST_USER: u32 = 60_800;
 
+/// The user that owns no file.
+const UNPRIVILEGED_USER: u32 = 65_534;
+
 /// A unit. Its program has its name.
 #[derive(Debug)]
 pub struct Definition {
@@ -76,6 +79,19 @@ impl Definition {
 
     pub(super) fn key_path(&self, file: KeyFile) -> String {
         format!("{}/{}.pem", self.directory(), file.as_str())
+    }
+
+    /// Lets the installed program parse an operator's flags. It runs without privileges, and only prints its help.
+    pub async fn check_flags(&self, host: &Host, flags: &Flags) -> io::Result<()> {
+        let flags: Vec<_> = flags.iter().map(|(name, value)| format!("--{name}={value}")).collect();
+        let arguments: Vec<_> = flags.iter().map(String::as_str).chain(["--help"]).collect();
+        program::run_with(
+            Privileges::User(UNPRIVILEGED_USER),
+            &host.program(self.name.as_str()),
+            &arguments,
+        )
+        .await
+        .map(drop)
     }
 
     /// Asks the installed program for its version, as the unit's user.

@@ -8,6 +8,7 @@ use muster_init::supervisor::{
     Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };
 use muster_init::units::{UnitHealth, UnitStatus};
+use muster_types::kubernetes::Flags;
 use muster_types::text::sanitize;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -72,14 +73,13 @@ impl Unit {
         self.status.subscribe()
     }
 
-    /// Returns true if the operator's flags have changed since its last start.
-    pub fn is_outdated(&self) -> bool {
-        let Launcher { unit, specs, started, .. } = &*self.launcher;
-        let name = unit.name.as_str();
+    /// Returns the operator's flags of its last start; `None` before the first.
+    pub fn started_flags(&self) -> Option<Flags> {
+        let Launcher { unit, started, .. } = &*self.launcher;
         started
             .borrow()
             .as_ref()
-            .is_some_and(|(_, old)| old.flags.get(name) != specs.borrow().flags.get(name))
+            .map(|(_, spec)| spec.flags.get(unit.name.as_str()).cloned().unwrap_or_default())
     }
 
     /// Keeps the status and the keys current, until the supervisor has ended.
