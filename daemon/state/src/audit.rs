@@ -4,6 +4,7 @@
 //! identifies the entry.
 
 mod action;
+mod events;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -59,6 +60,9 @@ pub(super) struct AuditLog {
     /// The log index of the last entry that was evicted; 0 for none. Entries up to it may be missing.
     #[serde(skip_serializing_if = "is_default")]
     evicted_index: LogIndex,
+    /// Shown as events only.
+    #[serde(skip_serializing_if = "is_default")]
+    observations: events::Observations,
 }
 
 /// The part of the log that an entry belongs to.
@@ -240,6 +244,7 @@ impl ClusterState {
             }
             Command::Report(_)
             | Command::RecordAudit(_)
+            | Command::RecordEvent(_)
             | Command::Barrier
             | Command::Checkpoint => return None,
         };

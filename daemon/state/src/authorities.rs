@@ -23,7 +23,26 @@ impl Authorities {
         [&self.machine, &self.etcd, &self.kubernetes, &self.front_proxy]
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    /// The authority of this kind.
+    pub const fn get(&self, kind: AuthorityKind) -> &Authority {
+        match kind {
+            AuthorityKind::Machine => &self.machine,
+            AuthorityKind::Etcd => &self.etcd,
+            AuthorityKind::Kubernetes => &self.kubernetes,
+            AuthorityKind::FrontProxy => &self.front_proxy,
+        }
+    }
+
+    pub const fn get_mut(&mut self, kind: AuthorityKind) -> &mut Authority {
+        match kind {
+            AuthorityKind::Machine => &mut self.machine,
+            AuthorityKind::Etcd => &mut self.etcd,
+            AuthorityKind::Kubernetes => &mut self.kubernetes,
+            AuthorityKind::FrontProxy => &mut self.front_proxy,
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Refusal> {
         for (authority, expected) in self.all().into_iter().zip(AuthorityKind::ALL) {
             if authority.kind() != expected {
                 return Err(Refusal::new(
@@ -48,7 +67,10 @@ impl ClusterState {
 
     /// The certificates (DER) that members check each other against; empty until installed.
     pub fn machine_authorities(&self) -> Vec<Vec<u8>> {
-        self.authorities.iter().map(|a| a.machine.certificate().to_vec()).collect()
+        self.trusted(AuthorityKind::Machine)
+            .iter()
+            .map(|certificate| certificate.to_vec())
+            .collect()
     }
 
     pub(super) fn install_authorities(

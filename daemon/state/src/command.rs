@@ -4,6 +4,8 @@
 //! added, with a default; variants are only added. [`Command::feature_level`] says which of them an
 //! older member understands.
 
+mod rollout;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,10 +16,11 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use super::authorities::Authorities;
 use super::codec::is_default;
 use super::etcd::{EtcdChange, EtcdReport};
-use super::rollout::{Disruption, RolloutOptions};
+use super::event::Event;
 use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::token::{TokenId, Verifier};
 use muster_release::{Architecture, Digest, Version};
@@ -81,6 +84,8 @@ pub enum Command {
     RemoveRelease(RemoveRelease),
     /// Sets the parameters of Kubernetes; the first ones win. A repetition is harmless.
     EnableKubernetes(Box<EnableKubernetes>),
+    /// Adds an observation to the events. A repetition is harmless.
+    RecordEvent(RecordEvent),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),
@@ -356,68 +361,6 @@ pub struct EndTrial {
     pub version: ConfigVersion,
 }
 
-/// Starts a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartRollout {
-    /// A random number. A repetition with the same one changes nothing.
-    pub nonce: u64,
-    pub disruption: Disruption,
-    pub options: RolloutOptions,
-    /// In the order of the plan. Control-plane nodes come before workers, and the leader is last.
-    pub nodes: Vec<NodeId>,
-    pub by: Actor,
-}
-
-/// An action of an operator on a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ControlRollout {
-    pub rollout: LogIndex,
-    pub action: RolloutAction,
-    pub by: Actor,
-}
-
-/// The actions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RolloutAction {
-    Pause,
-    /// Continues. Failed nodes stay as they are.
-    Resume,
-    /// Continues, and disrupts failed nodes again.
-    Retry,
-    /// Leaves out a node that has not been disrupted yet, or has failed.
-    Skip {
-        node: NodeId,
-    },
-    /// Disrupts no further node. `force` also frees the slot of nodes that have not returned.
-    Abort {
-        force: bool,
-    },
-}
-
-/// A step of the leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StepRollout {
-    pub rollout: LogIndex,
-    pub step: RolloutStep,
-}
-
-/// The steps.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RolloutStep {
-    /// Gives the slot to a node, whose `musterd` has this instance number.
-    Grant { node: NodeId, instance: u64 },
-    /// There is evidence that the node works. `failure`: why the disruption has not had its effect.
-    Settle {
-        node: NodeId,
-        /// Time at which the node got the slot.
-        #[serde(rename = "granted_ms")]
-        granted_at: UnixMillis,
-        failure: Option<String>,
-    },
-    /// Pauses the rollout.
-    Halt { reason: String },
-}
-
 /// A release of the catalogue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
@@ -460,4 +403,13 @@ pub struct EnableKubernetes {
 pub struct KubernetesParameters {
     pub network: ClusterNetwork,
     pub encryption_key: EncryptionKey,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordEvent {
+    /// The member that it is about.
+    pub node: NodeId,
+    pub event: Event,
+    /// A random number. A repetition with the same one changes nothing.
+    pub nonce: u64,
 }

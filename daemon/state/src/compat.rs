@@ -144,6 +144,8 @@ fn commands() -> Vec<(&'static str, Command)> {
     ];
     commands.extend(commands_of_level_two());
     commands.extend(crate::rollout::samples::commands());
+    commands.extend(crate::rollout::samples::newer_starts());
+    commands.extend(crate::tests::events::samples());
     commands
 }
 
@@ -230,6 +232,7 @@ fn every_command_has_a_sample() {
         Command::AddRelease(_) => 24,
         Command::RemoveRelease(_) => 25,
         Command::EnableKubernetes(_) => 26,
+        Command::RecordEvent(_) => 27,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -237,7 +240,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..27).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..28).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

@@ -129,16 +129,13 @@ impl ClusterState {
         self.config.trial
     }
 
-    pub(super) fn apply_config(
-        &mut self,
-        at: ApplyContext,
-        apply: &ApplyConfig,
-    ) -> Result<Outcome, Refusal> {
+    /// Checks a new version as `apply` does. Returns false if it is the current one.
+    pub fn check_config(&self, apply: &ApplyConfig, now: UnixMillis) -> Result<bool, Refusal> {
         self.authorize_actor(&apply.by, OperatorMethod::ApplyConfig)?;
         check_bounds(apply)?;
         let current = self.current_revision().ok_or_else(super::not_founded)?;
         if current.files == apply.files {
-            return Ok(Outcome::Unchanged);
+            return Ok(false);
         }
         if let Some(base) = apply.base.filter(|base| *base != current.version) {
             return Err(Refusal::new(
@@ -150,7 +147,7 @@ impl ClusterState {
             ));
         }
         if let Some(trial) = self.config.trial.filter(|_| apply.base.is_none()) {
-            let left = trial.ends_at.saturating_duration_since(at.now).as_secs();
+            let left = trial.ends_at.saturating_duration_since(now).as_secs();
             return Err(Refusal::new(
                 RefusalKind::Stale,
                 format!(
@@ -161,7 +158,18 @@ impl ClusterState {
                 ),
             ));
         }
-        let previous = self.config.trial.map_or(current.version, |trial| trial.previous);
+        Ok(true)
+    }
+
+    pub(super) fn apply_config(
+        &mut self,
+        at: ApplyContext,
+        apply: &ApplyConfig,
+    ) -> Result<Outcome, Refusal> {
+        if !self.check_config(apply, at.now)? {
+            return Ok(Outcome::Unchanged);
+        }
+        let previous = self.config.trial.map_or(self.config_version(), |trial| trial.previous);
         self.config.trial = apply.trial.map(|length| Trial {
             previous,
             length,

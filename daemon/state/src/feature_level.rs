@@ -8,14 +8,21 @@ use muster_messages::OperatorMethod;
 use muster_types::FeatureLevel;
 
 use super::command::{
-    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken,
+    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken, StartRollout,
 };
+use super::rollout::{Disruption, DrainPolicy, EXEC_CHECK};
 use super::{
     Actor, ClusterState, Command, Member, OPERATOR_CHANGES, Outcome, Refusal, RefusalKind,
 };
 
 /// The highest level that this version supports.
-const RELEASED: FeatureLevel = FeatureLevel(2);
+const RELEASED: FeatureLevel = FeatureLevel(3);
+
+/// The level of [`Command::RecordEvent`].
+pub const EVENTS: FeatureLevel = FeatureLevel(3);
+
+/// The level of reboots, rollbacks, rotations, failure domains and programs as checks.
+pub const NEWER_ROLLOUTS: FeatureLevel = FeatureLevel(3);
 
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
@@ -34,6 +41,8 @@ impl Command {
                 RecordAudit { address: Some(_), .. } | RecordAudit { is_denial: true, .. },
             ) => OPERATOR_CHANGES,
             Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
+            Self::StartRollout(start) => rollout_level(start),
+            Self::RecordEvent(_) => EVENTS,
             Self::FoundCluster(_)
             | Self::InstallAuthorities(_)
             | Self::Admit(_)
@@ -51,7 +60,6 @@ impl Command {
             Self::ApplyConfig(_)
             | Self::ConfirmConfig(_)
             | Self::EndTrial(_)
-            | Self::StartRollout(_)
             | Self::ControlRollout(_)
             | Self::StepRollout(_)
             | Self::AddRelease(_)
@@ -61,6 +69,21 @@ impl Command {
             Self::DeleteToken(_) => SUPPORTED,
         }
     }
+}
+
+fn rollout_level(start: &StartRollout) -> FeatureLevel {
+    let is_newer = match start.disruption {
+        Disruption::Reboot { .. } | Disruption::Rollback { .. } | Disruption::Rotate { .. } => true,
+        Disruption::RestartNode
+        | Disruption::RestartUnit { .. }
+        | Disruption::Upgrade { .. }
+        | Disruption::RestartMachine => {
+            !start.domains.is_empty()
+                || start.options.drain_policy != DrainPolicy::Pause
+                || start.options.checks.iter().any(|check| check.starts_with(EXEC_CHECK))
+        }
+    };
+    if is_newer { NEWER_ROLLOUTS } else { FeatureLevel(2) }
 }
 
 impl ClusterState {

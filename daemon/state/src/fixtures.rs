@@ -63,7 +63,7 @@ impl Replica {
                 generation: EtcdGeneration::FIRST,
                 member_id: etcd_id(number.into()),
             }));
-            let feature_level = Some(FeatureLevel(2));
+            let feature_level = Some(FeatureLevel(3));
             replica.done(Command::Report(Report { feature_level, ..report(number) }));
         }
         replica

@@ -17,6 +17,7 @@ pub mod command;
 mod compat;
 mod config;
 pub mod etcd;
+mod event;
 mod evidence;
 mod failure_tolerance;
 pub mod feature_level;
@@ -37,6 +38,7 @@ mod removal;
 mod report;
 mod reset;
 pub mod rollout;
+pub mod rotation;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -58,6 +60,7 @@ pub use command::{
 };
 pub use config::{ConfigFiles, Revision, Trial};
 pub use etcd::{EtcdChange, EtcdReport};
+pub use event::Event;
 pub use evidence::QuorumEvidence;
 pub use failure_tolerance::failure_tolerance;
 pub use founding::Birth;
@@ -102,6 +105,8 @@ pub struct ClusterState {
     releases: Vec<Release>,
     #[serde(skip_serializing_if = "Option::is_none")]
     kubernetes: Option<command::KubernetesParameters>,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    rotations: rotation::Rotations,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -166,6 +171,7 @@ impl ClusterState {
             Command::AddRelease(add) => self.add_release(add),
             Command::RemoveRelease(remove) => self.remove_release(remove),
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
+            Command::RecordEvent(record) => Ok(self.record_event(at, record)),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),
         }

@@ -34,6 +34,8 @@ pub const MAX_AUDIT_DENIALS: usize = 500;
 /// Audit entries kept in all.
 pub const MAX_AUDIT_ENTRIES: usize =
     MAX_AUDIT_OPERATORS + MAX_AUDIT_NODES + MAX_AUDIT_REJECTIONS + MAX_AUDIT_DENIALS;
+/// Observations about nodes that are kept as events.
+pub const MAX_OBSERVATIONS: usize = 2_000;
 /// Bytes of an audit entry's actor, action or subject.
 pub const MAX_AUDIT_TEXT: usize = 128;
 /// Bytes of an audit entry's outcome.

@@ -16,7 +16,7 @@ use super::command::{
 };
 use super::etcd::{EtcdChange, EtcdMemberPhase, EtcdReport};
 use super::fixtures::*;
-use super::rollout::{Disruption, RolloutOptions};
+use super::rollout::{Disruption, DrainPolicy, RolloutOptions};
 use super::{Actor, Checkpoint, ClusterState, Command, Operator, Outcome, TimestampedCommand};
 
 /// A small domain, so that commands interact: nodes and names 1 to 9, four tokens.
@@ -143,12 +143,21 @@ fn any_rollout() -> impl Strategy<Value = Command> {
                 allow_outage: false,
                 windows: Vec::new(),
                 checks: Vec::new(),
+                drain_policy: DrainPolicy::Pause,
             }
         });
     let nodes = proptest::collection::vec((1..9_u8).prop_map(id), 1..4);
     let start = (0..9_u64, options, nodes, any_actor()).prop_map(|(nonce, options, nodes, by)| {
         let disruption = Disruption::RestartNode;
-        Command::StartRollout(Box::new(StartRollout { nonce, disruption, options, nodes, by }))
+        Command::StartRollout(Box::new(StartRollout {
+            nonce,
+            disruption,
+            options,
+            nodes,
+            by,
+            domains: Vec::new(),
+            replacement: None,
+        }))
     });
     // The id is the log index of the start.
     let change = (0..60_u64, 0..9_u8, 1..9_u8, any_actor()).prop_map(|(rollout, kind, n, by)| {
@@ -162,8 +171,10 @@ fn any_rollout() -> impl Strategy<Value = Command> {
             _ => {
                 let granted_at = after_start(i64::from(n));
                 let step = match kind {
-                    5 => RolloutStep::Settle { node, granted_at, failure: None },
-                    6 => RolloutStep::Settle { node, granted_at, failure: Some("text".to_owned()) },
+                    5 => RolloutStep::FreeSlot { node, granted_at, failure: None },
+                    6 => {
+                        RolloutStep::FreeSlot { node, granted_at, failure: Some("text".to_owned()) }
+                    }
                     7 => RolloutStep::Halt { reason: "text".to_owned() },
                     _ => RolloutStep::Grant { node, instance: n.into() },
                 };

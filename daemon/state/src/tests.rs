@@ -5,6 +5,7 @@ mod audit;
 mod checkpoint;
 mod config;
 mod etcd;
+pub(crate) mod events;
 mod feature_level;
 mod founding;
 mod kubernetes;
@@ -14,6 +15,7 @@ mod registry;
 mod releases;
 mod reset;
 mod rollout;
+mod rotation;
 mod token;
 mod view;
 

@@ -40,6 +40,7 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .map(|(id, _)| id.to_string())
             .collect(),
         config_on_trial: state.config_trial().is_some(),
+        feature_level: birth.map_or(0, |_| state.feature_level().into()),
         releases: state.releases().iter().map(|r| r.digest.as_bytes().to_vec()).collect(),
     }
 }
@@ -271,9 +272,20 @@ pub fn audit_after(
     index: LogIndex,
     max: usize,
 ) -> Option<wire::WatchAuditReply> {
-    let new = state.audit_after(index);
+    page(&state.audit_after(index), max, state.evicted_audit_index() > index)
+}
+
+/// Like [`audit_after`], for events.
+pub fn events_after(
+    state: &ClusterState,
+    index: LogIndex,
+    max: usize,
+) -> Option<wire::WatchAuditReply> {
+    page(&state.events_after(index), max, state.evicted_event_index() > index)
+}
+
+fn page(new: &[&AuditEntry], max: usize, is_incomplete: bool) -> Option<wire::WatchAuditReply> {
     let entries: Vec<_> = new.iter().take(max).map(|entry| audit_entry(entry)).collect();
-    let is_incomplete = state.evicted_audit_index() > index;
     let last = entries.last()?.index;
     Some(wire::WatchAuditReply { entries, index: last, is_incomplete })
 }

@@ -37,7 +37,7 @@ actions! {
     RemoveOperator "remove-operator" "an operator was removed";
     ConsentToReset "consent-to-reset" "root on a control-plane node consented to a new admin";
     ResetOperators "reset-operators" "a majority of them did, and the new admin was added";
-    DenyCall "deny-call" "an operator made a call that it may not make, or a stranger connected";
+    DenyCall "deny-call" "an operator made a call that it may not make, or asked for an invalid change";
     CreateToken "create-token" "a join token was created";
     RevokeToken "revoke-token" "a join token was revoked";
     RemoveNode "remove-node" "a node was removed";

@@ -2,7 +2,7 @@
 
 use super::Disruption;
 use crate::command::{RolloutAction, RolloutStep};
-use crate::{Actor, AuditAction, ClusterState, Command};
+use crate::{Actor, AuditAction, ClusterState, Command, rotation};
 
 impl ClusterState {
     /// Returns actor, action and subject of a command about a rollout. `None` for a step that is no event.
@@ -20,6 +20,14 @@ impl ClusterState {
                         format!("upgrade to {}", self.release_name(release))
                     }
                     Disruption::RestartMachine => "restart of the machine".to_owned(),
+                    Disruption::Reboot { os: None } => "reboot".to_owned(),
+                    Disruption::Reboot { os: Some(os) } => format!("reboot into {os}"),
+                    Disruption::Rollback { release } => {
+                        format!("rollback of {}", self.release_name(release))
+                    }
+                    Disruption::Rotate { keys, .. } => {
+                        format!("rotation of {}", rotation::names(keys))
+                    }
                 };
                 let subject = format!("{what} on {} nodes", start.nodes.len());
                 (start.by, AuditAction::StartRollout, subject)
@@ -32,7 +40,14 @@ impl ClusterState {
                     RolloutAction::Skip { node } => {
                         return Some((control.by, AuditAction::SkipNode, in_rollout(node, id)));
                     }
-                    RolloutAction::Abort { .. } => AuditAction::AbortRollout,
+                    RolloutAction::Abort { force: true } => {
+                        return Some((
+                            control.by,
+                            AuditAction::AbortRollout,
+                            format!("rollout {id}, by force"),
+                        ));
+                    }
+                    RolloutAction::Abort { force: false } => AuditAction::AbortRollout,
                 };
                 (control.by, action, format!("rollout {id}"))
             }
@@ -42,8 +57,8 @@ impl ClusterState {
                     RolloutStep::Grant { node, .. } => {
                         (AuditAction::DisruptNode, in_rollout(node, id))
                     }
-                    RolloutStep::Settle { failure: None, .. } => return None,
-                    RolloutStep::Settle { node, .. } => {
+                    RolloutStep::FreeSlot { failure: None, .. } => return None,
+                    RolloutStep::FreeSlot { node, .. } => {
                         (AuditAction::FailNode, in_rollout(node, id))
                     }
                     RolloutStep::Halt { reason } => {

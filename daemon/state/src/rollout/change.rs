@@ -9,7 +9,8 @@ use muster_types::text::sanitize_within;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 
 use super::{
-    Disruption, NodeProgress, Pause, Rollout, RolloutNode, RolloutOptions, RolloutPhase, Rollouts,
+    Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, Pause, Rollout, RolloutNode,
+    RolloutOptions, RolloutPhase, Rollouts,
 };
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::{Actor, ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
@@ -24,11 +25,16 @@ impl ClusterState {
         at: ApplyContext,
         start: &StartRollout,
     ) -> Result<Outcome, Refusal> {
-        self.authorize_actor(&start.by, OperatorMethod::StartRollout)?;
+        self.authorize_actor(&start.by, start.disruption.required_method())?;
         if self.rollouts().any(|rollout| rollout.nonce == start.nonce) {
             return Ok(Outcome::Unchanged);
         }
         let planned = Rollout { id: at.index, ..self.planned_rollout(start)? };
+        if let (Disruption::Rotate { keys, .. }, Some(new)) =
+            (&start.disruption, &start.replacement)
+        {
+            self.begin_rotation(keys, new);
+        }
         self.rollouts.current = Some(Arc::new(planned));
         Ok(Outcome::Done)
     }
@@ -46,18 +52,23 @@ impl ClusterState {
             ));
         }
         self.check_start(start)?;
-        let node = |node: &NodeId| RolloutNode {
+        let node = |(at, node): (usize, &NodeId)| RolloutNode {
             node: *node,
             progress: NodeProgress::Waiting,
             since: self.now(),
+            domain: start.domains.get(at).copied().unwrap_or_default(),
         };
-        let is_worker = |node: &RolloutNode| !self.is_control_plane(&node.node);
-        let mut nodes: Vec<_> = start.nodes.iter().map(node).collect();
-        nodes.sort_by_key(is_worker);
+        let mut nodes: Vec<_> = start.nodes.iter().enumerate().map(node).collect();
+        nodes.sort_by_key(|node| (!self.is_control_plane(&node.node), node.domain));
+        let mut disruption = start.disruption.clone();
+        if let Disruption::Rotate { keys, phase, .. } = &mut disruption {
+            *phase = self.check_rotation(keys, start.replacement.as_ref())?;
+            nodes = self.every_member(&nodes);
+        }
         Ok(Rollout {
             id: LogIndex::default(),
             nonce: start.nonce,
-            disruption: start.disruption.clone(),
+            disruption,
             options: start.options.clone(),
             created_at: self.now(),
             created_by: self.actor_name(&start.by),
@@ -76,6 +87,11 @@ impl ClusterState {
             && (unit.is_empty() || unit.len() > limits::MAX_NAME)
         {
             return invalid("a unit has a name of at most 63 bytes");
+        }
+        if let Disruption::Reboot { os: Some(os) } = &start.disruption
+            && !is_argument(os)
+        {
+            return invalid("an operating system is named by one word: a version or an image");
         }
         let distinct: BTreeSet<_> = start.nodes.iter().collect();
         if start.nodes.is_empty() || distinct.len() != start.nodes.len() {
@@ -133,10 +149,14 @@ impl ClusterState {
                 && self.rollouts.ended.iter().any(|ended| {
                     ended.id == control.rollout && ended.phase == RolloutPhase::Aborted
                 });
-        if is_repeated {
+        let continues = matches!(control.action, RolloutAction::Resume | RolloutAction::Retry);
+        if is_repeated || continues && self.has_next_phase(control.rollout) {
             return Ok(Outcome::Unchanged);
         }
-        self.change_rollout(control.rollout, |rollout| rollout.control(at, &control.action))
+        if let Some(rollout) = self.rollout().filter(|_| continues) {
+            self.authorize_actor(&control.by, rollout.disruption.required_method())?;
+        }
+        self.change_rollout(at, control.rollout, |rollout| rollout.control(at, &control.action))
     }
 
     pub(crate) fn step_rollout(
@@ -147,7 +167,7 @@ impl ClusterState {
         if let RolloutStep::Grant { node, .. } = &step.step {
             self.check_grant(node)?;
         }
-        self.change_rollout(step.rollout, |rollout| rollout.step(at, &step.step))
+        self.change_rollout(at, step.rollout, |rollout| rollout.step(at, &step.step))
     }
 
     /// Refuses the slot to a second control-plane node, and to more workers than the options allow.
@@ -156,7 +176,12 @@ impl ClusterState {
         let others: Vec<_> = rollout.disrupted().filter(|other| other.node != *node).collect();
         let max = if self.is_control_plane(node) { 1 } else { rollout.options.max_unavailable };
         let is_full = u32::try_from(others.len()).is_ok_and(|others| others >= max);
-        if is_full || others.iter().any(|other| self.is_control_plane(&other.node)) {
+        let domain =
+            rollout.nodes.iter().find(|found| found.node == *node).map(|found| found.domain);
+        let excludes = |other: &&RolloutNode| {
+            self.is_control_plane(&other.node) || domain.is_some_and(|own| own != other.domain)
+        };
+        if is_full || others.iter().any(excludes) {
             return Err(refuse(RefusalKind::NotNow, "another node holds the disruption slot"));
         }
         Ok(())
@@ -165,7 +190,7 @@ impl ClusterState {
     /// Frees the slot of a removed node.
     pub(crate) fn remove_from_rollout(&mut self, at: ApplyContext, node: &NodeId) {
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
-        let removed = self.change_rollout(id, |rollout| {
+        let removed = self.change_rollout(at, id, |rollout| {
             let found = rollout.node(node)?;
             if found.progress != NodeProgress::Done {
                 found.set(at, NodeProgress::Skipped);
@@ -178,6 +203,7 @@ impl ClusterState {
     /// Changes the current rollout if it has this id, and ends it if it is over.
     fn change_rollout(
         &mut self,
+        at: ApplyContext,
         id: LogIndex,
         change: impl FnOnce(&mut Rollout) -> Result<(), Refusal>,
     ) -> Result<Outcome, Refusal> {
@@ -193,9 +219,12 @@ impl ClusterState {
         if changed == **current {
             return Ok(Outcome::Unchanged);
         }
-        if changed.is_over() {
+        changed.pause_for_clients(current);
+        if changed.is_over() && !changed.holds_next_phase() {
+            self.rollouts.current = None;
             if changed.phase != RolloutPhase::Aborted {
                 changed.phase = RolloutPhase::Finished;
+                self.continue_rotation(at, &changed);
             }
             self.rollouts.end(changed);
         } else {
@@ -206,9 +235,8 @@ impl ClusterState {
 }
 
 impl Rollouts {
-    /// Moves the current rollout to the ended ones, and drops the oldest beyond the limits.
+    /// Adds a rollout to the ended ones, and drops the oldest beyond the limits.
     fn end(&mut self, rollout: Rollout) {
-        self.current = None;
         self.ended.push_back(Arc::new(rollout));
         let nodes =
             |ended: &VecDeque<Arc<Rollout>>| ended.iter().map(|r| r.nodes.len()).sum::<usize>();
@@ -266,6 +294,12 @@ impl Rollout {
                 }
                 self.phase = RolloutPhase::Running;
             }
+            RolloutAction::Skip { .. } if matches!(self.disruption, Disruption::Rotate { .. }) => {
+                return Err(refuse(
+                    RefusalKind::Invalid,
+                    "a rotation needs every member; start the node, or see `musterctl node remove`",
+                ));
+            }
             RolloutAction::Skip { node } => {
                 let found = self.node(node)?;
                 match found.progress {
@@ -303,8 +337,8 @@ impl Rollout {
                     found.set(at, granted);
                 }
             }
-            RolloutStep::Settle { node, granted_at, failure } => {
-                self.settle(at, (node, *granted_at), failure.as_deref())?;
+            RolloutStep::FreeSlot { node, granted_at, failure } => {
+                self.free_slot(at, (node, *granted_at), failure.as_deref())?;
             }
             RolloutStep::Halt { reason } => {
                 if self.phase == RolloutPhase::Running {
@@ -316,18 +350,23 @@ impl Rollout {
         Ok(())
     }
 
-    fn settle(
+    fn free_slot(
         &mut self,
         at: ApplyContext,
         (node, granted_at): (&NodeId, UnixMillis),
         failure: Option<&str>,
     ) -> Result<(), Refusal> {
+        let skips = self.options.drain_policy == DrainPolicy::Skip && failure == Some(NOT_DRAINED);
         let found = self.node(node)?;
         if !found.is_disrupted() || found.since != granted_at {
             return Err(refuse(
                 RefusalKind::Stale,
                 "the node does not hold the slot, or got it again",
             ));
+        }
+        if skips {
+            found.set(at, NodeProgress::Skipped);
+            return Ok(());
         }
         found.set(
             at,
@@ -359,4 +398,11 @@ impl Rollout {
 /// Makes a text of another node one line of bounded length.
 fn bounded(text: &str) -> String {
     sanitize_within(text, limits::MAX_ROLLOUT_REASON)
+}
+
+/// Returns true for a text that neither a driver nor its shell can take for more than a name.
+fn is_argument(text: &str) -> bool {
+    text.len() <= limits::MAX_ROLLOUT_CONDITION
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-./:@_~".contains(c))
 }

@@ -18,6 +18,28 @@ pub struct RolloutObservation {
     pub nodes: BTreeMap<NodeId, NodeHealth>,
     /// etcd's alarms, or the reason why they are unknown.
     pub alarms: Vec<String>,
+    /// The nodes that wait for the slot, and could not use it now.
+    pub unprepared: BTreeMap<NodeId, Unprepared>,
+}
+
+/// The reason why a node could not carry out its order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unprepared {
+    /// It is preparing, such as by a download.
+    NotYet,
+    Refused(String),
+}
+
+impl RolloutObservation {
+    /// Describes the first node that cannot carry out its order.
+    pub fn refusal(&self, state: &ClusterState) -> Option<String> {
+        self.unprepared.iter().find_map(|(node, why)| match why {
+            Unprepared::NotYet => None,
+            Unprepared::Refused(why) => {
+                Some(format!("{} cannot take part: {why}", state.name_or_id(node)))
+            }
+        })
+    }
 }
 
 /// The health of one node, as it says itself.

@@ -8,6 +8,7 @@
 mod audit;
 mod change;
 mod gate;
+mod phases;
 #[cfg(test)]
 pub(crate) mod samples;
 #[cfg(test)]
@@ -17,17 +18,20 @@ mod upgrade;
 pub mod view;
 mod window;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use muster_messages::OperatorMethod;
 use muster_release::Digest;
 use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-pub use gate::{NodeHealth, RolloutObservation, SettleTime, obstacles};
+pub use gate::{NodeHealth, RolloutObservation, SettleTime, Unprepared, obstacles};
 pub use step::{RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
 
+use super::codec::is_default;
+use super::rotation::{RotatedKey, RotationPhase};
 use super::{ClusterState, Refusal, RefusalKind};
 
 /// The action on each node.
@@ -41,6 +45,47 @@ pub enum Disruption {
     Upgrade { release: Digest },
     /// The machine's own updater restarts it. Only the node starts such a rollout, for itself.
     RestartMachine,
+    /// The node is drained, and its driver reboots the machine. `os`: the operating system to boot into.
+    Reboot { os: Option<String> },
+    /// A node that runs this release returns to the one that it had before.
+    Rollback { release: Digest },
+    /// `musterd` is restarted with a phase of a rotation. The rollout of the next phase follows by itself, paused if
+    /// `pauses` is true. The state sets the phase.
+    Rotate { keys: BTreeSet<RotatedKey>, phase: RotationPhase, pauses: bool },
+}
+
+impl Disruption {
+    /// Returns true if it ends the node's pods.
+    pub const fn needs_drain(&self) -> bool {
+        matches!(self, Self::RestartMachine | Self::Reboot { .. })
+    }
+
+    /// The call that its author must be allowed to make. An operating system of the author's choice runs as root.
+    pub const fn required_method(&self) -> OperatorMethod {
+        match self {
+            Self::Reboot { os: Some(_) } | Self::Rotate { .. } => {
+                OperatorMethod::StartPrivilegedRollout
+            }
+            _ => OperatorMethod::StartRollout,
+        }
+    }
+}
+
+/// Prefix of a check that is a program, not a URL.
+pub const EXEC_CHECK: &str = "exec:";
+
+/// The failure of a node that was not rebooted, because its pods have not left.
+pub const NOT_DRAINED: &str = "it was not drained";
+
+/// The treatment of a node that is not drained after half of the deadline.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrainPolicy {
+    /// It keeps waiting, and the deadline pauses the rollout.
+    #[default]
+    Pause,
+    Skip,
+    /// It is rebooted with its pods.
+    Force,
 }
 
 /// Limits that the operator has set.
@@ -61,9 +106,11 @@ pub struct RolloutOptions {
     /// Nodes are disrupted only while one of these [`MaintenanceWindow`]s is open.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<String>,
-    /// URLs that must answer with success before and after the disruption of each node.
+    /// URLs and programs that must succeed before and after the disruption of each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub drain_policy: DrainPolicy,
 }
 
 /// The state of one node in a rollout.
@@ -93,6 +140,9 @@ pub struct RolloutNode {
     /// Time of the last change.
     #[serde(rename = "since_ms")]
     pub since: UnixMillis,
+    /// Number of its failure domain. Nodes of two domains never hold the slot together.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub domain: u16,
 }
 
 impl RolloutNode {
@@ -112,6 +162,8 @@ pub enum Pause {
     Failed {
         node: NodeId,
     },
+    /// Clients must follow a phase of a rotation before the next one begins.
+    ForClients,
     /// The leader's reason, such as a node that does not return.
     ByLeader {
         reason: String,

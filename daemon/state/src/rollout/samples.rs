@@ -3,10 +3,11 @@
 use muster_release::Digest;
 use muster_types::{DurationMillis, LogIndex};
 
-use super::{Disruption, RolloutOptions};
+use super::{Disruption, DrainPolicy, RolloutOptions};
 use crate::Command;
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::fixtures::{self, ADMIN, START, id};
+use crate::rotation::RotationPhase;
 
 /// A rollout of a unit's restart.
 fn start() -> StartRollout {
@@ -21,9 +22,12 @@ fn start() -> StartRollout {
             allow_outage: true,
             windows: Vec::new(),
             checks: Vec::new(),
+            drain_policy: DrainPolicy::Pause,
         },
         nodes: vec![id(1)],
         by: fixtures::by(ADMIN),
+        domains: Vec::new(),
+        replacement: None,
     }
 }
 
@@ -43,7 +47,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         Command::ControlRollout(ControlRollout { rollout, action, by: fixtures::by(ADMIN) })
     };
     let step = |step| Command::StepRollout(StepRollout { rollout, step });
-    let settle = |failure| step(RolloutStep::Settle { node, granted_at: START, failure });
+    let settle = |failure| step(RolloutStep::FreeSlot { node, granted_at: START, failure });
     vec![
         ("start-rollout", Command::StartRollout(Box::new(start()))),
         ("start-rollout-of-nodes", Command::StartRollout(Box::new(node_restart))),
@@ -60,4 +64,34 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         ("fail-node", settle(Some("it runs no unit \"etcd\"".to_owned()))),
         ("halt-rollout", step(RolloutStep::Halt { reason: "node-1 does not answer".to_owned() })),
     ]
+}
+
+/// The starts of feature level 3.
+pub(crate) fn newer_starts() -> [(&'static str, Command); 3] {
+    let keys = super::view::KEYS.into_iter().map(|(key, _)| key).collect();
+    [
+        ("start-reboot", Disruption::Reboot { os: Some("42".to_owned()) }, DrainPolicy::Force),
+        (
+            "start-rollback",
+            Disruption::Rollback { release: Digest::from_bytes([7; 32]) },
+            DrainPolicy::Skip,
+        ),
+        (
+            "start-rotation",
+            Disruption::Rotate { keys, phase: RotationPhase::Issue, pauses: true },
+            DrainPolicy::Pause,
+        ),
+    ]
+    .map(|(name, disruption, drain_policy)| {
+        let options = RolloutOptions { drain_policy, ..start().options };
+        (
+            name,
+            Command::StartRollout(Box::new(StartRollout {
+                disruption,
+                options,
+                domains: vec![2],
+                ..start()
+            })),
+        )
+    })
 }

@@ -33,13 +33,42 @@ impl Machine {
     }
 }
 
+/// A defect that the search must find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutant {
+    /// The leader frees the slot of a node that is late.
+    TimeFreesSlot,
+    /// `apply` trusts the leader's gate, and does not look for another holder.
+    UncheckedGrant,
+    /// A node obeys an order that was for its last `musterd`.
+    OrderForAnyInstance,
+    /// A healthy node counts as restarted.
+    HealthIsEvidence,
+    /// The gate takes a silent node for healthy.
+    SilenceIsHealth,
+    /// A node reports a restart only until its next one.
+    EvidenceIsLost,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Violation {
+    TwoRestarts,
+    /// A leader decides on a grant while a node is down.
+    GateIsOpen,
+    /// The rollout cannot end any more.
+    Deadlock,
+}
+
 #[derive(Debug, Clone)]
 struct World {
+    mutant: Option<Mutant>,
     state: ClusterState,
     machines: [Machine; NODES],
     /// Steps that leaders have decided on and not committed yet. The second one is of a leader that was
     /// replaced.
     pending: [Option<RolloutStep>; 2],
+    /// The last grant of [`Mutant::UncheckedGrant`].
+    unchecked: Option<(NodeId, u64)>,
     crashes: u8,
     actions: u8,
 }
@@ -52,7 +81,7 @@ fn node(index: usize) -> NodeId {
 }
 
 impl World {
-    fn new() -> Self {
+    fn new(mutant: Option<Mutant>) -> Self {
         let mut replica = Replica::with_etcd(3);
         let options = RolloutOptions {
             settle: DurationMillis::from_millis(0),
@@ -62,6 +91,7 @@ impl World {
             allow_outage: false,
             windows: Vec::new(),
             checks: Vec::new(),
+            drain_policy: DrainPolicy::Pause,
         };
         replica.done(Command::StartRollout(Box::new(StartRollout {
             nonce: 1,
@@ -69,15 +99,29 @@ impl World {
             options,
             nodes: (0..NODES).map(node).collect(),
             by: by(ADMIN),
+            domains: Vec::new(),
+            replacement: None,
         })));
         let machines = [Machine::Up(1); NODES];
-        Self { state: replica.state, machines, pending: [None, None], crashes: 1, actions: 1 }
+        Self {
+            mutant,
+            state: replica.state,
+            machines,
+            pending: [None, None],
+            unchecked: None,
+            crashes: 1,
+            actions: 2,
+        }
     }
 
     fn key(&self) -> Key {
-        let pending = rmp_serde::to_vec_named(&self.pending).unwrap();
+        let pending = rmp_serde::to_vec_named(&(&self.pending, self.unchecked)).unwrap();
         let rollouts = rmp_serde::to_vec_named(&self.state.rollouts).unwrap();
         (rollouts, self.machines, pending, self.crashes, self.actions)
+    }
+
+    fn has(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
     fn is_up(&self, index: usize) -> bool {
@@ -91,7 +135,8 @@ impl World {
     }
 
     fn observe(&self, leader: usize) -> RolloutObservation {
-        let up: Vec<_> = (0..NODES).filter(|index| self.is_up(*index)).collect();
+        let answers = |index: &usize| self.is_up(*index) || self.has(Mutant::SilenceIsHealth);
+        let up: Vec<_> = (0..NODES).filter(answers).collect();
         let evidence = QuorumEvidence {
             leader: node(leader),
             voters: (0..NODES).map(node).collect(),
@@ -104,7 +149,12 @@ impl World {
             let progress =
                 &rollout.nodes.iter().find(|found| found.node == node(index)).unwrap().progress;
             let disrupted = match progress {
-                NodeProgress::Disrupted { instance: before } if *before != instance => Some(Ok(())),
+                NodeProgress::Disrupted { instance: before } => match instance - before {
+                    0 => self.has(Mutant::HealthIsEvidence),
+                    1 => true,
+                    _ => !self.has(Mutant::EvidenceIsLost),
+                }
+                .then_some(Ok(())),
                 _ => None,
             };
             NodeHealth {
@@ -115,7 +165,55 @@ impl World {
             }
         };
         let nodes = up.into_iter().map(|index| (node(index), health(index))).collect();
-        RolloutObservation { evidence, nodes, alarms: Vec::new() }
+        RolloutObservation { evidence, nodes, alarms: Vec::new(), unprepared: [].into() }
+    }
+
+    /// Returns the step that this node would propose as the leader.
+    fn decide(&self, leader: usize) -> Option<RolloutStep> {
+        let rollout = self.state.rollout().filter(|_| self.is_up(leader))?;
+        match next_step(&self.state, rollout, &self.observe(leader), self.state.now()) {
+            RolloutDecision::Propose(step) => Some(step),
+            RolloutDecision::Wait(_) | RolloutDecision::HandOver => {
+                let late =
+                    rollout.disrupted().next().filter(|_| self.has(Mutant::TimeFreesSlot))?;
+                Some(RolloutStep::FreeSlot {
+                    node: late.node,
+                    granted_at: late.since,
+                    failure: None,
+                })
+            }
+        }
+    }
+
+    fn commit_step(&mut self, rollout: &Rollout, step: &RolloutStep) {
+        if let RolloutStep::Grant { node, instance } = *step
+            && self.has(Mutant::UncheckedGrant)
+        {
+            self.unchecked = Some((node, instance));
+        }
+        self.commit(Command::StepRollout(StepRollout { rollout: rollout.id, step: step.clone() }));
+    }
+
+    fn is_ordered(&self, rollout: &Rollout, index: usize) -> bool {
+        let instance = self.machines[index].instance();
+        let is_repeated = self.has(Mutant::OrderForAnyInstance) && instance == 2;
+        let is_current = |found: &RolloutNode| {
+            is_repeated || found.progress == NodeProgress::Disrupted { instance }
+        };
+        self.unchecked == Some((node(index), instance))
+            || rollout.disrupted().any(|found| found.node == node(index) && is_current(found))
+    }
+
+    fn check(&self) -> Result<(), Violation> {
+        let away = self.machines.iter().filter(|machine| matches!(machine, Machine::Restarting(_)));
+        if away.count() > 1 {
+            return Err(Violation::TwoRestarts);
+        }
+        let grants = |leader| matches!(self.decide(leader), Some(RolloutStep::Grant { .. }));
+        if !(0..NODES).all(|index| self.is_up(index)) && (0..NODES).any(grants) {
+            return Err(Violation::GateIsOpen);
+        }
+        Ok(())
     }
 
     /// Every world that can follow this one.
@@ -134,12 +232,7 @@ impl World {
                 add(&|world| world.machines[index] = Machine::Up(instance + 1));
                 continue;
             }
-            let ordered = NodeProgress::Disrupted { instance };
-            if rollout
-                .nodes
-                .iter()
-                .any(|found| found.node == node(index) && found.progress == ordered)
-            {
+            if self.is_ordered(&rollout, index) {
                 add(&|world| world.machines[index] = Machine::Restarting(instance));
             }
             if self.crashes > 0 {
@@ -151,8 +244,7 @@ impl World {
             if !has_majority {
                 continue;
             }
-            let decision = next_step(&self.state, &rollout, &self.observe(index), self.state.now());
-            if let RolloutDecision::Propose(step) = decision {
+            if let Some(step) = self.decide(index) {
                 for slot in 0..2 {
                     add(&|world| world.pending[slot] = Some(step.clone()));
                 }
@@ -162,10 +254,7 @@ impl World {
             if let Some(step) = self.pending[slot].clone().filter(|_| has_majority) {
                 add(&|world| {
                     world.pending[slot] = None;
-                    world.commit(Command::StepRollout(StepRollout {
-                        rollout: rollout.id,
-                        step: step.clone(),
-                    }));
+                    world.commit_step(&rollout, &step);
                 });
             }
         }
@@ -195,19 +284,17 @@ impl World {
     }
 }
 
-#[test]
-fn no_second_control_plane_node_is_ever_restarted_and_every_rollout_can_end() {
+/// Returns the number of states.
+fn search(mutant: Option<Mutant>) -> Result<usize, (Violation, String)> {
     let mut known = HashMap::new();
     let mut before: Vec<Vec<usize>> = Vec::new();
     let mut settled = VecDeque::new();
-    let mut open = VecDeque::from([World::new()]);
+    let mut open = VecDeque::from([World::new(mutant)]);
     known.insert(open[0].key(), 0);
     before.push(Vec::new());
     let mut at = 0;
     while let Some(world) = open.pop_front() {
-        let away =
-            world.machines.iter().filter(|machine| matches!(machine, Machine::Restarting(_)));
-        assert!(away.count() <= 1, "{world:?}");
+        world.check().map_err(|violation| (violation, format!("{world:?}")))?;
         if world.is_settled() {
             settled.push_back(at);
         }
@@ -230,10 +317,27 @@ fn no_second_control_plane_node_is_ever_restarted_and_every_rollout_can_end() {
             settled.extend(before[state].iter().copied());
         }
     }
-    assert!(
-        ends.iter().all(|ends| *ends),
-        "{} states of {at} lead nowhere",
-        ends.iter().filter(|e| !**e).count()
-    );
-    assert!(at > 1_000, "only {at} states");
+    match ends.iter().filter(|ends| !**ends).count() {
+        0 => Ok(at),
+        stuck => Err((Violation::Deadlock, format!("{stuck} states of {at} lead nowhere"))),
+    }
+}
+
+#[test]
+fn no_second_control_plane_node_is_ever_restarted_and_every_rollout_can_end() {
+    assert_eq!(search(None), Ok(29_371), "docs/proof/rollouts.md has the number of states");
+}
+
+#[test]
+fn the_search_finds_each_mutant() {
+    for (mutant, expected) in [
+        (Mutant::TimeFreesSlot, Violation::TwoRestarts),
+        (Mutant::UncheckedGrant, Violation::TwoRestarts),
+        (Mutant::OrderForAnyInstance, Violation::TwoRestarts),
+        (Mutant::HealthIsEvidence, Violation::TwoRestarts),
+        (Mutant::SilenceIsHealth, Violation::GateIsOpen),
+        (Mutant::EvidenceIsLost, Violation::Deadlock),
+    ] {
+        assert_eq!(search(Some(mutant)).map_err(|(found, _)| found), Err(expected), "{mutant:?}");
+    }
 }

@@ -1,6 +1,8 @@
 //! The leader's next step in a rollout. Depends on the replicated state and on what the nodes say, so any
 //! new leader continues where the last one stopped.
 
+use std::time::Duration;
+
 use muster_types::{NodeId, UnixMillis};
 
 use super::{
@@ -35,7 +37,11 @@ pub fn next_step(
         let problem = match settled(observed, node, settle) {
             Ok(failure) => {
                 let (node, granted_at) = (node.node, node.since);
-                return RolloutDecision::Propose(RolloutStep::Settle { node, granted_at, failure });
+                return RolloutDecision::Propose(RolloutStep::FreeSlot {
+                    node,
+                    granted_at,
+                    failure,
+                });
             }
             Err(problem) => format!("{} {problem}", state.name_or_id(&node.node)),
         };
@@ -69,7 +75,12 @@ fn settled(
     settle: SettleTime,
 ) -> Result<Option<String>, String> {
     let health = observed.nodes.get(&node.node).ok_or("does not answer")?;
-    let result = health.disrupted.as_ref().ok_or("is being restarted")?;
+    let reason = || {
+        health
+            .problem(SettleTime(Duration::ZERO))
+            .unwrap_or_else(|| "is being restarted".to_owned())
+    };
+    let result = health.disrupted.as_ref().ok_or_else(reason)?;
     if let Some(problem) = health.problem(settle) {
         return Err(problem);
     }
@@ -91,7 +102,11 @@ fn next_grant(
     let leader = observed.evidence.leader;
     let is_control_plane = |id: &NodeId| state.member(id).is_some_and(Member::is_control_plane);
     let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
-    let waiting: Vec<_> = waiting.map(|node| node.node).collect();
+    let domain = rollout.disrupted().next().map(|node| node.domain);
+    let may_follow = |node: &&RolloutNode| {
+        is_control_plane(&node.node) || domain.is_none_or(|domain| domain == node.domain)
+    };
+    let waiting: Vec<_> = waiting.filter(may_follow).map(|node| node.node).collect();
     let (mut next, workers): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_control_plane);
     let disrupted = rollout.disrupted().count();
     // The reasons why they are not ready again are known already.
@@ -105,8 +120,17 @@ fn next_grant(
     if is_full || rollout.awaits_canaries() {
         return Err(Vec::new());
     }
+    if let Some(reason) = observed.refusal(state) {
+        return Ok(RolloutDecision::Propose(RolloutStep::Halt { reason }));
+    }
+
     let closed = window::closed(&rollout.options.windows, now);
-    if let Some(reason) = closed.or_else(|| state.missing_release(rollout)) {
+    let preparing = observed
+        .unprepared
+        .keys()
+        .next()
+        .map(|node| format!("{} is preparing", state.name_or_id(node)));
+    if let Some(reason) = closed.or_else(|| state.missing_release(rollout)).or(preparing) {
         return Err(vec![reason]);
     }
     next.sort_by_key(|node| *node == leader);

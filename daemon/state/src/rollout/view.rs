@@ -1,17 +1,39 @@
 //! Rollouts as messages for operators.
 
 use muster_messages::operator as wire;
+use muster_messages::operator::disruption::rotate;
 use muster_messages::operator::rollout::{Node, Phase, Progress};
+use muster_pki::authority::AuthorityKind;
+use muster_release::Digest;
 use muster_types::time::whole_millis;
 
-use super::{Disruption, NodeProgress, Pause, Rollout, RolloutNode, RolloutOptions, RolloutPhase};
+use super::{
+    Disruption, DrainPolicy, NodeProgress, Pause, Rollout, RolloutNode, RolloutOptions,
+    RolloutPhase,
+};
 use crate::ClusterState;
+use crate::rotation::{RotatedKey, RotationPhase};
+
+/// The operator's part between the phases of a rotation.
+const BEFORE_ISSUE: &str = "all members trust the new keys, which sign next; first renew the files of \
+    `musterctl kubeconfig` and `musterctl etcd client-config`, and restart the pods that use the API";
+const BEFORE_DROP: &str = "the new keys sign, and the old ones are dropped next; first renew the files of \
+    `musterctl kubeconfig` and `musterctl etcd client-config`, and give pods an hour to renew their tokens";
+
+/// Each key that can be replaced, with its value in messages.
+pub const KEYS: [(RotatedKey, rotate::Key); 5] = [
+    (RotatedKey::Authority(AuthorityKind::Machine), rotate::Key::Machine),
+    (RotatedKey::Authority(AuthorityKind::Etcd), rotate::Key::Etcd),
+    (RotatedKey::Authority(AuthorityKind::Kubernetes), rotate::Key::Kubernetes),
+    (RotatedKey::Authority(AuthorityKind::FrontProxy), rotate::Key::FrontProxy),
+    (RotatedKey::ServiceAccount, rotate::Key::ServiceAccount),
+];
 
 /// Converts a rollout, with the names of its nodes.
 pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
     let (phase, reason) = match &rollout.phase {
         RolloutPhase::Running => (Phase::Running, String::new()),
-        RolloutPhase::Paused(pause) => (Phase::Paused, describe(state, pause)),
+        RolloutPhase::Paused(pause) => (Phase::Paused, describe(state, rollout, pause)),
         RolloutPhase::Aborted => (Phase::Aborted, String::new()),
         RolloutPhase::Finished => (Phase::Finished, String::new()),
     };
@@ -27,31 +49,58 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
     }
 }
 
-fn describe(state: &ClusterState, pause: &Pause) -> String {
+fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
     match pause {
         Pause::ByOperator => "an operator has paused it".to_owned(),
         Pause::Canaries => "the canaries are done".to_owned(),
         Pause::Failed { node } => format!("{} has failed", state.name_or_id(node)),
         Pause::ByLeader { reason } => reason.clone(),
+        Pause::ForClients => match rollout.disruption {
+            Disruption::Rotate { phase: RotationPhase::Trust, .. } => BEFORE_ISSUE.to_owned(),
+            _ => BEFORE_DROP.to_owned(),
+        },
     }
 }
 
 fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption {
-    use wire::disruption::{Kind, RestartMachine, RestartNode, RestartUnit, Upgrade};
+    use wire::disruption::{
+        Kind, Reboot, RestartMachine, RestartNode, RestartUnit, Rollback, Rotate, Upgrade,
+    };
+    let version = |release: &Digest| {
+        let found = state.releases().iter().find(|known| known.digest == *release);
+        found.map_or_else(|| release.short(), |known| known.version.to_string())
+    };
     let kind = match disruption {
         Disruption::RestartNode => Kind::RestartNode(RestartNode {}),
         Disruption::RestartUnit { unit } => Kind::RestartUnit(RestartUnit { unit: unit.clone() }),
-        Disruption::Upgrade { release } => {
-            let found = state.releases().iter().find(|known| known.digest == *release);
-            let version = found.map_or_else(|| release.short(), |known| known.version.to_string());
-            Kind::Upgrade(Upgrade { version })
-        }
+        Disruption::Upgrade { release } => Kind::Upgrade(Upgrade { version: version(release) }),
         Disruption::RestartMachine => Kind::RestartMachine(RestartMachine {}),
+        Disruption::Reboot { os } => Kind::Reboot(Reboot { os: os.clone().unwrap_or_default() }),
+        Disruption::Rollback { release } => Kind::Rollback(Rollback { version: version(release) }),
+        Disruption::Rotate { keys, phase, pauses } => {
+            let phase = match phase {
+                RotationPhase::Trust => rotate::Phase::Trust,
+                RotationPhase::Issue => rotate::Phase::Issue,
+                RotationPhase::Drop => rotate::Phase::Drop,
+            };
+            let keys = KEYS.into_iter().filter(|(key, _)| keys.contains(key));
+            Kind::Rotate(Rotate {
+                keys: keys.map(|(_, key)| key.into()).collect(),
+                pauses: *pauses,
+                phase: phase.into(),
+            })
+        }
     };
     wire::Disruption { kind: Some(kind) }
 }
 
 fn options(options: &RolloutOptions) -> wire::RolloutOptions {
+    use wire::rollout_options::DrainPolicy as Wire;
+    let drain_policy = match options.drain_policy {
+        DrainPolicy::Pause => Wire::Unspecified,
+        DrainPolicy::Skip => Wire::Skip,
+        DrainPolicy::Force => Wire::Force,
+    };
     wire::RolloutOptions {
         settle_ms: whole_millis(options.settle.as_duration()),
         deadline_ms: whole_millis(options.deadline.as_duration()),
@@ -60,6 +109,7 @@ fn options(options: &RolloutOptions) -> wire::RolloutOptions {
         allow_outage: options.allow_outage,
         windows: options.windows.clone(),
         checks: options.checks.clone(),
+        drain_policy: drain_policy.into(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::rollout::*;
 use crate::{ClusterState, Command, Outcome, QuorumEvidence, RefusalKind, limits};
 
 /// Three control-plane nodes whose etcd votes, and the workers 4 and 5.
-fn cluster() -> Replica {
+pub(super) fn cluster() -> Replica {
     let mut replica = Replica::with_etcd(3);
     for number in 4..=5 {
         replica.done(Command::Admit(admit(number, Role::Worker)));
@@ -19,7 +19,7 @@ fn cluster() -> Replica {
     replica
 }
 
-fn options() -> RolloutOptions {
+pub(super) fn options() -> RolloutOptions {
     RolloutOptions {
         settle: DurationMillis::from_millis(10_000),
         deadline: DurationMillis::from_millis(60_000),
@@ -28,10 +28,11 @@ fn options() -> RolloutOptions {
         allow_outage: false,
         windows: Vec::new(),
         checks: Vec::new(),
+        drain_policy: DrainPolicy::Pause,
     }
 }
 
-fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Command {
+pub(super) fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Command {
     let nodes = nodes.iter().copied().map(id).collect();
     let disruption = Disruption::RestartNode;
     Command::StartRollout(Box::new(StartRollout {
@@ -40,6 +41,8 @@ fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Command {
         options,
         nodes,
         by: by(OPERATOR),
+        domains: Vec::new(),
+        replacement: None,
     }))
 }
 
@@ -48,23 +51,23 @@ fn step(replica: &Replica, step: RolloutStep) -> Command {
     Command::StepRollout(StepRollout { rollout, step })
 }
 
-fn grant(replica: &Replica, node: u8) -> Command {
+pub(super) fn grant(replica: &Replica, node: u8) -> Command {
     step(replica, RolloutStep::Grant { node: id(node), instance: node.into() })
 }
 
-fn settle(replica: &Replica, node: u8, failure: Option<&str>) -> Command {
+pub(super) fn settle(replica: &Replica, node: u8, failure: Option<&str>) -> Command {
     let rollout = last(replica);
     let found = rollout.nodes.iter().find(|found| found.node == id(node)).unwrap();
     let (node, granted_at, failure) = (id(node), found.since, failure.map(str::to_owned));
-    step(replica, RolloutStep::Settle { node, granted_at, failure })
+    step(replica, RolloutStep::FreeSlot { node, granted_at, failure })
 }
 
-fn control(replica: &Replica, action: RolloutAction) -> Command {
+pub(super) fn control(replica: &Replica, action: RolloutAction) -> Command {
     let rollout = replica.state.rollouts().next_back().unwrap().id;
     Command::ControlRollout(ControlRollout { rollout, action, by: by(OPERATOR) })
 }
 
-fn last(replica: &Replica) -> &Rollout {
+pub(super) fn last(replica: &Replica) -> &Rollout {
     replica.state.rollouts().next_back().unwrap()
 }
 
@@ -155,7 +158,15 @@ fn a_node_announces_the_restart_of_its_own_machine_only() {
     let mut replica = cluster();
     let restart = |by, node, disruption| {
         let (options, nodes) = (options(), vec![id(node)]);
-        Command::StartRollout(Box::new(StartRollout { nonce: 9, disruption, options, nodes, by }))
+        Command::StartRollout(Box::new(StartRollout {
+            nonce: 9,
+            disruption,
+            options,
+            nodes,
+            by,
+            domains: Vec::new(),
+            replacement: None,
+        }))
     };
     let (itself, machine) = (crate::Actor::Node(id(4)), Disruption::RestartMachine);
     for wrong in [
@@ -219,7 +230,7 @@ fn observed() -> RolloutObservation {
         etcd_silent: [].into(),
     };
     let nodes: BTreeMap<_, _> = (1..=5).map(healthy).collect();
-    RolloutObservation { evidence, nodes, alarms: Vec::new() }
+    RolloutObservation { evidence, nodes, alarms: Vec::new(), unprepared: BTreeMap::new() }
 }
 
 #[test]
@@ -264,7 +275,7 @@ fn every_obstacle_is_named() {
 
     let mut joining = cluster();
     joining.done(Command::Admit(crate::command::Admit {
-        feature_level: FeatureLevel(2),
+        feature_level: FeatureLevel(3),
         ..admit(6, Role::ControlPlane)
     }));
     let found = check(&joining.state, &|observed| observed.nodes.extend([healthy(6)]), 2);
@@ -334,7 +345,7 @@ fn the_leader_is_last_and_hands_over_first() {
         "{late:?}"
     );
     let granted_at = last(&replica).nodes[1].since;
-    let settled = RolloutStep::Settle { node: id(2), granted_at, failure: None };
+    let settled = RolloutStep::FreeSlot { node: id(2), granted_at, failure: None };
     assert_eq!(
         decide(&replica, &returned),
         RolloutDecision::Propose(settled),
@@ -348,4 +359,26 @@ fn the_leader_is_last_and_hands_over_first() {
     replica.done(grant(&replica, 1));
     replica.done(settle(&replica, 1, None));
     assert_eq!(decide(&replica, &other), granted(4));
+}
+
+#[test]
+fn workers_of_two_failure_domains_are_not_disrupted_together() {
+    let mut replica = cluster();
+    replica.done(Command::Admit(admit(6, Role::Worker)));
+    let Command::StartRollout(mut plan) = start(
+        1,
+        &[4, 5, 6],
+        RolloutOptions { max_unavailable: 3, drain_policy: DrainPolicy::Skip, ..options() },
+    ) else {
+        unreachable!()
+    };
+    plan.domains = vec![0, 1, 0];
+    replica.done(Command::StartRollout(plan));
+    replica.done(grant(&replica, 4));
+    assert_eq!(replica.refused(grant(&replica, 5)).kind, RefusalKind::NotNow);
+    replica.done(grant(&replica, 6));
+    replica.done(settle(&replica, 4, None));
+    replica.done(settle(&replica, 6, Some(NOT_DRAINED)));
+    assert_eq!(last(&replica).nodes[1].progress, NodeProgress::Skipped);
+    replica.done(grant(&replica, 5));
 }

@@ -1,0 +1,85 @@
+//! The events of the cluster: observations about nodes, and the changes of the audit log that were not refused.
+//! The log index of an event is its cursor, so every replica has the same order.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use muster_types::text::sanitize_within;
+use muster_types::{LogIndex, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{AuditEntry, Entries, evict};
+use crate::command::RecordEvent;
+use crate::{Actor, ApplyContext, ClusterState, Event, Outcome, limits};
+
+/// Nonces that are kept. A repetition follows within seconds.
+const MAX_NONCES: usize = 256;
+
+/// The newest observations.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Observations {
+    entries: Entries,
+    /// The highest log index of an evicted one; 0 for none.
+    evicted_index: LogIndex,
+    nonces: VecDeque<u64>,
+    /// The members that are down by their last event. So a new leader repeats none.
+    down: BTreeSet<NodeId>,
+}
+
+impl ClusterState {
+    /// The kept events with a higher log index, oldest first.
+    pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
+        let mut events = self.audit_after(index);
+        events.retain(|entry| ["ok", "begun"].contains(&entry.outcome.as_str()));
+        let observed = &self.audit.observations.entries;
+        let older = observed.partition_point(|entry| entry.index <= index);
+        events.extend(observed.range(older..).map(Arc::as_ref));
+        events.sort_by_key(|entry| entry.index);
+        events
+    }
+
+    /// The log index up to which events may be missing.
+    pub fn evicted_event_index(&self) -> LogIndex {
+        self.audit.evicted_index.max(self.audit.observations.evicted_index)
+    }
+
+    /// Returns true if the last event about the member's liveness says that it is down.
+    pub fn is_recorded_as_down(&self, node: &NodeId) -> bool {
+        self.audit.observations.down.contains(node)
+    }
+
+    pub(crate) fn record_event(&mut self, at: ApplyContext, record: &RecordEvent) -> Outcome {
+        let RecordEvent { node, event, nonce } = record;
+        let actor = self.actor_name(&Actor::Node(*node));
+        let log = &mut self.audit.observations;
+        log.down.retain(|node| self.members.get(node).is_some());
+        let is_new = match event {
+            _ if self.members.get(node).is_none() || log.nonces.contains(nonce) => false,
+            Event::NodeDown => log.down.insert(*node),
+            Event::NodeUp => log.down.remove(node),
+            _ => true,
+        };
+        if !is_new {
+            return Outcome::Unchanged;
+        }
+        log.nonces.push_front(*nonce);
+        log.nonces.truncate(MAX_NONCES);
+        if log.entries.len() >= limits::MAX_OBSERVATIONS {
+            log.evicted_index = log.evicted_index.max(evict(&mut log.entries));
+        }
+        let (action, subject, detail) = event.describe();
+        let subject =
+            if detail.is_empty() { subject.to_owned() } else { format!("{subject}: {detail}") };
+        log.entries.push_back(Arc::new(AuditEntry {
+            index: at.index,
+            time: at.now,
+            actor,
+            action: action.to_owned(),
+            subject: sanitize_within(&subject, limits::MAX_AUDIT_TEXT),
+            outcome: "ok".to_owned(),
+            origin: None,
+        }));
+        Outcome::Done
+    }
+}

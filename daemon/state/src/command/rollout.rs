@@ -1,0 +1,77 @@
+//! The commands about rollouts.
+
+use muster_types::{LogIndex, NodeId, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use super::Actor;
+use crate::rollout::{Disruption, RolloutOptions};
+use crate::rotation::Replacement;
+
+/// Starts a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartRollout {
+    /// A random number. A repetition with the same one changes nothing.
+    pub nonce: u64,
+    pub disruption: Disruption,
+    pub options: RolloutOptions,
+    /// In the order of the plan. Control-plane nodes come before workers, and the leader is last.
+    pub nodes: Vec<NodeId>,
+    pub by: Actor,
+    /// Number of the failure domain of each node, in the same order. Empty for one domain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<u16>,
+    /// The new keys of a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replacement: Option<Replacement>,
+}
+
+/// An action of an operator on a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlRollout {
+    pub rollout: LogIndex,
+    pub action: RolloutAction,
+    pub by: Actor,
+}
+
+/// The actions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutAction {
+    Pause,
+    /// Continues. Failed nodes stay as they are.
+    Resume,
+    /// Continues, and disrupts failed nodes again.
+    Retry,
+    /// Leaves out a node that has not been disrupted yet, or has failed.
+    Skip {
+        node: NodeId,
+    },
+    /// Disrupts no further node. `force` also frees the slot of nodes that have not returned.
+    Abort {
+        force: bool,
+    },
+}
+
+/// A step of the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepRollout {
+    pub rollout: LogIndex,
+    pub step: RolloutStep,
+}
+
+/// The steps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutStep {
+    /// Gives the slot to a node, whose `musterd` has this instance number.
+    Grant { node: NodeId, instance: u64 },
+    /// There is evidence that the node works. `failure`: why the disruption has not had its effect.
+    #[serde(rename = "Settle")]
+    FreeSlot {
+        node: NodeId,
+        /// Time at which the node got the slot.
+        #[serde(rename = "granted_ms")]
+        granted_at: UnixMillis,
+        failure: Option<String>,
+    },
+    /// Pauses the rollout.
+    Halt { reason: String },
+}

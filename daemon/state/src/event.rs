@@ -1,0 +1,49 @@
+//! Observations about nodes. Together with the changes in the audit log they are the events of the cluster.
+
+use serde::{Deserialize, Serialize};
+
+/// An observation about one member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    /// The leader's gossip misses it.
+    NodeDown,
+    /// It answers again.
+    NodeUp,
+    /// It leads Raft.
+    LeaderElected,
+    /// Its `musterd` has started.
+    NodeStarted {
+        version: String,
+    },
+    UnitStarted {
+        unit: String,
+    },
+    UnitExited {
+        unit: String,
+        reason: String,
+    },
+    /// It has restored a setting that something else had changed.
+    ConfigDrift {
+        path: String,
+    },
+}
+
+impl Event {
+    /// Returns true if a member may report it about itself. The others are the leader's.
+    pub const fn is_self_reported(&self) -> bool {
+        !matches!(self, Self::NodeDown | Self::NodeUp | Self::LeaderElected)
+    }
+
+    /// Returns its fixed name, its subject and its detail.
+    pub(crate) fn describe(&self) -> (&'static str, &str, &str) {
+        match self {
+            Self::NodeDown => ("node-down", "", ""),
+            Self::NodeUp => ("node-up", "", ""),
+            Self::LeaderElected => ("leader-elected", "", ""),
+            Self::NodeStarted { version } => ("node-started", version, ""),
+            Self::UnitStarted { unit } => ("unit-started", unit, ""),
+            Self::UnitExited { unit, reason } => ("unit-exited", unit, reason),
+            Self::ConfigDrift { path } => ("config-drift", path, ""),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+use muster_types::LogIndex;
+
+use crate::command::RecordEvent;
+use crate::fixtures::*;
+use crate::{Command, Event, Outcome, limits, view};
+
+fn record(node: u8, event: Event, nonce: usize) -> Command {
+    Command::RecordEvent(RecordEvent { node: id(node), event, nonce: nonce as u64 })
+}
+
+/// Each kind of event, for the tests of encodings.
+pub(crate) fn samples() -> [(&'static str, Command); 7] {
+    let text = str::to_owned;
+    [
+        ("event-node-down", Event::NodeDown),
+        ("event-node-up", Event::NodeUp),
+        ("event-leader-elected", Event::LeaderElected),
+        ("event-node-started", Event::NodeStarted { version: text("0.1.0") }),
+        ("event-unit-started", Event::UnitStarted { unit: text("etcd") }),
+        ("event-unit-exited", Event::UnitExited { unit: text("etcd"), reason: text("killed") }),
+        ("event-config-drift", Event::ConfigDrift { path: text("/etc/motd") }),
+    ]
+    .map(|(name, event)| (name, record(1, event, 7)))
+}
+
+#[test]
+fn neither_a_retry_nor_a_new_leader_repeats_an_event() {
+    let mut replica = Replica::with_etcd(3);
+    let (cursor, audited) = (replica.state.index(), replica.state.audit().len());
+    assert_eq!(replica.run(record(2, Event::NodeUp, 1)), Outcome::Unchanged);
+    replica.done(record(2, Event::NodeDown, 2));
+    replica.done(record(1, Event::LeaderElected, 3));
+    replica.state = replica.restored();
+    for repeated in [
+        record(1, Event::LeaderElected, 3),
+        record(2, Event::NodeDown, 4),
+        record(9, Event::NodeDown, 5),
+    ] {
+        assert_eq!(replica.run(repeated), Outcome::Unchanged);
+    }
+    replica.done(record(2, Event::NodeUp, 6));
+    let actions: Vec<_> =
+        replica.state.events_after(cursor).iter().map(|event| event.action.as_str()).collect();
+    assert_eq!(actions, ["node-down", "leader-elected", "node-up"]);
+    assert_eq!(replica.state.audit().len(), audited);
+}
+
+#[test]
+fn a_slow_reader_misses_nothing_until_the_ring_wraps_and_is_notified_then() {
+    let mut replica = Replica::with_etcd(3);
+    replica.done(record(2, Event::NodeDown, 0));
+    let mut cursor = replica.state.index();
+    let first = cursor;
+    for nonce in 1..limits::MAX_OBSERVATIONS + 20 {
+        replica.done(record(1, Event::LeaderElected, nonce));
+        if nonce % 10 == 0 {
+            let page = view::events_after(&replica.state, cursor, 3).unwrap();
+            let read: Vec<_> = page.entries.iter().map(|entry| entry.index - cursor.0).collect();
+            assert_eq!((read, page.is_incomplete), (vec![1, 2, 3], false));
+            cursor = LogIndex(page.index);
+        }
+    }
+    assert!(view::events_after(&replica.state, first, 3).unwrap().is_incomplete);
+    let kept = replica.state.events_after(LogIndex(first.0 - 1));
+    assert_eq!((kept.len(), kept[0].action.as_str()), (limits::MAX_OBSERVATIONS, "node-down"));
+}
