@@ -81,14 +81,21 @@ impl NodeStatusProvider {
         let other_clusters = inputs.node.other_clusters.recent(now);
         let other_clusters = other_clusters.map(|(id, last)| other_cluster(id, last)).collect();
         let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
-        let NodeStatus { units, operator_leaf, mut config, releases, kubernetes, .. } = inputs.node;
-        for unit in kubernetes.outdated {
-            config.problems.insert(
-                unit.to_string(),
-                format!("runs with earlier flags until `musterctl restart {unit}`"),
-            );
-        }
+        let NodeStatus { units, operator_leaf, config, releases, kubernetes, group, .. } =
+            inputs.node;
+        let is_outdated = |(unit, flags): &(UnitName, _)| {
+            !config.digest.is_empty()
+                && config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
+        };
+        let outdated = kubernetes
+            .started_flags
+            .into_iter()
+            .filter(is_outdated)
+            .map(|(unit, _)| unit.to_string())
+            .collect();
         wire::NodeStatusReply {
+            applied_index: group.map_or(0, |group| group.state().index().0),
+            resources: None,
             name: self.name.to_string(),
             ready: waiting_for.is_none(),
             waiting_for: waiting_for.unwrap_or_default(),
@@ -101,7 +108,7 @@ impl NodeStatusProvider {
             other_clusters,
             port_probes: Vec::new(),
             copied_identities: copied,
-            config: Some(config_message(self.name.to_string(), config)),
+            config: Some(config_message(self.name.to_string(), config, outdated)),
             releases: releases.into_iter().map(release_message).collect(),
         }
     }
@@ -131,13 +138,26 @@ fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRele
     wire::NodeRelease { release: release.as_bytes().to_vec(), held, problem }
 }
 
-fn config_message(node: String, status: ConfigStatus) -> wire::NodeConfigStatus {
+fn config_message(
+    node: String,
+    mut status: ConfigStatus,
+    outdated_units: Vec<String>,
+) -> wire::NodeConfigStatus {
+    status.problems.append(&mut status.ineffective);
+    for unit in &outdated_units {
+        status.problems.insert(
+            unit.clone(),
+            "runs with earlier flags until `musterctl config rollout`".to_owned(),
+        );
+    }
     let problem = |(path, message)| wire::ConfigProblem { path, message };
     let drift =
         |(path, time): (_, UnixMillis)| wire::ConfigDrift { path, time_ms: time.as_millis() };
     wire::NodeConfigStatus {
         node,
         version: status.version.0,
+        digest: status.digest,
+        outdated_units,
         problems: status.problems.into_iter().map(problem).collect(),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),

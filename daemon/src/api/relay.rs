@@ -35,8 +35,8 @@ const MAX_CONNECTIONS_PER_SOURCE: usize = 64;
 /// Time limit for one control-plane address to accept, before the next is tried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum age of a relayed connection: an operator's command, a snapshot download.
-const MAX_CONNECTION_AGE: Duration = Duration::from_hours(1);
+/// Maximum age of a relayed connection: a log may be followed for weeks. The node closes an idle one.
+const MAX_CONNECTION_AGE: Duration = Duration::from_hours(30 * 24);
 
 /// Time limit for an operator to close a connection that the node has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use muster_kubernetes::api::{Client, drain};
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::node::RequestSlotReply;
 use muster_state::command::StartRollout;
-use muster_state::rollout::{Disruption, Rollout, RolloutOptions};
+use muster_state::rollout::{Disruption, DrainPolicy, Rollout, RolloutOptions};
 use muster_state::{Actor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
 use tokio::time::timeout;
@@ -60,10 +60,18 @@ pub async fn request_slot(
             allow_outage: false,
             windows: Vec::new(),
             checks: Vec::new(),
+            drain_policy: DrainPolicy::Pause,
         };
         let (disruption, by) = (Disruption::RestartMachine, Actor::Node(node));
-        let start =
-            StartRollout { nonce: rand::random(), disruption, options, nodes: vec![node], by };
+        let start = StartRollout {
+            nonce: rand::random(),
+            disruption,
+            options,
+            nodes: vec![node],
+            by,
+            domains: Vec::new(),
+            replacement: None,
+        };
         let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
         if let Err(refusal) = proposed.map_err(|error| unavailable(&error))?.into_result() {
             return Ok(RequestSlotReply { is_held: false, reason: refusal.message });

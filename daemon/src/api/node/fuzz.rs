@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use muster_fuzz::{Verdict, refused, target};
 use muster_messages::node::{
     CheckProofRequest, DisruptRequest, ForwardRequest, ProposeReply, ProposeRequest, RaftMessage,
-    ReadIndexReply, ReportRequest, SnapshotChunk,
+    ReadIndexReply, RecordEventRequest, ReportRequest, SnapshotChunk,
 };
 use muster_transport::endpoint::Trust;
 use muster_types::{NodeId, OperatorKey, PublicKey};
@@ -16,11 +16,12 @@ use prost::Message as _;
 
 use crate::api::hello::redirect_for;
 use crate::disruptions::Disruptions;
+use crate::node_paths::NodePaths;
 use crate::raft::codec::{SnapshotHeader, decode, encode};
 use crate::releases::Releases;
 use crate::status::StatusWriter;
 use crate::unit_orders::UnitOrders;
-use muster_state::{ClusterState, Command, EtcdReport, Outcome};
+use muster_state::{ClusterState, Command, EtcdReport, Event, Outcome};
 
 /// Memory bound. serde reserves 1 MiB for a declared length, once for each level of nesting.
 const RESERVED: usize = 4 << 20;
@@ -51,6 +52,7 @@ fn node_request() {
         kind(4, forward.encode_to_vec()),
         kind(5, ProposeReply::default().encode_to_vec()),
         kind(7, check.encode_to_vec()),
+        kind(9, RecordEventRequest { event: encode(&Event::NodeDown), nonce: 1 }.encode_to_vec()),
         kind(8, DisruptRequest { rollout: 1, instance: 7, ..Default::default() }.encode_to_vec()),
     ];
     target("node_request").seeds(seeds).memory(RESERVED, 64).run(|bytes| {
@@ -70,7 +72,7 @@ fn node_request() {
                 }
             };
         }
-        match kind % 9 {
+        match kind % 10 {
             0 => read!(RaftMessage, |message| drop(decode::<Vote<NodeId>>(&message.body, "vote"))),
             1 => read!(SnapshotChunk, |piece| {
                 drop(decode::<SnapshotHeader>(&piece.header, "header"));
@@ -93,6 +95,10 @@ fn node_request() {
                 let worker = PublicKey::from_bytes([1; 32]);
                 assert_eq!(redirect_for(&state, &trust, worker, &check), None);
             }),
+            9 => read!(RecordEventRequest, |request| {
+                let record = super::parse_event(NodeId::default(), &request);
+                assert!(record.ok().is_none_or(|record| record.event != Event::NodeDown));
+            }),
             _ => read!(DisruptRequest, |disrupt| disrupted(disrupt)),
         }
     });
@@ -101,9 +107,9 @@ fn node_request() {
 /// Carries out an order of a rollout, and checks that it restarts only the instance that it names.
 fn disrupted(disrupt: DisruptRequest) {
     let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
-    let (disruptions, restart) = Disruptions::new(path, Releases::new(path));
-    // An upgrade needs a runtime.
-    let order = DisruptRequest { release: Vec::new(), ..disrupt };
+    let (disruptions, restart) = Disruptions::new(NodePaths::default(), Releases::new(path));
+    // An upgrade or a reboot needs a runtime.
+    let order = DisruptRequest { release: Vec::new(), action: None, ..disrupt };
     let is_own = order.instance == disruptions.instance;
     disruptions.disrupt(&order, &status, &UnitOrders::default()).now_or_never();
     assert!(!*restart.borrow() || is_own, "another instance was restarted");

@@ -21,8 +21,9 @@ use muster_messages::node::{
     FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
     ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, NotLeader,
     PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
-    ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
-    check_quorum_reply, propose_reply, read_index_reply,
+    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply,
+    read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -43,8 +44,8 @@ use crate::api::status::unavailable;
 use crate::clock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::{AppliedCommand, Group, LocalRaftError, encode_evidence};
-use muster_state::command::Report;
-use muster_state::{Command, EtcdReport, view};
+use muster_state::command::{RecordEvent, Report};
+use muster_state::{Command, EtcdReport, Event, view};
 use muster_storage::MAX_SNAPSHOT;
 
 /// Maximum burst of reports of one member, and the interval after which one more is allowed. A
@@ -56,6 +57,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of view streams of one member. A member needs one. Streams of its earlier
 /// processes end when their sessions are found dead.
 const MAX_STREAMS: usize = 8;
+
+/// Bytes of an encoded event.
+const MAX_EVENT: usize = 1024;
 
 /// Time limit for a call to wait for this node's Raft to start.
 const RAFT_START_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,6 +74,7 @@ enum LimitedCall {
     FetchConfig,
     RequestSlot,
     JoinKubernetes,
+    RecordEvent,
 }
 
 /// A stream of replies.
@@ -97,7 +102,7 @@ impl NodeService {
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                4 * muster_state::limits::MAX_MEMBERS,
+                5 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -340,7 +345,7 @@ impl Node for NodeService {
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthReply>, Status> {
         Caller::of(&request)?.require_control_plane()?;
-        Ok(Response::new(self.node_calls.stable_health().await))
+        Ok(Response::new(self.node_calls.stable_health(request.get_ref()).await))
     }
 
     async fn disrupt(
@@ -383,6 +388,21 @@ impl Node for NodeService {
         kubernetes::join(&self.group().await?, node, request.get_ref()).await.map(Response::new)
     }
 
+    async fn record_event(
+        &self,
+        request: Request<RecordEventRequest>,
+    ) -> Result<Response<RecordEventReply>, Status> {
+        let node = Caller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::RecordEvent)?;
+        let record = parse_event(node, request.get_ref())?;
+        self.group()
+            .await?
+            .propose(Command::RecordEvent(record))
+            .await
+            .map_err(|error| unavailable(&error))?;
+        Ok(Response::new(RecordEventReply {}))
+    }
+
     async fn check_proof(
         &self,
         request: Request<CheckProofRequest>,
@@ -407,6 +427,15 @@ impl Node for NodeService {
     ) -> Result<Response<FetchReleaseChunkReply>, Status> {
         releases::fetch(&self.node_calls.releases, request.into_inner()).await.map(Response::new)
     }
+}
+
+/// Reads an observation of a member about itself.
+fn parse_event(node: NodeId, request: &RecordEventRequest) -> Result<RecordEvent, Status> {
+    let event: Event = decode(&request.event, "event")?;
+    if !event.is_self_reported() || request.event.len() > MAX_EVENT {
+        return Err(Status::invalid_argument("the event is too long, or one of the leader"));
+    }
+    Ok(RecordEvent { node, event, nonce: request.nonce })
 }
 
 /// Wraps an answer of Raft, which every version can read.

@@ -1,8 +1,9 @@
 //! Operators' calls about this node, which it answers itself, in either role. They come from the
 //! operator API of this node, or from another one over the node API. The caller's role was checked
-//! before. No call runs a program.
+//! before. Only a dry run of flags runs a program.
 
 mod disruption;
+mod dry_run;
 mod files;
 #[cfg(test)]
 mod fuzz;
@@ -81,6 +82,18 @@ impl NodeCalls {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    async fn node_status(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
+        let system = rustix::system::sysinfo();
+        let resources = rustix::fs::statvfs(&self.disruptions.paths.state_dir).ok().map(|disk| {
+            wire::NodeResources {
+                memory: system.totalram.saturating_mul(system.mem_unit.into()),
+                disk: disk.f_blocks.saturating_mul(disk.f_frsize),
+                disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            }
+        });
+        wire::NodeStatusReply { resources, ..self.status.answer(request).await }
+    }
+
     /// Returns a permit for one more stream.
     fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
@@ -100,7 +113,10 @@ impl NodeCalls {
         let known = OperatorMethod::ALL.iter().find(|call| call.as_str() == method);
         match known {
             Some(OperatorMethod::NodeStatus) => {
-                unary(request, async |request| Ok(self.status.answer(request).await)).await
+                unary(request, async |request| Ok(self.node_status(request).await)).await
+            }
+            Some(OperatorMethod::ApplyConfig) => {
+                unary(request, async |request| self.dry_run(request).await).await
             }
             Some(OperatorMethod::ListUnits) => {
                 unary(request, async |request| Ok(self.list_units(request))).await

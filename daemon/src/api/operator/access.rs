@@ -11,16 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use muster_messages::OperatorMethod;
+use muster_messages::operator::Scope;
 use muster_state::permissions::AuthorizationError;
 use muster_state::{Operator, OperatorOrigin};
 use muster_types::wire::NODE_METADATA;
 use muster_types::{OperatorKey, UnixMillis};
 use tokio::time::sleep;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
+use tonic::{Code, Status};
 
+use super::context::AUDITED_METADATA;
 use crate::api::denials::{Denial, Denials};
 use crate::api::listen::OperatorPeer;
 use crate::clock::cluster_now;
@@ -93,6 +95,18 @@ impl GuardedCall {
         check(group, &self.origin.key, self.method, self.node.as_deref())
     }
 
+    /// Returns true for an error of the call itself that the audit log needs: a denied secret, or a change that was
+    /// rejected. The state records only those that become a command.
+    fn is_recorded(&self, error: &Status) -> bool {
+        let is_rejected = matches!(
+            error.code(),
+            Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists | Code::NotFound
+        );
+        !error.metadata().contains_key(AUDITED_METADATA)
+            && (error.code() == Code::PermissionDenied
+                || is_rejected && self.method.scope() == Scope::Cluster)
+    }
+
     /// Describes a denial of this call.
     fn denial(&self, reason: &Status) -> Denial {
         let method = self.method.as_str();
@@ -100,7 +114,13 @@ impl GuardedCall {
             None => method.to_owned(),
             Some(node) => format!("{method} about {node}"),
         };
-        Denial { origin: self.origin, call: Some(call), reason: reason.message().to_owned() }
+        // The message about a mistake may quote a secret.
+        let reason = if reason.code() == Code::InvalidArgument {
+            "the request is invalid"
+        } else {
+            reason.message()
+        };
+        Denial { origin: self.origin, call: Some(call), reason: reason.to_owned() }
     }
 
     /// Waits until the author may not make the call any more. Returns the reason.
@@ -190,9 +210,14 @@ where
             Err(denial) => return Box::pin(async { Ok(denial.into_http()) }),
         };
         let reply = self.service.call(request);
-        let group = self.group.clone();
+        let (group, denials) = (self.group.clone(), self.denials.clone());
         Box::pin(async move {
             let reply = reply.await?;
+            if let (Some(call), Some(status)) = (&call, Status::from_header_map(reply.headers()))
+                && call.is_recorded(&status)
+            {
+                denials.report(call.denial(&status));
+            }
             Ok(match call.filter(|call| call.is_stream) {
                 Some(call) => reply.map(|body| {
                     let denial = Box::pin(call.wait_for_denial(group));

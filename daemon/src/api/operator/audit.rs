@@ -48,10 +48,40 @@ impl OperatorContext {
         _: &CallContext,
         request: wire::WatchAuditRequest,
     ) -> Result<BoxStream<wire::WatchAuditReply>, Status> {
+        self.read_entries(view::audit_after, request.after, true).await
+    }
+
+    pub(super) async fn watch_events(
+        &self,
+        _: &CallContext,
+        request: wire::WatchEventsRequest,
+    ) -> Result<BoxStream<wire::WatchAuditReply>, Status> {
+        self.read_entries(view::events_after, request.after, request.follow).await
+    }
+
+    async fn read_entries(
+        &self,
+        page: Page,
+        mut read: u64,
+        follows: bool,
+    ) -> Result<BoxStream<wire::WatchAuditReply>, Status> {
         // The caller may have read newer entries from another node.
-        self.current().await?;
+        let state = self.current().await?;
+        if read > state.index().0 {
+            return Err(Status::invalid_argument(format!(
+                "the cursor {read} is not from this cluster, whose last one is {}",
+                state.index()
+            )));
+        }
+        if !follows {
+            let pages = std::iter::from_fn(move || {
+                page(&state, LogIndex(read), ENTRIES_PER_MESSAGE)
+                    .inspect(|reply| read = reply.index)
+            });
+            return Ok(Box::pin(stream::iter(pages.map(Ok))));
+        }
         let group = self.group.clone();
-        let follower = AuditFollower { changes: group.watch_state(), group, read: request.after };
+        let follower = AuditFollower { changes: group.watch_state(), group, page, read };
         Ok(Box::pin(stream::unfold(Some(follower), async |follower| {
             let mut follower = follower?;
             match follower.next().await {
@@ -97,9 +127,13 @@ impl OperatorContext {
     }
 }
 
+/// Returns a bounded number of entries after a log index.
+type Page = fn(&ClusterState, LogIndex, usize) -> Option<wire::WatchAuditReply>;
+
 /// Reads the entries of the audit log as they are applied.
 struct AuditFollower {
     group: Group,
+    page: Page,
     changes: watch::Receiver<Arc<ClusterState>>,
     /// Log index up to which the entries were read.
     read: u64,
@@ -110,8 +144,7 @@ impl AuditFollower {
     async fn next(&mut self) -> Result<wire::WatchAuditReply, Status> {
         loop {
             let state = Arc::clone(&self.changes.borrow_and_update());
-            if let Some(reply) = view::audit_after(&state, LogIndex(self.read), ENTRIES_PER_MESSAGE)
-            {
+            if let Some(reply) = (self.page)(&state, LogIndex(self.read), ENTRIES_PER_MESSAGE) {
                 self.read = reply.index;
                 return Ok(reply);
             }

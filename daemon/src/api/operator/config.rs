@@ -1,19 +1,26 @@
 //! Operator calls about the configuration that all nodes agree on. The state keeps its versions; here a new
 //! one is checked, and compared with the current one for each node.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-use muster_config::{ClusterConfig, ConfigFiles, redact};
-use muster_messages::operator as wire;
+use futures::{StreamExt as _, stream};
+use muster_config::{ClusterConfig, ConfigFiles, KubernetesSettings, NodeSettings, redact};
+use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
-use muster_state::{AuditAction, ClusterState, Command, Outcome, Revision};
+use muster_state::{Actor, AuditAction, ClusterState, Command, Outcome, Revision};
+use muster_types::kubernetes::WORKER_UNITS;
 use muster_types::time::whole_millis;
 use muster_types::{ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::context::CallContext;
+use super::context::{CallContext, refusal_status};
 use crate::clock::cluster_now;
+
+/// Time limit for all nodes to check a dry run, and the number that is asked at a time.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(6);
+const DRY_RUNS: usize = 64;
 
 impl OperatorContext {
     pub(super) async fn get_config(
@@ -42,7 +49,7 @@ impl OperatorContext {
     ) -> Result<wire::EffectiveConfigReply, Status> {
         let (state, node) = (self.current().await?, self.target(caller)?);
         let member = state.member(&node).ok_or_else(|| Status::not_found("no such member"))?;
-        let revision = find(&state, ConfigVersion::NONE)?;
+        let revision = find(&state, ConfigVersion(request.version))?;
         let mut settings = parse(&revision.files)?.settings(&member.name, member.role);
         if request.show_secrets {
             let subject = format!("config version {} of {}", revision.version, member.name);
@@ -72,8 +79,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ApplyConfigRequest,
     ) -> Result<wire::ApplyConfigReply, Status> {
-        let is_dry_run = request.dry_run;
-        let apply = parse_apply(caller, request)?;
+        let apply = parse_apply(caller.actor, request.clone())?;
         let state = self.current().await?;
         let before = find(&state, ConfigVersion::NONE)?;
         let after = parse(&apply.files)?;
@@ -85,13 +91,61 @@ impl OperatorContext {
         });
         let (changes, unused_patches) =
             comparison.await.map_err(|error| Status::internal(error.to_string()))?;
-        let mut is_new = false;
-        if !is_dry_run {
-            let applied = self.propose(Command::ApplyConfig(Box::new(apply))).await?;
-            is_new = applied == Outcome::Done;
+        let mut reply = wire::ApplyConfigReply {
+            version: before.version.0,
+            changes,
+            unused_patches,
+            ..Default::default()
+        };
+        if request.dry_run {
+            state.check_config(&apply, cluster_now(&state)).map_err(refusal_status)?;
+            let names = reply.changes.iter().flat_map(|changes| changes.nodes.clone()).collect();
+            reply.problems = self.ask_machines(caller, names, &request).await;
+            return Ok(reply);
         }
-        let version = if is_new { self.current().await?.config_version() } else { before.version };
-        Ok(wire::ApplyConfigReply { version: version.0, changed: is_new, changes, unused_patches })
+        let files = apply.files.clone();
+        reply.changed = self.propose(Command::ApplyConfig(Box::new(apply))).await? == Outcome::Done;
+        // The version of another operator may be current by now.
+        let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
+        reply.version = own.map_or(reply.version, |own| own.version.0);
+        Ok(reply)
+    }
+
+    /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
+    async fn ask_machines(
+        &self,
+        caller: &CallContext,
+        names: Vec<String>,
+        request: &wire::ApplyConfigRequest,
+    ) -> Vec<wire::NodeConfigStatus> {
+        let (state, begun) = (&self.group.state(), tokio::time::Instant::now());
+        let asked = names.into_iter().map(|node| async move {
+            let answer = async {
+                let (id, left) = (
+                    state.find(&node).map_err(refusal_status)?.id,
+                    DRY_RUN_TIMEOUT.as_secs().saturating_sub(begun.elapsed().as_secs()),
+                );
+                self.call_node_within(
+                    Duration::from_secs(left),
+                    &caller.key,
+                    id,
+                    (OperatorMethod::ApplyConfig, request),
+                )
+                .await
+            };
+            match answer.await {
+                Ok(answer) => wire::NodeConfigStatus { node, ..answer },
+                Err(status) => wire::NodeConfigStatus {
+                    node,
+                    unreachable: status.message().to_owned(),
+                    ..Default::default()
+                },
+            }
+        });
+        let mut found: Vec<_> = stream::iter(asked).buffer_unordered(DRY_RUNS).collect().await;
+        found.retain(|node| !node.problems.is_empty() || !node.unreachable.is_empty());
+        found.sort_by(|one, other| one.node.cmp(&other.node));
+        found
     }
 
     pub(super) async fn confirm_config(
@@ -120,6 +174,8 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::ConfigStatusRequest,
     ) -> Result<wire::ConfigStatusReply, Status> {
+        // The caller may just have applied a version at another node. Without a leader the reply is still of use.
+        self.group.catch_up_within(Duration::from_secs(1)).await.ok();
         let nodes = self.status(caller, wire::StatusRequest {}).await?.nodes;
         let state = self.group.state();
         let of_node = |node: wire::NodeStatusReply| wire::NodeConfigStatus {
@@ -136,7 +192,10 @@ impl OperatorContext {
 }
 
 /// Finds a version; [`ConfigVersion::NONE`] for the current one.
-fn find(state: &ClusterState, version: ConfigVersion) -> Result<std::sync::Arc<Revision>, Status> {
+pub(super) fn find(
+    state: &ClusterState,
+    version: ConfigVersion,
+) -> Result<std::sync::Arc<Revision>, Status> {
     let mut kept = state.revisions();
     let found = match version {
         ConfigVersion::NONE => kept.next_back(),
@@ -156,7 +215,7 @@ fn parse(files: &ConfigFiles) -> Result<ClusterConfig, Status> {
 
 /// Converts a request to the command. The state checks its bounds.
 pub(super) fn parse_apply(
-    caller: &CallContext,
+    by: Actor,
     request: wire::ApplyConfigRequest,
 ) -> Result<ApplyConfig, Status> {
     let mut files = ConfigFiles::new();
@@ -170,7 +229,7 @@ pub(super) fn parse_apply(
         base: (request.if_version != 0).then_some(ConfigVersion(request.if_version)),
         trial: (request.trial_ms != 0).then_some(DurationMillis::from_millis(request.trial_ms)),
         message: request.message,
-        by: caller.actor,
+        by,
     })
 }
 
@@ -201,22 +260,25 @@ fn changes(
 ) -> Vec<wire::ConfigChanges> {
     let mut found: Vec<wire::ConfigChanges> = Vec::new();
     for (name, role) in nodes {
-        let before = old.settings(name, *role).values();
-        let mut after = new.settings(name, *role).values();
-        let mut changes: BTreeMap<String, wire::ConfigChange> = BTreeMap::new();
-        for (path, before) in before {
-            let after = after.remove(&path);
-            if after.as_ref() != Some(&before) {
-                let change = wire::ConfigChange { path: path.clone(), before: Some(before), after };
-                changes.insert(path, change);
-            }
-        }
-        changes.extend(after.into_iter().map(|(path, after)| {
-            let change =
-                wire::ConfigChange { path: path.clone(), before: None, after: Some(after) };
-            (path, change)
-        }));
-        let changes: Vec<_> = changes.into_values().collect();
+        let settings = [old, new].map(|config| config.settings(name, *role));
+        let [before, after] = settings.each_ref().map(NodeSettings::values);
+        let [shown_before, shown_after] = settings.map(|settings| settings.redacted().values());
+        let paths: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+        let changes =
+            paths.into_iter().filter(|path| before.get(*path) != after.get(*path)).map(|path| {
+                wire::ConfigChange {
+                    path: path.clone(),
+                    before: shown_before.get(path).cloned(),
+                    after: shown_after.get(path).cloned(),
+                    restarts: KubernetesSettings::unit_of(path).unwrap_or_default().to_owned(),
+                }
+            });
+        let applies = |change: &wire::ConfigChange| {
+            *role == Role::ControlPlane
+                || change.restarts.is_empty()
+                || WORKER_UNITS.contains(&change.restarts.as_str())
+        };
+        let changes: Vec<_> = changes.filter(applies).collect();
         match found.iter_mut().find(|known| known.changes == changes) {
             _ if changes.is_empty() => {}
             Some(known) => known.nodes.push(name.to_string()),

@@ -21,6 +21,9 @@ use muster_state::{
     Actor, ClusterState, Command, OPERATOR_CHANGES, OperatorOrigin, Outcome, Refusal, RefusalKind,
 };
 
+/// Marks the error of a command that the state has refused, and so recorded.
+pub(super) const AUDITED_METADATA: &str = "muster-audited";
+
 /// Shared context of the operator calls.
 #[derive(Debug)]
 pub struct OperatorContext {
@@ -88,7 +91,11 @@ impl OperatorContext {
     /// Proposes a command to the group. A refusal becomes an error.
     pub(super) async fn propose(&self, command: Command) -> Result<Outcome, Status> {
         let outcome = self.group.propose(command).await.map_err(|e| unavailable(&e))?;
-        outcome.into_result().map_err(refusal_status)
+        outcome.into_result().map_err(|refusal| {
+            let mut status = refusal_status(refusal);
+            status.metadata_mut().insert(AUDITED_METADATA, MetadataValue::from_static("true"));
+            status
+        })
     }
 
     /// Runs `work` with the etcd clients locked. `work` is synchronous, so no await holds the lock.

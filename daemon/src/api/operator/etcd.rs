@@ -11,6 +11,7 @@ use muster_init::units::etcd::client::{
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, Profile};
 use muster_services::BoxStream;
+use muster_state::rotation::RotatedKey;
 use muster_types::etcd::{EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
 use tokio::time::timeout;
@@ -264,7 +265,7 @@ impl OperatorContext {
         self.record_audit(caller, AuditAction::EtcdClientCertificate, &subject).await?;
         Ok(wire::EtcdClientConfigReply {
             certificate_pem: leaf.to_pem(),
-            authority_pem: authority.certificate_pem(),
+            authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),
             endpoints,
             expires_ms: UnixMillis::from(leaf.not_after).as_millis(),
         })

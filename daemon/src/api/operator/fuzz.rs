@@ -8,7 +8,7 @@ use muster_messages::operator as wire;
 use muster_types::{ClusterId, LogIndex, OperatorRole, PublicKey, UnixMillis};
 use prost::Message as _;
 
-use super::{etcd, operators, rollouts, tokens};
+use super::{config, etcd, operators, rollout_request, tokens};
 use muster_state::command::{FoundCluster, Founder, PutOperator};
 use muster_state::{
     Actor, ClusterState, Command, Operator, Outcome, TimestampedCommand, limits, view,
@@ -52,7 +52,7 @@ fn kind(number: u8, message: &impl prost::Message) -> Vec<u8> {
 }
 
 /// Requests of each kind.
-fn seeds() -> [Vec<u8>; 9] {
+fn seeds() -> [Vec<u8>; 15] {
     let create = wire::CreateTokenRequest {
         id: "abcdefgh27".to_owned(),
         verifier: vec![2; 64],
@@ -92,6 +92,22 @@ fn seeds() -> [Vec<u8>; 9] {
         kind(6, &add),
         kind(7, &change),
         kind(8, &rollout),
+        kind(
+            9,
+            &wire::ApplyConfigRequest {
+                files: vec![wire::ConfigFile {
+                    name: "a.yaml".to_owned(),
+                    text: "machine: {nodeLabels: {a: b}}".to_owned(),
+                }],
+                trial_ms: 60_000,
+                ..Default::default()
+            },
+        ),
+        kind(10, &wire::GetConfigRequest { version: 1, show_secrets: true }),
+        kind(11, &wire::WatchEventsRequest { after: 1, follow: true }),
+        kind(12, &wire::RemoveOperatorRequest { name: "alice".to_owned() }),
+        kind(13, &wire::EffectiveConfigRequest { version: 1, show_secrets: true }),
+        kind(14, &wire::WatchAuditRequest { after: 1 }),
     ]
 }
 
@@ -100,7 +116,7 @@ fn operator_request() {
     let founded = founded();
     target("operator_request").seeds(seeds()).memory(1 << 20, 128).run(move |bytes| {
         let Some((kind, body)) = bytes.split_first() else { return refused("empty input") };
-        match kind % 9 {
+        match kind % 15 {
             0 => created(&founded, body),
             1 => read(wire::RevokeTokenRequest::decode(body), |request| {
                 tokens::parse_revoke_token(&request)
@@ -133,8 +149,9 @@ fn operator_request() {
                 let put = operators::parse_change_operator(alice(), known, request, founded.now());
                 put_operator(&founded, put.map_err(|status| status.message().to_owned())?)
             }),
+            kind @ 9.. => config_or_log(&founded, kind, body),
             _ => read(wire::StartRolloutRequest::decode(body), |request| {
-                let start = rollouts::parse_start(&founded, alice(), request);
+                let start = rollout_request::parse_start(&founded, alice(), request);
                 let planned = start.and_then(|start| founded.planned_rollout(&start));
                 let planned = planned.map_err(|refusal| refusal.message)?;
                 assert!(planned.nodes.len() <= founded.members().len());
@@ -205,4 +222,38 @@ fn created(founded: &ClusterState, body: &[u8]) -> Verdict {
         assert!(shown.description.len() <= limits::MAX_DESCRIPTION && !shown.roles.is_empty());
         Ok(())
     })
+}
+
+/// Reads a request about the configuration, the events, the audit log or the removal of an operator.
+fn config_or_log(state: &ClusterState, kind: u8, body: &[u8]) -> Verdict {
+    let find = |version| {
+        config::find(state, muster_types::ConfigVersion(version))
+            .map(drop)
+            .map_err(|status| status.to_string())
+    };
+    let is_after = |page: Option<wire::WatchAuditReply>, after| {
+        assert!(page.is_none_or(|page| page.index > after));
+        Ok(())
+    };
+    match kind {
+        9 => read(wire::ApplyConfigRequest::decode(body), |request| {
+            let apply =
+                config::parse_apply(alice(), request).map_err(|status| status.to_string())?;
+            state.check_config(&apply, state.now()).map_err(|refusal| refusal.message)?;
+            muster_config::ClusterConfig::parse(&apply.files)
+                .map(drop)
+                .map_err(|_| "invalid".to_owned())
+        }),
+        10 => read(wire::GetConfigRequest::decode(body), |request| find(request.version)),
+        11 => read(wire::WatchEventsRequest::decode(body), |request| {
+            is_after(view::events_after(state, LogIndex(request.after), 9), request.after)
+        }),
+        12 => read(wire::RemoveOperatorRequest::decode(body), |request| {
+            state.operator_by_name(&request.name).map(drop).ok_or("unknown".to_owned())
+        }),
+        13 => read(wire::EffectiveConfigRequest::decode(body), |request| find(request.version)),
+        _ => read(wire::WatchAuditRequest::decode(body), |request| {
+            is_after(view::audit_after(state, LogIndex(request.after), 9), request.after)
+        }),
+    }
 }

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::blocked_ports::{blocked_ports, mtu_holes};
 use super::context::CallContext;
+use super::warnings::HealthInputs;
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
@@ -39,14 +40,15 @@ impl OperatorContext {
             None => Ok(findings),
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
-        let (nodes, ports, silent, alarms, evidence) = tokio::join!(
+        let (nodes, ports, etcd, listed, alarms, evidence) = tokio::join!(
             self.status_of_all(&caller.key),
             self.port_probes(&caller.key),
-            self.etcd_unreachable(),
+            with_etcd_timeout(self.status_of_etcd()),
+            with_etcd_timeout(self.etcd_members(caller, wire::EtcdMembersRequest {})),
             self.etcd_alarms_of_all(),
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
-        let checks = vec![
+        let mut checks = vec![
             check("raft has a leader and a majority", Ok(leaderless.clone())),
             check("every control-plane node votes in raft", confirmed(self.without_vote(&state))),
             check("every member is reachable", Ok(unreachable(&nodes))),
@@ -55,13 +57,19 @@ impl OperatorContext {
             check("every member is one machine", Ok(copied_identities(&state, &nodes))),
             check("every member is ready", Ok(waiting(&nodes))),
             check("every control-plane node votes in etcd", confirmed(outside_etcd(&state))),
-            check("etcd answers on every member", silent),
+            check("etcd answers on every member", etcd.clone().map(etcd_unreachable)),
             check("etcd has no alarm", alarms),
             check("clocks agree", Ok(clocks(&nodes))),
             check("the token has one cluster", Ok(other_clusters(&state, &nodes))),
             check("the control plane agrees on its state", confirmed(diverged(&state))),
             check("no reset of the operators is pending", Ok(resets(&state))),
         ];
+        let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
+        let (etcd, listed) =
+            (etcd.ok().map(|reply| reply.members), listed.ok().map(|reply| reply.members));
+        checks.extend(
+            HealthInputs { nodes, etcd, listed, cordoned }.warnings(&state, cluster_now(&state)),
+        );
         // Without a leader there is no evidence, and a check has failed.
         let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
         Ok(wire::HealthReply { checks, failure_tolerance: tolerance })
@@ -71,18 +79,6 @@ impl OperatorContext {
         let seen = self.seen(None);
         let missing = state.control_plane_ids().into_iter().filter(|id| !seen.voters.contains(id));
         missing.map(|id| format!("{} is not a voter yet", self.name(&id))).collect()
-    }
-
-    async fn etcd_unreachable(&self) -> Result<Vec<String>, String> {
-        let status = with_etcd_timeout(self.status_of_etcd()).await?;
-        let findings = status.members.into_iter().filter_map(|member| {
-            // An alarm is an answer, and another check reports it.
-            let errors: Vec<_> =
-                member.errors.into_iter().filter(|error| !alarms::is_alarm(error)).collect();
-            let text = format!("{}{}", member.unreachable, errors.join(", "));
-            (!text.is_empty()).then(|| format!("{}: {text}", member.node))
-        });
-        Ok(findings.collect())
     }
 
     async fn etcd_alarms_of_all(&self) -> Result<Vec<String>, String> {
@@ -110,7 +106,18 @@ fn check(name: &str, findings: Result<Vec<String>, String>) -> wire::Check {
         Ok(findings) => (findings.is_empty(), findings.join("; "), false),
         Err(why) => (false, format!("unknown: {why}"), true),
     };
-    wire::Check { name: name.to_owned(), passed, detail, unknown }
+    wire::Check { name: name.to_owned(), passed, detail, unknown, warning: false }
+}
+
+fn etcd_unreachable(status: wire::EtcdStatusReply) -> Vec<String> {
+    let findings = status.members.into_iter().filter_map(|member| {
+        // An alarm is an answer, and another check reports it.
+        let errors: Vec<_> =
+            member.errors.into_iter().filter(|error| !alarms::is_alarm(error)).collect();
+        let text = format!("{}{}", member.unreachable, errors.join(", "));
+        (!text.is_empty()).then(|| format!("{}: {text}", member.node))
+    });
+    findings.collect()
 }
 
 fn unreachable(nodes: &[wire::NodeStatusReply]) -> Vec<String> {

@@ -7,6 +7,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::kubeconfig_request::Role;
 use muster_pki::leaf::{self, Profile};
 use muster_state::AuditAction;
+use muster_state::rotation::RotatedKey;
 use muster_types::UnixMillis;
 use muster_types::error::chain;
 use muster_types::kubernetes::API_SERVER_PORT;
@@ -55,7 +56,7 @@ impl OperatorContext {
         self.record_audit(caller, AuditAction::KubernetesCertificate, &subject).await?;
         Ok(wire::KubeconfigReply {
             certificate_pem: leaf.to_pem(),
-            authority_pem: authority.certificate_pem(),
+            authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),
             server: format!("https://{}", SocketAddr::new(address.ip(), API_SERVER_PORT)),
             expires_ms: UnixMillis::from(leaf.not_after).as_millis(),
         })

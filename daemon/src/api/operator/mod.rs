@@ -20,11 +20,13 @@ mod nodes;
 mod operators;
 mod releases;
 mod removal;
+mod rollout_request;
 mod rollouts;
 mod server;
 mod standard;
 mod tokens;
 mod units;
+mod warnings;
 
 use std::sync::Arc;
 

@@ -21,7 +21,12 @@ impl OperatorContext {
     ) -> Result<wire::VersionReply, Status> {
         let node = self.name(&self.group.me());
         let feature_levels = Some(feature_levels(&self.group.state()));
-        Ok(wire::VersionReply { version: VERSION.to_owned(), node, feature_levels })
+        Ok(wire::VersionReply {
+            version: VERSION.to_owned(),
+            node,
+            feature_levels,
+            machine_authorities: self.group.state().machine_authorities(),
+        })
     }
 
     pub(super) async fn finish_upgrade(

@@ -25,8 +25,8 @@ use crate::raft::Group;
 /// their place to others.
 const MAX_CONNECTION_AGE: Duration = Duration::from_mins(5);
 
-/// Time that the calls of such a connection then have left: a snapshot is the longest.
-const MAX_CALL_AGE: Duration = Duration::from_hours(1);
+/// Time that the calls of such a connection then have left: a log may be followed for weeks.
+const MAX_CALL_AGE: Duration = Duration::from_hours(30 * 24);
 
 /// Returns the role that decides about the connections of an operator; `None` for an unknown key. One whose
 /// access has expired may connect, so that its calls say so, but not in the place of an admin.

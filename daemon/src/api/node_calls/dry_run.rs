@@ -1,0 +1,53 @@
+//! This node's part in a dry run of a configuration: the settings that it could not make. Changes nothing.
+
+use std::sync::Arc;
+
+use muster_config::ClusterConfig;
+use muster_kubernetes::host::Host;
+use muster_kubernetes::units;
+use muster_messages::operator as wire;
+use tonic::Status;
+
+use super::NodeCalls;
+use super::reply::blocking;
+use crate::agreed_config;
+use crate::state_dir::StateDir;
+
+impl NodeCalls {
+    pub(super) async fn dry_run(
+        &self,
+        request: wire::ApplyConfigRequest,
+    ) -> Result<wire::NodeConfigStatus, Status> {
+        let files = request.files.into_iter().map(|file| (file.name, file.text)).collect();
+        let config = ClusterConfig::parse(&files)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let (settings, paths) = (
+            config.settings(&self.status.name, self.status.role),
+            Arc::clone(&self.disruptions.paths),
+        );
+        let mut problems =
+            agreed_config::ineffective(&settings, self.status.role, paths.kubernetes.is_some());
+        let network = self
+            .status
+            .status
+            .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
+        if let (Some(programs), Some(network)) = (&paths.kubernetes, network) {
+            let host = Host::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
+            for unit in units::of_node(self.status.role, &network) {
+                if let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str())
+                    && let Err(error) = unit.check_flags(&host, flags).await
+                {
+                    problems.insert(unit.name.to_string(), error.to_string());
+                }
+            }
+        }
+        let resources = agreed_config::resources(settings);
+        problems.extend(
+            blocking(move || muster_init::settings::foresee_problems(&resources, &paths.state_dir))
+                .await?,
+        );
+        let problems =
+            problems.into_iter().map(|(path, message)| wire::ConfigProblem { path, message });
+        Ok(wire::NodeConfigStatus { problems: problems.collect(), ..Default::default() })
+    }
+}

@@ -1,0 +1,238 @@
+//! Converts an operator's request for a rollout to its command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use muster_messages::operator as wire;
+use muster_messages::operator::disruption::{Kind, Reboot, RestartUnit, Rotate, Upgrade};
+use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
+use muster_pki::authority::AuthorityKind;
+use muster_release::{Architecture, Digest};
+use muster_state::command::StartRollout;
+use muster_state::feature_level::NEWER_ROLLOUTS;
+use muster_state::rollout::{
+    Disruption, DrainPolicy, MaintenanceWindow, NodeProgress, RolloutOptions, view,
+};
+use muster_state::rotation::{Replacement, RotatedKey, RotationPhase};
+use muster_state::{Actor, ClusterState, Refusal, RefusalKind};
+use muster_types::kubernetes::WORKER_UNITS;
+use muster_types::text::sanitize;
+use muster_types::{DurationMillis, NodeId, NodeSelector};
+
+use crate::agreed_config;
+use crate::certificate::generate_authorities;
+use crate::clock::cluster_now;
+
+/// Defaults of the options.
+const SETTLE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_mins(5);
+
+/// Returns the nodes that these texts select, each once. `all` stands for an empty list.
+pub(super) fn select(
+    state: &ClusterState,
+    texts: &[String],
+    all: &str,
+) -> Result<Vec<NodeId>, Refusal> {
+    let mut nodes = Vec::new();
+    let all = [all.to_owned()];
+    for text in if texts.is_empty() { &all } else { texts } {
+        let role = match text.parse() {
+            Ok(NodeSelector::Role(role)) => Some(role),
+            _ => None,
+        };
+        if text == "all" || role.is_some() {
+            let selected =
+                state.members().filter(|member| role.is_none_or(|role| member.role == role));
+            let mut selected: Vec<_> = selected.collect();
+            selected.sort_unstable_by_key(|member| &member.name);
+            nodes.extend(selected.into_iter().map(|member| member.id));
+        } else {
+            nodes.push(state.find(text)?.id);
+        }
+    }
+    let mut seen = BTreeSet::new();
+    nodes.retain(|node| seen.insert(*node));
+    Ok(nodes)
+}
+
+pub(super) fn parse_start(
+    state: &ClusterState,
+    by: Actor,
+    request: wire::StartRolloutRequest,
+) -> Result<StartRollout, Refusal> {
+    let disruption =
+        parse_disruption(state, request.disruption.and_then(|disruption| disruption.kind))?;
+    let options = parse_options(request.options.unwrap_or_default())?;
+    let all = match &disruption {
+        Disruption::RestartUnit { unit } if !WORKER_UNITS.contains(&unit.as_str()) => {
+            "role=control-plane"
+        }
+        _ => "all",
+    };
+    let mut nodes = select(state, &request.nodes, all)?;
+    if !request.order.is_empty() {
+        let order = select(state, &request.order, all)?;
+        nodes.sort_by_cached_key(|node| {
+            order.iter().position(|first| first == node).unwrap_or(usize::MAX)
+        });
+    }
+    let domains = domains(state, &nodes, &request.group_by)?;
+    let replacement =
+        matches!(disruption, Disruption::Rotate { .. }).then(|| new_keys(state)).flatten();
+    let nonce = if request.nonce == 0 { rand::random() } else { request.nonce };
+    Ok(StartRollout { nonce, disruption, options, nodes, by, domains, replacement })
+}
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(RefusalKind::Invalid, message)
+}
+
+fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disruption, Refusal> {
+    Ok(match kind {
+        Some(Kind::Reboot(Reboot { os })) => {
+            Disruption::Reboot { os: Some(os).filter(|os| !os.is_empty()) }
+        }
+        Some(Kind::Rollback(_)) => Disruption::Rollback { release: last_upgrade(state)? },
+        Some(Kind::Rotate(rotate)) => parse_rotation(state, &rotate)?,
+        Some(Kind::RestartNode(_)) => Disruption::RestartNode,
+        Some(Kind::RestartUnit(RestartUnit { unit })) => Disruption::RestartUnit { unit },
+        Some(Kind::Upgrade(Upgrade { version })) => {
+            Disruption::Upgrade { release: find_release(state, &version)? }
+        }
+        Some(Kind::RestartMachine(_)) => {
+            let message = "only the updater of a machine announces its restart, through FleetLock";
+            return Err(Refusal::new(RefusalKind::NotAllowed, message));
+        }
+        None => {
+            let message =
+                "this musterd does not know the kind of the rollout; musterctl may be newer";
+            return Err(Refusal::new(RefusalKind::Invalid, message));
+        }
+    })
+}
+
+fn parse_options(options: wire::RolloutOptions) -> Result<RolloutOptions, Refusal> {
+    let millis = |value, default: Duration| match value {
+        0 => DurationMillis::from_millis(muster_types::time::whole_millis(default)),
+        value => DurationMillis::from_millis(value),
+    };
+    for window in &options.windows {
+        window.parse::<MaintenanceWindow>().map_err(|error| invalid(error.to_string()))?;
+    }
+    Ok(RolloutOptions {
+        drain_policy: match options.drain_policy() {
+            WirePolicy::Unspecified => DrainPolicy::Pause,
+            WirePolicy::Skip => DrainPolicy::Skip,
+            WirePolicy::Force => DrainPolicy::Force,
+        },
+        settle: millis(options.settle_ms, SETTLE),
+        deadline: millis(options.deadline_ms, DEADLINE),
+        max_unavailable: options.max_unavailable.max(1),
+        canaries: Some(options.canaries).filter(|canaries| *canaries != 0),
+        allow_outage: options.allow_outage,
+        windows: options.windows,
+        checks: options.checks,
+    })
+}
+
+fn parse_rotation(state: &ClusterState, rotate: &Rotate) -> Result<Disruption, Refusal> {
+    let parse = |value: &i32| {
+        view::KEYS.into_iter().find_map(|(key, known)| (*value == i32::from(known)).then_some(key))
+    };
+    let keys: Option<BTreeSet<_>> = rotate.keys.iter().map(parse).collect();
+    let keys = keys.ok_or_else(|| invalid("this musterd does not know one of the keys"))?;
+    let used_by_pods =
+        [RotatedKey::Authority(AuthorityKind::Kubernetes), RotatedKey::ServiceAccount];
+    let has_paused = state.rollouts().rev().find_map(|rollout| match rollout.disruption {
+        Disruption::Rotate { pauses, .. } => Some(pauses),
+        _ => None,
+    });
+    let pauses = rotate.pauses
+        || state.rotation().is_some() && has_paused != Some(false)
+        || state.kubernetes().is_some() && used_by_pods.iter().any(|key| keys.contains(key));
+    Ok(Disruption::Rotate { keys, phase: RotationPhase::Trust, pauses })
+}
+
+fn new_keys(state: &ClusterState) -> Option<Replacement> {
+    let (birth, present) = state.birth().zip(state.authorities())?;
+    let authorities =
+        generate_authorities(&birth.cluster_name, &birth.cluster_id, cluster_now(state).into());
+    let cross_certificate = present.machine.cross_certify(&authorities.machine).to_vec();
+    Some(Replacement { authorities, cross_certificate })
+}
+
+/// Returns the release of the last upgrade, if a node has kept it. After one that has failed, no operator means the
+/// good one before it.
+fn last_upgrade(state: &ClusterState) -> Result<Digest, Refusal> {
+    let mut upgrades = state
+        .rollouts()
+        .rev()
+        .filter_map(|rollout| match rollout.disruption {
+            Disruption::Upgrade { release } => Some((release, rollout)),
+            _ => None,
+        })
+        .peekable();
+    let last = upgrades
+        .peek()
+        .ok_or_else(|| {
+            invalid("none of the last rollouts is an upgrade; see `musterctl rollout list`")
+        })?
+        .0;
+    let mut nodes =
+        upgrades.filter(|(release, _)| *release == last).flat_map(|(_, rollout)| &rollout.nodes);
+    if !nodes.any(|node| node.progress == NodeProgress::Done) {
+        return Err(invalid(
+            "no node has kept the release of the last upgrade: there is nothing to undo",
+        ));
+    }
+    if state.feature_level() < NEWER_ROLLOUTS {
+        return Err(invalid(
+            "the release before knows no rollback; import it, and run `musterctl upgrade --release` with it",
+        ));
+    }
+    Ok(last)
+}
+
+/// Numbers the values of a label, in the order of the nodes. Nodes without it are one domain.
+fn domains(state: &ClusterState, nodes: &[NodeId], label: &str) -> Result<Vec<u16>, Refusal> {
+    if label.is_empty() {
+        return Ok(Vec::new());
+    }
+    let config = agreed_config::of_state(state).map_err(invalid)?;
+    let mut numbers = BTreeMap::new();
+    let mut domains = Vec::new();
+    for member in nodes.iter().filter_map(|node| state.member(node)) {
+        let next = u16::try_from(numbers.len()).unwrap_or(u16::MAX);
+        domains.push(
+            *numbers
+                .entry(config.settings(&member.name, member.role).labels.remove(label))
+                .or_insert(next),
+        );
+    }
+    if numbers.keys().all(Option::is_none) {
+        return Err(invalid(format!(
+            "no node has the label {:?} in machine.nodeLabels",
+            sanitize(label)
+        )));
+    }
+    Ok(domains)
+}
+
+/// Returns the digest of a release for this node's architecture.
+fn find_release(state: &ClusterState, version: &str) -> Result<Digest, Refusal> {
+    let own = Architecture::of_this_build();
+    let mut releases = state.releases().iter().filter(|release| Some(release.architecture) == own);
+    let found = releases.clone().find(|release| release.version.to_string() == version);
+    found.map(|release| release.digest).ok_or_else(|| {
+        let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        Refusal::new(
+            RefusalKind::Invalid,
+            format!(
+                "the cluster keeps no release {:?}; it has {known}; add one with `musterctl release import \
+                 FILE`",
+                sanitize(version)
+            ),
+        )
+    })
+}

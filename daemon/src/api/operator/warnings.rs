@@ -1,0 +1,241 @@
+//! The checks of `musterctl health` for conditions that need an operator soon, while the cluster still works. Pure.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_init::units::etcd::Tuning;
+use muster_messages::operator as wire;
+use muster_state::rollout::RolloutPhase;
+use muster_state::{AuditAction, Authorities, ClusterState, rotation};
+use muster_types::{NodeName, UnixMillis, VERSION};
+
+/// Log entries that a replica may be behind. The nodes are not asked in the same instant.
+const MAX_LAG: u64 = 1_000;
+
+/// Age of the last snapshot of etcd: a daily one, with time to take it.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_hours(26);
+
+/// Time before its expiry at which an authority is reported. kubelet's certificate needs 60 days of it.
+const AUTHORITY_NOTICE: Duration = Duration::from_hours(180 * 24);
+
+/// Time by which the renewal of a leaf may be late, in milliseconds.
+const RENEWAL_SLACK: i64 = 10 * 60 * 1000;
+
+/// Memory of a control-plane node with Kubernetes, in bytes: kubeadm's minimum. A worker needs half of it.
+const MIN_MEMORY: u64 = 1_700 << 20;
+
+/// Findings that one check lists.
+const MAX_FINDINGS: usize = 10;
+
+/// Answers of the nodes and of etcd.
+#[derive(Debug, Default)]
+pub(super) struct HealthInputs {
+    pub(super) nodes: Vec<wire::NodeStatusReply>,
+    /// The status of each member of etcd, and its list of members; `None` without an answer.
+    pub(super) etcd: Option<Vec<wire::EtcdMemberStatus>>,
+    pub(super) listed: Option<Vec<wire::EtcdMember>>,
+    pub(super) cordoned: BTreeSet<NodeName>,
+}
+
+impl HealthInputs {
+    /// Returns the checks. Those about an etcd that does not answer are left out: another check fails then.
+    pub(super) fn warnings(mut self, state: &ClusterState, now: UnixMillis) -> Vec<wire::Check> {
+        self.nodes.retain(|node| node.unreachable.is_empty());
+        let nodes = || self.nodes.iter();
+        let config = nodes().filter(|node| {
+            node.config.as_ref().is_some_and(|config| {
+                config.version < state.config_version().0 || !config.problems.is_empty()
+            })
+        });
+        let other_version = nodes().filter(|node| node.version != VERSION);
+        let mut checks = vec![
+            warning(
+                "raft's replicas are caught up",
+                "logs musterd -n NODE",
+                lagging(nodes().map(|node| (&node.name, node.applied_index))),
+            ),
+            warning(
+                "every node has applied the configuration",
+                "config status",
+                config.map(|node| format!("not {}", node.name)),
+            ),
+            warning(
+                "all nodes run one version",
+                "members",
+                other_version
+                    .map(|node| format!("{} runs {}, not {VERSION}", node.name, node.version)),
+            ),
+            warning("no certificate expires soon", "pki show", expiring(state, &self.nodes, now)),
+            warning("disks have free space", "df -n all", nodes().filter_map(filling_disk)),
+            warning("no rollout waits for an operator", "rollout status", unfinished(state)),
+            warning("etcd has a recent snapshot", "etcd snapshot FILE", old_snapshot(state, now)),
+        ];
+        if let Some(members) = &self.etcd {
+            let used = members
+                .iter()
+                .map(|member| (&member.node, member.db_size / (Tuning::default().quota / 100)));
+            let full = used
+                .filter(|(_, percent)| *percent >= 80)
+                .map(|(node, percent)| format!("{node} uses {percent} %"));
+            checks.push(warning("etcd is below its quota", "etcd defrag -n NODE", full));
+            checks.push(warning(
+                "etcd's members are caught up",
+                "etcd status",
+                lagging(members.iter().map(|member| (&member.node, member.raft_applied_index))),
+            ));
+        }
+        if let Some(listed) = &self.listed {
+            let others = listed.iter().filter(|member| !is_control_plane(state, &member.name));
+            checks.push(warning(
+                "etcd's members are control-plane nodes",
+                "etcd members",
+                others.map(|member| format!("not {}", member.id)),
+            ));
+        }
+        if state.kubernetes().is_some() {
+            checks.push(warning(
+                "machines have enough memory",
+                "memory -n all",
+                nodes().filter_map(|node| little_memory(state, node)),
+            ));
+            checks.push(warning(
+                "every node takes pods",
+                "rollout status",
+                self.cordoned.iter().map(|node| format!("{node} is cordoned (`kubectl uncordon`)")),
+            ));
+        }
+        checks
+    }
+}
+
+/// Creates a check that passes, and warns if there are findings. `next`: arguments of `musterctl`.
+fn warning(name: &str, next: &str, findings: impl IntoIterator<Item = String>) -> wire::Check {
+    let findings: Vec<_> = findings.into_iter().take(MAX_FINDINGS).collect();
+    let warning = !findings.is_empty();
+    let detail = if warning {
+        format!("{}; try `musterctl {next}`", findings.join("; "))
+    } else {
+        String::new()
+    };
+    wire::Check { name: name.to_owned(), passed: true, detail, unknown: false, warning }
+}
+
+fn is_control_plane(state: &ClusterState, name: &str) -> bool {
+    state.etcd().nodes().any(|(_, node)| node.peer.name.as_str() == name)
+}
+
+/// Takes the applied index of each node; 0 for unknown.
+fn lagging<'a>(
+    nodes: impl Iterator<Item = (&'a String, u64)> + Clone,
+) -> impl Iterator<Item = String> {
+    let newest = nodes.clone().map(|(_, index)| index).max().unwrap_or_default();
+    let behind = nodes.filter(move |(_, index)| *index > 0 && newest - index > MAX_LAG);
+    behind.map(move |(name, index)| format!("{name} is {} entries behind", newest - index))
+}
+
+fn expiring(state: &ClusterState, nodes: &[wire::NodeStatusReply], now: UnixMillis) -> Vec<String> {
+    let mut findings = Vec::new();
+    for authority in state.authorities().into_iter().flat_map(Authorities::all) {
+        let left = UnixMillis::from(authority.not_after()).saturating_duration_since(now);
+        if left < AUTHORITY_NOTICE {
+            let (kind, days) = (authority.kind(), left.as_secs() / (24 * 60 * 60));
+            findings.push(format!(
+                "the {kind} authority has {days} days left (`musterctl pki rotate {kind}`)"
+            ));
+        }
+    }
+    for node in nodes {
+        let late =
+            node.leaves.iter().filter(|leaf| leaf.renew_at_ms < now.as_millis() - RENEWAL_SLACK);
+        findings.extend(late.map(|leaf| format!("{} has not renewed {}", node.name, leaf.name)));
+    }
+    findings
+}
+
+/// kubelet evicts pods below 15 %.
+fn filling_disk(node: &wire::NodeStatusReply) -> Option<String> {
+    let wire::NodeResources { disk, disk_free, .. } = node.resources?;
+    let percent = disk_free.saturating_mul(100).checked_div(disk)?;
+    (percent < 20 || disk_free < 1 << 30)
+        .then(|| format!("{} has {} MiB ({percent} %)", node.name, disk_free >> 20))
+}
+
+fn little_memory(state: &ClusterState, node: &wire::NodeStatusReply) -> Option<String> {
+    let needed = if is_control_plane(state, &node.name) { MIN_MEMORY } else { MIN_MEMORY / 2 };
+    let memory = node.resources?.memory;
+    (memory < needed).then(|| format!("{} has {} of {} MiB", node.name, memory >> 20, needed >> 20))
+}
+
+fn unfinished(state: &ClusterState) -> Option<String> {
+    match state.rollout() {
+        Some(rollout) => matches!(rollout.phase, RolloutPhase::Paused(_))
+            .then(|| format!("rollout {} is paused", rollout.id)),
+        None => Some(format!(
+            "`musterctl pki rotate {}` is not finished",
+            rotation::names(&state.rotation()?.keys)
+        )),
+    }
+}
+
+fn old_snapshot(state: &ClusterState, now: UnixMillis) -> Option<String> {
+    let last = state.audit().rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str());
+    let age =
+        now.saturating_duration_since(last.map_or(state.birth()?.founded_at, |entry| entry.time));
+    (age > MAX_SNAPSHOT_AGE)
+        .then(|| format!("none was requested for {} h", age.as_secs() / (60 * 60)))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::fixtures::{Replica, enable_kubernetes, install};
+
+    use super::*;
+
+    #[test]
+    fn each_condition_is_found_and_a_sound_cluster_has_none() {
+        let mut replica = Replica::with_etcd(3);
+        replica.run(install(0, 1));
+        replica.done(enable_kubernetes("10.244.0.0/16", 1));
+        let node = |index, size| wire::NodeStatusReply {
+            name: "node-1".to_owned(),
+            version: VERSION.to_owned(),
+            applied_index: index,
+            resources: Some(wire::NodeResources { memory: size, disk: 10 << 30, disk_free: size }),
+            ..Default::default()
+        };
+        let member = |raft_applied_index, db_size| wire::EtcdMemberStatus {
+            raft_applied_index,
+            db_size,
+            ..Default::default()
+        };
+        let listed = |name: &str| {
+            Some(vec![wire::EtcdMember { name: name.to_owned(), ..Default::default() }])
+        };
+        let sound = HealthInputs {
+            nodes: vec![node(0, 4 << 30), node(5_000, 4 << 30)],
+            etcd: Some(vec![member(1, 6 << 30), member(900, 1)]),
+            listed: listed("node-1"),
+            ..Default::default()
+        };
+        let checks = sound.warnings(&replica.state, replica.state.now());
+        assert!(checks.iter().all(|check| !check.warning), "{checks:?}");
+        let old = wire::NodeStatusReply {
+            version: "0.0.1".to_owned(),
+            config: Some(wire::NodeConfigStatus::default()),
+            ..node(1, 1 << 30)
+        };
+        let unsound = HealthInputs {
+            nodes: vec![old, node(5_000, 4 << 30)],
+            etcd: Some(vec![member(1, 7 << 30), member(5_000, 1)]),
+            listed: listed("other"),
+            cordoned: ["node-1".parse().unwrap()].into(),
+        };
+        let checks = unsound.warnings(
+            &replica.state,
+            replica.state.now().saturating_add(Duration::from_hours(3_600 * 24)),
+        );
+        let silent: Vec<_> =
+            checks.iter().filter(|check| !check.warning).map(|check| &check.name).collect();
+        assert_eq!(silent, ["no rollout waits for an operator"]);
+    }
+}
