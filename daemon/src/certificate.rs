@@ -4,13 +4,15 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
+use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_pki::leaf::{self, Profile, SubjectKey};
 use muster_pki::tls::ServerCertificate;
+use muster_types::ClusterId;
 use muster_types::limits::MAX_ADDRESSES;
 use tracing::warn;
 
 use crate::membership::NodeCertificate;
-use muster_state::{ClusterState, Member};
+use muster_state::{Authorities, ClusterState, Member};
 
 /// Returns the certificate profile of a member.
 pub fn profile(member: &Member) -> Profile {
@@ -35,7 +37,7 @@ pub fn issue(state: &ClusterState, member: &Member, now: SystemTime) -> Option<N
     match leaf::issue(machine, &profile(member), &SubjectKey::from(member.public_key), now) {
         Ok(issued) => Some(NodeCertificate {
             chain: issued.chain,
-            authorities: vec![machine.certificate().clone()],
+            authorities: state.trusted(AuthorityKind::Machine),
         }),
         Err(error) => {
             warn!(%error, node = %member.name, "cannot issue a node certificate");
@@ -48,10 +50,26 @@ pub fn issue(state: &ClusterState, member: &Member, now: SystemTime) -> Option<N
 /// installed.
 pub fn issue_for_operators(state: &ClusterState, now: SystemTime) -> Option<ServerCertificate> {
     match ServerCertificate::issue(&state.authorities()?.machine, now) {
-        Ok(issued) => Some(issued),
+        Ok(issued) => Some(issued.with_cross_certificates(state.cross_certificates())),
         Err(error) => {
             warn!(%error, "cannot issue the certificate of the operator API");
             None
         }
+    }
+}
+
+/// Generates the authorities of a new cluster, with new keys.
+pub fn generate_authorities(
+    cluster_name: &str,
+    cluster_id: &ClusterId,
+    now: SystemTime,
+) -> Authorities {
+    let create = |kind| Authority::create(kind, cluster_name, cluster_id, now);
+    Authorities {
+        machine: create(AuthorityKind::Machine),
+        etcd: create(AuthorityKind::Etcd),
+        kubernetes: create(AuthorityKind::Kubernetes),
+        front_proxy: create(AuthorityKind::FrontProxy),
+        service_account: ServiceAccountKey::create(),
     }
 }

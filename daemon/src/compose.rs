@@ -4,7 +4,6 @@
 //! formation. [`crate::member`] starts a member's other tasks once this node belongs to a cluster.
 
 use std::future::Future;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +29,7 @@ use crate::clock;
 use crate::disruptions::Disruptions;
 use crate::fatal::Fatal;
 use crate::member::MemberRuntime;
+use crate::node_paths::NodePaths;
 use crate::own_addresses::AddressWatcher;
 use crate::ports::{self, OperatorPort};
 use crate::prepare::Prepared;
@@ -137,7 +137,7 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
         endpoint: endpoint.clone(),
         instances: Instances::default(),
     };
-    let (node_calls, restart) = node_calls(node_status, log, state.path());
+    let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
     let hello_handler = Arc::new(HelloService {
         node_status: Arc::clone(&node_calls.status),
         status: status.clone(),
@@ -175,10 +175,10 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
 fn node_calls(
     status: NodeStatusProvider,
     log: Log,
-    state_dir: &Path,
+    paths: &NodePaths,
 ) -> (Arc<NodeCalls>, watch::Receiver<bool>) {
-    let releases = Releases::new(state_dir);
-    let (disruptions, restart) = Disruptions::new(state_dir, releases.clone());
+    let releases = Releases::new(&paths.state_dir);
+    let (disruptions, restart) = Disruptions::new(paths.clone(), releases.clone());
     (Arc::new(NodeCalls::new(status, log, disruptions, releases)), restart)
 }
 

@@ -9,7 +9,7 @@ use muster_init::units::etcd::client::{
     CredentialsError, Deadlines, EtcdClient, EtcdMember, MemberClient, Tls,
 };
 use muster_init::units::etcd::{Authorities, Credential};
-use muster_pki::authority::MAX_COMMON_NAME;
+use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
 use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
 use muster_types::{ETCD_CLIENT_PORT, NodeId};
 use ring::digest;
@@ -55,12 +55,14 @@ pub enum EtcdClientError {
 pub struct EtcdClients {
     key: KeyPair,
     tls: Option<(Tls, Leaf)>,
+    /// The authorities that `tls` was made with.
+    trusted: Vec<muster_pki::CertificateDer<'static>>,
     client: Option<(Vec<SocketAddr>, EtcdClient)>,
 }
 
 impl Default for EtcdClients {
     fn default() -> Self {
-        Self { key: KeyPair::generate(), tls: None, client: None }
+        Self { key: KeyPair::generate(), tls: None, trusted: Vec::new(), client: None }
     }
 }
 
@@ -97,8 +99,10 @@ impl EtcdClients {
 
     /// Returns the TLS configuration of this node's own calls.
     pub fn tls(&mut self, state: &ClusterState, now: SystemTime) -> Result<Tls, EtcdClientError> {
+        let trusted = state.trusted(AuthorityKind::Etcd);
         if let Some((tls, leaf)) = &self.tls
             && !leaf.is_due(now)
+            && self.trusted == trusted
         {
             return Ok(tls.clone());
         }
@@ -106,11 +110,12 @@ impl EtcdClients {
         let profile =
             Profile::EtcdClient { common_name: COMMON_NAME.to_owned(), lifetime: LIFETIME };
         let leaf = leaf::issue(authority, &profile, &self.key.public(), now)?;
-        let trusted = Authorities::new(vec![authority.certificate().clone()])
-            .expect("the list has one certificate");
-        let tls = Tls::new(&trusted, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
+        let authorities = Authorities::new(trusted.clone()).expect("the authorities are installed");
+        let tls =
+            Tls::new(&authorities, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
         self.tls = Some((tls.clone(), leaf));
         self.client = None;
+        self.trusted = trusted;
         Ok(tls)
     }
 }

@@ -13,6 +13,7 @@ use muster_pki::authority::AuthorityKind;
 use muster_pki::bundle::TrustBundle;
 use muster_pki::leaf::{self, KeyPair, Leaf, NODE_LIFETIME, Profile, SubjectKey};
 use muster_state::command::KubernetesParameters;
+use muster_state::rotation::RotatedKey;
 use muster_state::{Authorities, ClusterState, Member};
 use muster_types::NodeId;
 use muster_types::error::chain;
@@ -47,7 +48,8 @@ impl NodeKeys {
             decode(&reply.network, "network").map_err(|status| status.message().to_owned())?;
         let mut this = Self { network, keys: Keys::default(), leaves: BTreeMap::new() };
         let authority =
-            TrustBundle::from_der(vec![reply.authority]).map_err(|error| chain(&error))?;
+            TrustBundle::from_der([vec![reply.authority], reply.other_authorities].concat())
+                .map_err(|error| chain(&error))?;
         this.keys.insert(KeyFile::Authority, authority.to_pem());
         for (file, certificate) in [
             (KeyFile::KubeletServer, reply.kubelet_server),
@@ -114,6 +116,10 @@ impl<'a> Issuer<'a> {
         Ok(JoinKubernetesReply {
             network: encode(&self.parameters.network),
             authority: self.authorities.kubernetes.certificate().to_vec(),
+            other_authorities: self.state.trusted(AuthorityKind::Kubernetes)[1..]
+                .iter()
+                .map(|other| other.to_vec())
+                .collect(),
             kubelet_server: issue(self.kubelet_server())?,
             kubelet_client: issue(client(
                 format!("system:node:{}", self.member.name),
@@ -127,12 +133,17 @@ impl<'a> Issuer<'a> {
     pub fn control_plane(&self) -> Result<NodeKeys, String> {
         let key = KeyPair::generate();
         let mut all = NodeKeys::from_reply(self.join(&key.public())?, &key)?;
-        let Authorities { etcd, kubernetes, front_proxy, service_account, .. } = self.authorities;
+        let Authorities { kubernetes, service_account, .. } = self.authorities;
+        let trusted = |kind| self.state.trusted_pem(RotatedKey::Authority(kind));
+        all.keys.insert(KeyFile::SigningAuthority, kubernetes.certificate_pem());
         all.keys.insert(KeyFile::AuthorityKey, kubernetes.key_pem());
-        all.keys.insert(KeyFile::EtcdAuthority, etcd.certificate_pem());
-        all.keys.insert(KeyFile::FrontProxyAuthority, front_proxy.certificate_pem());
+        all.keys.insert(KeyFile::EtcdAuthority, trusted(AuthorityKind::Etcd));
+        all.keys.insert(KeyFile::FrontProxyAuthority, trusted(AuthorityKind::FrontProxy));
         all.keys.insert(KeyFile::ServiceAccountKey, service_account.private_pem());
-        all.keys.insert(KeyFile::ServiceAccountPublicKey, service_account.public_pem());
+        all.keys.insert(
+            KeyFile::ServiceAccountPublicKey,
+            self.state.trusted_pem(RotatedKey::ServiceAccount),
+        );
         all.keys.insert(KeyFile::EncryptionKey, self.parameters.encryption_key.expose());
         let name = &self.member.name;
         let own = ips(self.member).into_iter().map(|ip| ip.to_string()).chain([name.to_string()]);
@@ -187,12 +198,7 @@ impl<'a> Issuer<'a> {
     }
 
     fn issue(&self, profile: &Profile, key: &SubjectKey) -> Result<Leaf, String> {
-        let authority = self
-            .authorities
-            .all()
-            .into_iter()
-            .find(|authority| authority.kind() == profile.authority());
-        leaf::issue(authority.expect("there is one of each kind"), profile, key, self.now)
+        leaf::issue(self.authorities.get(profile.authority()), profile, key, self.now)
             .map_err(|error| chain(&error))
     }
 }

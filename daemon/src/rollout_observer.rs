@@ -8,31 +8,29 @@ use futures::future::join_all;
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
 use muster_services::node::node_client::NodeClient;
+use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_state::rollout::{
-    Disruption, NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutOptions,
+    NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutPhase, Unprepared,
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_transport::endpoint::Endpoint;
-use muster_types::text::sanitize;
-use muster_types::time::whole_millis;
-use muster_types::{LogIndex, NodeId};
+use muster_types::NodeId;
+use muster_types::text::{sanitize, sanitize_within};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use crate::api::node_calls::NodeCalls;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
+use crate::node_paths::NodePaths;
 use crate::raft::{Group, GroupError};
+use crate::rollout_orders;
 
 /// Time limit for a node to answer. One that needs longer does not count as healthy.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit for etcd to list its alarms.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Time that a node with a new release has beyond the deadline and the settle time of the rollout, until it
-/// returns to the release before by itself.
-const TRIAL_MARGIN: Duration = Duration::from_mins(1);
 
 /// Workers that wait for their disruption and are asked at a time, beyond those that may get the slot.
 const SPARE_WORKERS: usize = 16;
@@ -68,6 +66,11 @@ impl RolloutObserver {
         Self { ready: Some(BTreeMap::new()), ..self }
     }
 
+    /// The paths of this node.
+    pub fn paths(&self) -> Arc<NodePaths> {
+        Arc::clone(&self.own.disruptions.paths)
+    }
+
     /// Forgets since when nodes are ready.
     pub fn forget(&mut self) {
         if let Some(ready) = &mut self.ready {
@@ -76,17 +79,18 @@ impl RolloutObserver {
     }
 
     /// Asks the control plane and these other nodes. Those that hold the disruption slot get their order.
-    /// Any control-plane node may do that: they do it once.
+    /// Any control-plane node may do that: they do it once. Those that wait in `rollout` prepare for theirs.
     pub async fn observe(
         &mut self,
         state: &ClusterState,
+        rollout: Option<&Rollout>,
         others: impl IntoIterator<Item = NodeId>,
     ) -> Result<RolloutObservation, GroupError> {
         let etcd = self.etcd.client(state, clock::now());
         let mut asked = state.control_plane_ids();
         asked.extend(others);
         let answers = asked.into_iter().map(async |node| {
-            let answer = timeout(NODE_TIMEOUT, self.ask(state, node)).await;
+            let answer = timeout(NODE_TIMEOUT, self.ask(state, rollout, node)).await;
             Some((node, answer.ok()?.ok()?))
         });
         let alarms = async {
@@ -107,14 +111,18 @@ impl RolloutObserver {
             tokio::join!(self.group.quorum_evidence(), alarms, join_all(answers));
         let evidence: QuorumEvidence = evidence?;
         let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
+        let unprepared = answers
+            .iter()
+            .filter_map(|(node, answer)| Some((*node, unprepared(&answer.health)?)))
+            .collect();
         let nodes = self.note(answers, Instant::now());
-        Ok(RolloutObservation { evidence, nodes, alarms })
+        Ok(RolloutObservation { evidence, nodes, alarms, unprepared })
     }
 
     /// Notifies a node that the cluster accepts it as it is now. Returns false if it does not confirm that: an
     /// upgraded node would return to the release before.
     pub async fn accept(&self, state: &ClusterState, node: NodeId) -> bool {
-        let Some(order) = order_for(state, &node) else { return false };
+        let Some((order, _)) = self.order_for(state, node) else { return false };
         let order = DisruptRequest { accepted: true, ..order };
         let reply = timeout(NODE_TIMEOUT, self.order(node, order)).await;
         matches!(reply, Ok(Ok(reply)) if reply.result() == Outcome::Done)
@@ -128,16 +136,38 @@ impl RolloutObserver {
         Ok(client.disrupt(order).await?.into_inner())
     }
 
-    async fn ask(&self, state: &ClusterState, node: NodeId) -> Result<Answer, Status> {
-        if let Some(order) = order_for(state, &node) {
-            return Ok(read_reply(self.order(node, order).await?));
+    fn order_for(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+    ) -> Option<(DisruptRequest, Option<String>)> {
+        let drains = self.own.status.status.get(|own| own.kubernetes.drains.clone());
+        rollout_orders::for_holder(state, node, &drains, clock::cluster_now(state))
+    }
+
+    async fn ask(
+        &self,
+        state: &ClusterState,
+        rollout: Option<&Rollout>,
+        node: NodeId,
+    ) -> Result<Answer, Status> {
+        if let Some((order, undrained)) = self.order_for(state, node) {
+            return Ok(read_reply(self.order(node, order).await?, undrained));
         }
-        let health = if node == self.group.me() {
-            self.own.stable_health().await
+        let running = rollout.filter(|rollout| rollout.phase == RolloutPhase::Running);
+        let request = CheckHealthRequest {
+            planned: running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node)),
+        };
+        let has_action = request.planned.as_ref().is_some_and(|order| order.action.is_some());
+        let mut health = if node == self.group.me() {
+            self.own.stable_health(&request).await
         } else {
             let mut client = NodeClient::new(self.endpoint.channel(node));
-            client.check_health(CheckHealthRequest {}).await?.into_inner()
+            client.check_health(request).await?.into_inner()
         };
+        if has_action && !health.is_prepared && unprepared(&health).is_none() {
+            "its musterd is too old for this rollout".clone_into(&mut health.refusal);
+        }
         Ok(Answer { health, disrupted: None })
     }
 
@@ -160,7 +190,8 @@ impl RolloutObserver {
                 still.insert(node, (instance, since));
             }
             let ready_for = if known.is_some() { now - since } else { Duration::MAX };
-            let waiting_for = waiting_for.map(|waiting| sanitize(&waiting));
+            let waiting_for =
+                waiting_for.map(|waiting| sanitize_within(&waiting, MAX_ROLLOUT_REASON));
             nodes.insert(node, NodeHealth { instance, waiting_for, ready_for, disrupted });
         }
         self.ready = known.map(|_| still);
@@ -178,32 +209,13 @@ pub fn relevant(state: &ClusterState, rollout: &Rollout) -> Vec<NodeId> {
     disrupted.chain(waiting.take(max.saturating_add(SPARE_WORKERS))).collect()
 }
 
-/// Returns the order for a node that holds the disruption slot.
-fn order_for(state: &ClusterState, node: &NodeId) -> Option<DisruptRequest> {
-    let rollout = state.rollout()?;
-    let LogIndex(id) = rollout.id;
-    let found = rollout.nodes.iter().find(|found| found.node == *node)?;
-    let NodeProgress::Disrupted { instance } = found.progress else { return None };
-    let (unit, release) = match &rollout.disruption {
-        Disruption::RestartNode | Disruption::RestartMachine => (String::new(), Vec::new()),
-        Disruption::RestartUnit { unit } => (unit.clone(), Vec::new()),
-        Disruption::Upgrade { release } => (String::new(), release.as_bytes().to_vec()),
-    };
-    let RolloutOptions { settle, deadline, .. } = &rollout.options;
-    let trial = settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN;
-    Some(DisruptRequest {
-        rollout: id,
-        instance,
-        unit,
-        release,
-        granted_ms: found.since.as_millis(),
-        accepted: false,
-        trial_ms: whole_millis(trial),
-        by_updater: rollout.disruption == Disruption::RestartMachine,
-    })
+fn unprepared(health: &CheckHealthReply) -> Option<Unprepared> {
+    let refused = (!health.refusal.is_empty())
+        .then(|| Unprepared::Refused(sanitize_within(&health.refusal, MAX_ROLLOUT_REASON)));
+    refused.or(health.is_preparing.then_some(Unprepared::NotYet))
 }
 
-fn read_reply(reply: DisruptReply) -> Answer {
+fn read_reply(reply: DisruptReply, undrained: Option<String>) -> Answer {
     let disrupted = match reply.result() {
         Outcome::Unspecified => None,
         Outcome::Done => Some(Ok(())),
@@ -212,7 +224,10 @@ fn read_reply(reply: DisruptReply) -> Answer {
     let mut health = reply.health.unwrap_or_default();
     if disrupted.is_none() && health.waiting_for.is_empty() {
         // It is ready only because its disruption has not begun.
-        "its disruption".clone_into(&mut health.waiting_for);
+        health.waiting_for = undrained.map_or_else(
+            || "its disruption".to_owned(),
+            |why| format!("its pods to leave ({why})"),
+        );
     }
     Answer { health, disrupted }
 }

@@ -1,6 +1,7 @@
-//! The operator's own checks of a rollout: URLs that must answer with success.
+//! The operator's own checks of a rollout: URLs and programs that must succeed.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,12 +10,18 @@ use hyper::client::conn::http1;
 use hyper::http::uri::Scheme;
 use hyper::{Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
+use muster_state::rollout::EXEC_CHECK;
 use muster_types::text::sanitize;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::hooks::Hook;
+
 /// Time limit for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time limit for a program.
+const PROGRAM_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum length of an answer that is read for the reason of a refusal, in bytes.
 const MAX_ANSWER: usize = 8 << 10;
@@ -44,13 +51,30 @@ enum CheckError {
     Silent,
 }
 
+/// Refuses a check that this node could not run.
+pub fn validate(check: &str, config_dir: &Path) -> Result<(), String> {
+    match check.strip_prefix(EXEC_CHECK) {
+        Some(name) => find_program(name, config_dir).map(drop),
+        None => parse_url(check).map(drop),
+    }
+}
+
+fn find_program(name: &str, config_dir: &Path) -> Result<Hook, String> {
+    let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !is_name {
+        return Err(format!("the check {:?} is not the name of a file", sanitize(name)));
+    }
+    Hook::find(config_dir, &format!("checks/{name}"))
+}
+
 /// Parses the URL of a check.
-pub fn parse_url(text: &str) -> Result<Uri, String> {
+fn parse_url(text: &str) -> Result<Uri, String> {
     let refuse = |why| format!("the check {:?} {why}", sanitize(text));
     let url: Uri = text.parse().map_err(|_| refuse("is no URL"))?;
     let (host, authority) = (url.host().unwrap_or_default(), url.authority());
     if url.scheme() != Some(&Scheme::HTTP) || host.is_empty() {
-        return Err(refuse("is no URL that begins with http://"));
+        return Err(refuse("is no URL that begins with http://, and not exec:NAME"));
     }
     if authority.is_some_and(|authority| authority.as_str().contains('@')) {
         return Err(refuse("has credentials, which everybody who sees the rollout could read"));
@@ -61,26 +85,38 @@ pub fn parse_url(text: &str) -> Result<Uri, String> {
     Ok(url)
 }
 
-/// Asks each URL about a node. Returns the reason of the first one that does not succeed.
-pub async fn run(urls: &[String], node: &str, moment: CheckPhase) -> Result<(), String> {
-    for url in urls {
-        let url = parse_url(url)?;
-        let asked = timeout(TIMEOUT, ask(&url, node, moment));
-        asked.await.unwrap_or(Err(CheckError::Silent)).map_err(|error| {
-            let when = if moment == CheckPhase::Before { "before" } else { "after" };
-            let why = muster_types::error::chain(&error);
-            format!("the check {url} refuses to continue {when} {node} is disrupted: {why}")
+/// Asks each check about a node. Returns the reason of the first one that does not succeed.
+pub async fn run(
+    checks: &[String],
+    config_dir: &Path,
+    node: &str,
+    moment: CheckPhase,
+) -> Result<(), String> {
+    let when = if moment == CheckPhase::Before { "before" } else { "after" };
+    for check in checks {
+        let result = if let Some(name) = check.strip_prefix(EXEC_CHECK) {
+            find_program(name, config_dir)?
+                .run(&[when, node], PROGRAM_TIMEOUT)
+                .await
+                .map_err(|error| error.to_string())
+        } else {
+            let asked = timeout(TIMEOUT, ask(&parse_url(check)?, node, when)).await;
+            asked
+                .unwrap_or(Err(CheckError::Silent))
+                .map_err(|error| muster_types::error::chain(&error))
+        };
+        result.map_err(|why| {
+            format!("the check {check} refuses to continue {when} {node} is disrupted: {why}")
         })?;
     }
     Ok(())
 }
 
-async fn ask(url: &Uri, node: &str, moment: CheckPhase) -> Result<(), CheckError> {
+async fn ask(url: &Uri, node: &str, when: &str) -> Result<(), CheckError> {
     let host = url.host().unwrap_or_default();
     let address = (host.trim_matches(['[', ']']), url.port_u16().unwrap_or(80));
     let stream = TcpStream::connect(address).await.map_err(CheckError::Connect)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let when = if moment == CheckPhase::Before { "before" } else { "after" };
     let query = url.query().map_or_else(String::new, |query| format!("{query}&"));
     let request = Request::get(format!("{}?{query}node={node}&when={when}", url.path()))
         .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
@@ -123,7 +159,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..length]).lines().next().unwrap().to_owned()
         };
-        tokio::join!(run(&urls, "cp-1", CheckPhase::After), served)
+        tokio::join!(run(&urls, Path::new("/"), "cp-1", CheckPhase::After), served)
     }
 
     #[tokio::test]

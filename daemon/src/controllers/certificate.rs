@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_pki::CertificateDer;
+use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{Leaf, Profile};
 use muster_pki::tls::ServerCertificate;
 use muster_state::ClusterState;
@@ -56,11 +57,11 @@ impl CertificateController {
     /// Runs until `stop`.
     pub async fn run(self, stop: CancellationToken) {
         let mut states = self.group.watch_state();
-        let mut issued_for = None;
+        let (mut issued_for, mut issued_under) = (None, Vec::new());
         loop {
             let state = Arc::clone(&states.borrow_and_update());
             self.renew_node(&state, &mut issued_for).await;
-            self.renew_operator_api(&state);
+            self.renew_operator_api(&state, &mut issued_under);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -77,7 +78,11 @@ impl CertificateController {
         let profile = profile(member);
         let credentials = self.trust_store.trust().borrow().credentials.clone();
         let present = credentials.as_ref().map(|own| own.chain());
-        if is_due(present, &profile, issued_for.as_ref(), clock::now())
+
+        let has_other_trust = credentials.as_ref().is_some_and(|own| {
+            own.bundle().certificates() != state.trusted(AuthorityKind::Machine)
+        });
+        if (has_other_trust || is_due(present, &profile, issued_for.as_ref(), clock::now()))
             && let Some(certificate) = issue(state, member, clock::now())
         {
             info!("issued a new node certificate");
@@ -86,10 +91,15 @@ impl CertificateController {
         }
     }
 
-    fn renew_operator_api(&self, state: &ClusterState) {
+    /// `issued_under` has the authorities that were trusted when the last one was issued.
+    fn renew_operator_api(&self, state: &ClusterState, issued_under: &mut Vec<Vec<u8>>) {
+        let trusted = state.machine_authorities();
         let now = clock::now();
         let is_due = self.operator_api.borrow().as_ref().is_none_or(|present| present.is_due(now));
-        if is_due && let Some(issued) = issue_for_operators(state, now) {
+        if (is_due || *issued_under != trusted)
+            && let Some(issued) = issue_for_operators(state, now)
+        {
+            *issued_under = trusted;
             self.status.set_operator_leaf(issued.certificate().clone());
             self.operator_api.send_replace(Some(issued));
         }

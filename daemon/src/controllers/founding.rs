@@ -2,22 +2,24 @@
 //! authorities that it generates. `apply` treats both as compare-and-set, so a second attempt
 //! changes nothing.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use muster_config::Config;
 use muster_formation::birth;
 use muster_messages::hello::BirthCertificate;
-use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
+use muster_pki::authority::Authority;
 use muster_pki::token::Token;
-use muster_types::{ClusterId, UnixMillis};
+use muster_types::UnixMillis;
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::certificate::generate_authorities;
+use crate::imported_authorities;
 use crate::raft::Group;
 use muster_state::Operator;
 use muster_state::command::{FoundCluster, Founder, InstallAuthorities};
-use muster_state::{Authorities, ClusterState, Command};
+use muster_state::{ClusterState, Command};
 
 /// Interval of a check without events.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +28,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Founding {
     found: FoundCluster,
+    /// The authorities of the configuration.
+    imported: Vec<Authority>,
 }
 
 impl Founding {
@@ -54,7 +58,9 @@ impl Founding {
             verifier: token.verifier(),
             config_digest: digest,
         };
-        Self { found }
+        let imported =
+            imported_authorities::read(config).filter_map(|(_, read)| read.ok()).collect();
+        Self { found, imported }
     }
 
     fn next_command(&self, state: &ClusterState, group: &Group) -> Option<Command> {
@@ -68,24 +74,11 @@ impl Founding {
     /// for ten years.
     fn authorities(&self, now: UnixMillis, group: &Group) -> Command {
         let FoundCluster { cluster_name, cluster_id, .. } = &self.found;
-        let authorities = generate_authorities(cluster_name, cluster_id, now.into());
+        let mut authorities = generate_authorities(cluster_name, cluster_id, now.into());
+        for imported in &self.imported {
+            authorities.get_mut(imported.kind()).clone_from(imported);
+        }
         Command::InstallAuthorities(Box::new(InstallAuthorities { authorities, by: group.me() }))
-    }
-}
-
-/// Generates the authorities of a new cluster, with new keys.
-pub fn generate_authorities(
-    cluster_name: &str,
-    cluster_id: &ClusterId,
-    now: SystemTime,
-) -> Authorities {
-    let create = |kind| Authority::create(kind, cluster_name, cluster_id, now);
-    Authorities {
-        machine: create(AuthorityKind::Machine),
-        etcd: create(AuthorityKind::Etcd),
-        kubernetes: create(AuthorityKind::Kubernetes),
-        front_proxy: create(AuthorityKind::FrontProxy),
-        service_account: ServiceAccountKey::create(),
     }
 }
 

@@ -138,6 +138,7 @@ impl MembershipCheck {
         }
         match &self.trust.borrow().credentials {
             None => self.role == Role::Worker || group.is_some(),
+            Some(present) if present.is_superseded(clock::now()) => true,
             Some(present) => Leaf::from_chain(present.chain().to_vec())
                 .map_or(true, |leaf| leaf.is_due(clock::now())),
         }

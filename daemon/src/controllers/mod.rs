@@ -10,6 +10,7 @@ pub mod cluster_view;
 pub mod config;
 pub mod directory;
 pub mod etcd;
+pub mod events;
 pub mod feature_level;
 pub mod founding;
 pub mod instance;

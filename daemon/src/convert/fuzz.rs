@@ -20,6 +20,7 @@ fn peer(number: u8) -> Peer {
 #[test]
 fn view() {
     let view = ClusterView {
+        feature_level: 3,
         index: 7,
         cluster_id: vec![9; 32],
         cluster_name: "demo".to_owned(),

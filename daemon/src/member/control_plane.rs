@@ -62,6 +62,7 @@ impl MemberRuntime {
         let group = running.group.clone();
         tasks.spawn("raft-watch", running.run(stop.clone()));
         tasks.spawn("raft-errors", watch_raft(group.clone(), fatal_sender.clone(), stop.clone()));
+        self.node_calls.disruptions.set_first_index(group.state().index());
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, &state);
         follow_config(member_tasks, &group);
@@ -91,7 +92,6 @@ impl MemberRuntime {
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
-        let state_dir = state.path().to_owned();
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
@@ -105,7 +105,7 @@ impl MemberRuntime {
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
         let observer = RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
-        tasks.spawn("rollout", rollout::run(group.clone(), observer, state_dir, stop.clone()));
+        tasks.spawn("rollout", rollout::run(group.clone(), observer, stop.clone()));
         let context =
             OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
         let port = self.operator_port;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_gossip::{self, Gossip, NodeMeta};
 use muster_sources::{self, Sources};
 use muster_transport::endpoint::Trust;
-use muster_types::{UnixMillis, VERSION};
+use muster_types::{ConfigVersion, UnixMillis, VERSION};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -38,7 +38,12 @@ impl MemberRuntime {
             loop {
                 let addresses = own.borrow_and_update().clone();
                 let version = VERSION.to_owned();
-                handle.set_meta(NodeMeta { addresses, version, config_version: 1 });
+                // Reports have the version. Here each change would cost a round of gossip per node.
+                handle.set_meta(NodeMeta {
+                    addresses,
+                    version,
+                    config_version: ConfigVersion::NONE,
+                });
                 match follow.run_until_cancelled(own.changed()).await {
                     Some(Ok(())) => {}
                     Some(Err(_)) | None => break,

@@ -23,10 +23,10 @@ use crate::api::node_calls::NodeCalls;
 use crate::controllers::config::settings::SettingsController;
 use crate::controllers::config::source::CurrentConfig;
 use crate::controllers::founding::Founding;
-use crate::controllers::instance;
 use crate::controllers::kubernetes::KubernetesController;
 use crate::controllers::membership_check::MembershipCheck;
 use crate::controllers::releases::ReleaseController;
+use crate::controllers::{events, instance};
 use crate::fatal::Fatal;
 use crate::fleet_lock::FleetLock;
 use crate::membership::Membership;
@@ -222,6 +222,12 @@ impl MemberRuntime {
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
         self.run_kubernetes(&mut member_tasks);
+        let events = events::run(
+            Arc::clone(&self.node_calls.status),
+            gossip.liveness(),
+            member_tasks.stop.clone(),
+        );
+        member_tasks.tasks.spawn("events", events);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
                 self.control_plane(&mut member_tasks, joined_as, &membership, &gossip).await
@@ -248,6 +254,7 @@ impl MemberRuntime {
             name: self.prepared.config.name.clone(),
             role: self.prepared.config.role,
             state_dir: self.prepared.state.path().to_owned(),
+            has_kubernetes: self.prepared.config.kubernetes.is_some(),
             current: member_tasks.config.subscribe(),
             status: self.status.clone(),
         };

@@ -145,3 +145,21 @@ fn write_context(directory: &Path, operator: &str, membership: &Membership) -> i
     fs::write(directory.join("context.yaml"), serde_json::to_string_pretty(&context)?)?;
     fs::write(directory.join("authorities.pem"), authorities)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_context_is_the_one_that_musterctl_is_tested_with() {
+        let context = Context {
+            format: 1,
+            cluster_name: "demo",
+            operator: "recovered-admin",
+            endpoints: vec!["192.0.2.1:50000".to_owned()],
+            cluster_id: ClusterId::from_bytes([7; 32]),
+        };
+        let written = serde_json::to_vec_pretty(&context).unwrap();
+        muster_compat::check("node/operator-reset-context.json", &written);
+    }
+}

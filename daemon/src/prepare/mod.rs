@@ -32,8 +32,11 @@ use self::config_file::{ConfigFile, Configured};
 use self::name::{NameChoice, NameSources};
 use crate::args::Args;
 use crate::clock;
+use crate::disruptions::upgrade::etcd_of_releases;
 use crate::fatal::Fatal;
+use crate::imported_authorities;
 use crate::membership::Membership;
+use crate::node_paths::NodePaths;
 use crate::restore::{self, Restore};
 use crate::state_dir::StateDir;
 
@@ -62,6 +65,7 @@ pub struct Prepared {
     pub etcd: Option<etcd::Binary>,
     /// Snapshot that etcd must still be started from.
     pub restore_etcd: Option<Restore>,
+    pub paths: NodePaths,
 }
 
 impl Prepared {
@@ -70,6 +74,7 @@ impl Prepared {
     pub fn birth_fields(&self) -> BTreeMap<String, String> {
         let mut fields = self.config.birth_fields();
         fields.insert("machine.token".to_owned(), self.token.id.to_string());
+        fields.extend(imported_authorities::birth_fields(&self.config));
         if let Some(Restore { digest, .. }) = &self.restore_etcd {
             fields.insert("--restore-etcd (SHA-256)".to_owned(), digest.to_string());
         }
@@ -93,6 +98,7 @@ pub struct Checked {
     ignored_name: Option<String>,
     /// Reason why etcd cannot start yet.
     etcd_problem: Option<String>,
+    config_file: PathBuf,
 }
 
 /// Returns the state directory of the node that runs on this machine.
@@ -134,6 +140,8 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     let Configured { config, token, role_origin } = file.effective(&name)?;
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
+    } else {
+        imported_authorities::check(&config, clock::now_millis()).map_err(Fatal::Machine)?;
     }
     let token = match token {
         Ok(token) => NodeToken::usable(token, membership.as_mut()),
@@ -148,7 +156,7 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     let etcd_problem =
         check_ports(&addresses, &config, &state_dir, membership.is_some(), args.check)?;
     let etcd = match config.role {
-        Role::ControlPlane => Some(find_etcd(config.etcd.binary.as_deref(), membership.is_some())?),
+        Role::ControlPlane => Some(find_etcd(&config, &state_dir, membership.is_some())?),
         Role::Worker => None,
     };
     let version_problem = etcd.as_ref().and_then(|etcd| version_problem(etcd, &state_dir));
@@ -171,6 +179,7 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
         restore_etcd,
         ignored_name,
         etcd_problem,
+        config_file: args.config,
     })
 }
 
@@ -283,6 +292,13 @@ impl Checked {
             restore::persist(&state, &promises.record, restore_etcd.as_ref())?;
         }
         let identity = Arc::new(identity);
+        let config_file = std::path::absolute(&self.config_file).unwrap_or(self.config_file);
+        let paths = NodePaths {
+            state_dir: state.path().to_owned(),
+            config_dir: config_file.parent().unwrap_or(&config_file).to_owned(),
+            etcd: config.etcd.binary.clone(),
+            kubernetes: config.kubernetes.as_ref().map(|kubernetes| kubernetes.binaries.clone()),
+        };
         Ok(Prepared {
             config,
             digest,
@@ -295,6 +311,7 @@ impl Checked {
             addresses,
             etcd,
             restore_etcd,
+            paths,
         })
     }
 }
@@ -310,8 +327,18 @@ fn version_problem(etcd: &etcd::Binary, state_dir: &Path) -> Option<String> {
 }
 
 /// Finds etcd and runs it to get its version. A member's etcd may just be replaced by a newer one.
-fn find_etcd(given: Option<&Path>, is_member: bool) -> Result<etcd::Binary, NotReady> {
-    etcd::locate_blocking(etcd::Tool::Etcd, given).map_err(|error| {
+fn find_etcd(config: &Config, state_dir: &Path, is_member: bool) -> Result<etcd::Binary, NotReady> {
+    let (running, others) = etcd_of_releases(state_dir);
+    let locate = |path: Option<&Path>| etcd::locate_blocking(etcd::Tool::Etcd, path);
+    let fits = |found: &etcd::Binary| version_problem(found, state_dir).is_none();
+    let found = locate(running.or_else(|| config.etcd.binary.clone()).as_deref());
+    // `musterd` can fall back after all members have agreed on the newer etcd. etcd cannot.
+    if found.as_ref().is_ok_and(|found| !fits(found))
+        && let Some(other) = others.iter().filter_map(|path| locate(Some(path)).ok()).find(fits)
+    {
+        return Ok(other);
+    }
+    found.map_err(|error| {
         let why = muster_types::error::chain(&error);
         if error.is_transient() || (is_member && error.is_absent()) {
             NotReady::Awaited(format!("etcd: {why}"))

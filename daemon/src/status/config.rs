@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_types::kubernetes::Flags;
 use muster_types::{ConfigVersion, UnixMillis};
 
 /// State of the settings.
@@ -9,6 +10,12 @@ use muster_types::{ConfigVersion, UnixMillis};
 pub struct ConfigStatus {
     /// The version that is applied, apart from the problems.
     pub version: ConfigVersion,
+    /// Digest of this node's settings in it.
+    pub digest: String,
+    /// The flags that it has for each unit.
+    pub flags: BTreeMap<&'static str, Flags>,
+    /// Reason by the path of each setting that has no effect here.
+    pub ineffective: BTreeMap<String, String>,
     /// Reason by the path of each setting that cannot be made. The empty path is for the whole version.
     pub problems: BTreeMap<String, String>,
     /// Settings that something else changed, with the time at which they were restored; the latest last.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_init::units::UnitName;
 use muster_kubernetes::spec::SpecReceiver;
+use muster_types::kubernetes::Flags;
+use muster_types::{NodeId, NodeName, UnixMillis};
 use tracing::info;
 
 use super::StatusWriter;
@@ -17,6 +19,9 @@ pub enum KubernetesPart {
     Dns,
 }
 
+/// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.
+pub type Drains = BTreeMap<(NodeId, UnixMillis), Option<String>>;
+
 /// Empty on a node without Kubernetes.
 #[derive(Debug, Clone, Default)]
 pub struct KubernetesStatus {
@@ -24,10 +29,12 @@ pub struct KubernetesStatus {
     pub specs: Option<SpecReceiver>,
     /// The condition that each part waits for. Reads well after "waits for …".
     pub waiting_for: BTreeMap<KubernetesPart, String>,
-    /// Units that run with other flags than the configuration has.
-    pub outdated: BTreeSet<UnitName>,
-    /// On a control-plane node: the reasons why the holder of the disruption slot is not drained.
-    pub undrained: Vec<String>,
+    /// The operator's flags that each unit was started with.
+    pub started_flags: BTreeMap<UnitName, Flags>,
+    /// On a control-plane node: the holders of the disruption slot that must be drained.
+    pub drains: Drains,
+    /// On a control-plane node: the Nodes that take no new pods.
+    pub cordoned: BTreeSet<NodeName>,
 }
 
 impl StatusWriter {
@@ -48,14 +55,16 @@ impl StatusWriter {
         }
     }
 
-    pub fn set_outdated(&self, unit: UnitName, is_outdated: bool) {
-        self.node.send_if_modified(|node| {
-            let all = &mut node.kubernetes.outdated;
-            if is_outdated { all.insert(unit) } else { all.remove(&unit) }
-        });
+    pub fn set_started_flags(&self, unit: UnitName, flags: Option<Flags>) {
+        let Some(flags) = flags else { return };
+        self.set(|node| node.kubernetes.started_flags.entry(unit).or_default(), flags);
     }
 
-    pub fn set_undrained(&self, reasons: Vec<String>) {
-        self.set(|node| &mut node.kubernetes.undrained, reasons);
+    pub fn set_drains(&self, drains: Drains) {
+        self.set(|node| &mut node.kubernetes.drains, drains);
+    }
+
+    pub fn set_cordoned(&self, nodes: BTreeSet<NodeName>) {
+        self.set(|node| &mut node.kubernetes.cordoned, nodes);
     }
 }

@@ -24,7 +24,7 @@ use tokio::sync::watch::error::RecvError;
 use tokio::time::Instant;
 
 pub use config::ConfigStatus;
-pub use kubernetes::{KubernetesPart, KubernetesStatus};
+pub use kubernetes::{Drains, KubernetesPart, KubernetesStatus};
 pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use units::{PublishedUnit, UnitLeaf, UnitWriter};

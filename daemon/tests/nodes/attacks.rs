@@ -13,8 +13,8 @@ use muster_messages::hello::{
 use muster_messages::node::{
     CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
     DisruptRequest, FetchConfigRequest, FetchReleaseChunkRequest, ForwardRequest,
-    JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest, ReportRequest,
-    RequestSlotRequest, SnapshotChunk, WatchRequest,
+    JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest, RecordEventRequest,
+    ReportRequest, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -51,6 +51,7 @@ const NODE: &[(&str, bool)] = &[
     ("DescribeRelease", true),
     ("FetchReleaseChunk", true),
     ("JoinKubernetes", true),
+    ("RecordEvent", true),
 ];
 
 /// Calls of `muster.hello.v1.Hello`, and whether they are answered before the proof.
@@ -110,7 +111,9 @@ macro_rules! call_node {
             "Watch" => client.watch(within(WatchRequest {})).await.map(drop),
             "Forward" => client.forward(within(forward)).await.map(drop),
             "FetchConfig" => client.fetch_config(within(FetchConfigRequest {})).await.map(drop),
-            "CheckHealth" => client.check_health(within(CheckHealthRequest {})).await.map(drop),
+            "CheckHealth" => {
+                client.check_health(within(CheckHealthRequest::default())).await.map(drop)
+            }
             "Disrupt" => client.disrupt(within(DisruptRequest::default())).await.map(drop),
             "RequestSlot" => {
                 client.request_slot(within(RequestSlotRequest { is_done: true })).await.map(drop)
@@ -124,6 +127,9 @@ macro_rules! call_node {
             }
             "JoinKubernetes" => {
                 client.join_kubernetes(within(JoinKubernetesRequest::default())).await.map(drop)
+            }
+            "RecordEvent" => {
+                client.record_event(within(RecordEventRequest::default())).await.map(drop)
             }
             "CheckProof" => {
                 client.check_proof(within(CheckProofRequest::default())).await.map(drop)

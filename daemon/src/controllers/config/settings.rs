@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_config::NodeSettings;
-use muster_init::settings::{
-    Content, Converged, DesiredSettings, Fallback, MachineClaim, Resource, Settings, SettingsStore,
-};
+use data_encoding::HEXLOWER;
+use muster_init::settings::{Converged, DesiredSettings, Fallback, MachineClaim, SettingsStore};
 use muster_messages::node::{ConfigFile, FetchConfigReply};
 use muster_types::{ConfigVersion, NodeName, Role};
+use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +32,7 @@ pub struct SettingsController {
     pub role: Role,
     /// The record of the settings lies directly in it.
     pub state_dir: PathBuf,
+    pub has_kubernetes: bool,
     pub current: watch::Receiver<Option<Arc<FetchConfigReply>>>,
     pub status: StatusWriter,
 }
@@ -76,6 +76,12 @@ impl SettingsController {
             });
             let Ok((returned, found)) = pass.await else { return };
             store = returned;
+            if let Some(current) = last_read
+                .as_ref()
+                .filter(|_| status.version != found.version || status.digest.is_empty())
+            {
+                self.summarize(current, found.version, &mut status);
+            }
             update(&mut status, found, unreadable.clone());
             self.status.set_config(status.clone());
             tokio::select! {
@@ -100,6 +106,27 @@ impl SettingsController {
         }
     }
 
+    /// Enters the digest and the flags of the version that is applied.
+    fn summarize(
+        &self,
+        current: &FetchConfigReply,
+        version: ConfigVersion,
+        status: &mut ConfigStatus,
+    ) {
+        let fallback = current.fallback.as_ref().filter(|fallback| fallback.version == version.0);
+        let Ok(config) =
+            agreed_config::of_files(fallback.map_or(&current.files, |fallback| &fallback.files))
+        else {
+            return;
+        };
+        // Readers see the digest, and could guess a short secret by it.
+        let settings = config.settings(&self.name, self.role).redacted();
+        let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
+        status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
+        status.ineffective = agreed_config::ineffective(&settings, self.role, self.has_kubernetes);
+        status.flags = settings.kubernetes.flags;
+    }
+
     /// Publishes a problem that concerns every setting.
     fn report_problem(&self, why: String) {
         let problems = BTreeMap::from([(String::new(), why)]);
@@ -111,7 +138,7 @@ impl SettingsController {
     fn desired(&self, current: &FetchConfigReply) -> Result<DesiredSettings, String> {
         let settings = |files: &[ConfigFile]| {
             let config = agreed_config::of_files(files)?;
-            Ok::<_, String>(resources(config.settings(&self.name, self.role)))
+            Ok::<_, String>(agreed_config::resources(config.settings(&self.name, self.role)))
         };
         let fallback = current.fallback.as_ref().map(|fallback| {
             let at = clock::now_millis().saturating_add(Duration::from_millis(fallback.left_ms));
@@ -128,17 +155,6 @@ fn is_connected(node: &NodeStatus) -> bool {
         Some(group) => group.leaderless_for().is_zero(),
         None => node.connected,
     }
-}
-
-fn resources(settings: NodeSettings) -> Settings {
-    let NodeSettings { sysctls, files, labels: _, releases: _, kubernetes: _ } = settings;
-    let parameters = sysctls.into_iter().map(|(path, value)| {
-        (Resource::KernelParameter(path), Content::of_kernel_parameter(&value))
-    });
-    let files = files
-        .into_iter()
-        .map(|(path, file)| (Resource::File(path), Content::of_file(&file.content, file.mode)));
-    parameters.chain(files).collect()
 }
 
 /// Enters the result of a pass. Logs what is new.

@@ -159,7 +159,7 @@ impl EtcdUnitController {
             *leaves = Some(Leaves::issue(&authorities.etcd, member, addresses, now)?);
             info!("issued etcd's certificates");
         }
-        let (Some(leaves), Some(authorities)) = (leaves.as_ref(), state.authorities()) else {
+        let Some(leaves) = leaves.as_ref() else {
             return Ok(());
         };
         let registered = || member.addresses.first().map(SocketAddr::ip);
@@ -175,7 +175,7 @@ impl EtcdUnitController {
             peer: SocketAddr::new(address, ETCD_PEER_PORT),
             client: SocketAddr::new(address, ETCD_CLIENT_PORT),
             tuning: Tuning::default(),
-            credentials: leaves.credentials(authorities.etcd.certificate().clone()),
+            credentials: leaves.credentials(state.trusted(AuthorityKind::Etcd)),
         };
         if let Some(restore) = &self.restore {
             restore.run(&self.etcd_dir, &spec).await?;
@@ -316,11 +316,11 @@ impl Leaves {
             || leaves.iter().any(|(leaf, _)| leaf.is_due(now))
     }
 
-    fn credentials(&self, authority: muster_pki::CertificateDer<'static>) -> Credentials {
+    fn credentials(&self, trusted: Vec<muster_pki::CertificateDer<'static>>) -> Credentials {
         let credential =
             |(leaf, key): &(Leaf, KeyPair)| Credential::new(leaf.chain.clone(), key.to_pkcs8());
         Credentials {
-            authorities: Authorities::new(vec![authority]).expect("the list has one certificate"),
+            authorities: Authorities::new(trusted).expect("one of them has issued the leaves"),
             server: credential(&self.server),
             peer: credential(&self.peer),
             client: credential(&self.client),

@@ -4,22 +4,25 @@
 //! Every control-plane node does it. A change applies only to the version of the Node that was read before the
 //! state, so a slow node undoes nothing newer.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_config::ClusterConfig;
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
 use muster_kubernetes::api::watch::Cache;
-use muster_kubernetes::api::{Client, Verb, drain, rbac};
+use muster_kubernetes::api::{ApiError, Client, Verb, drain, rbac};
+use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
 use muster_state::rollout::Disruption;
+use muster_state::rotation::RotatedKey;
 use muster_state::{ClusterState, Member};
-use muster_types::NodeName;
+use muster_types::{NodeId, NodeName, UnixMillis};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::agreed_config;
 use crate::raft::Group;
-use crate::status::StatusWriter;
+use crate::status::{Drains, StatusWriter};
 
 /// Interval of a pass without events.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
@@ -38,19 +41,27 @@ pub(super) async fn run(
     status: StatusWriter,
 ) {
     let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
-    let inputs =
-        |state: &ClusterState| (state.config_version(), state.removed().len(), restarting(state));
+    let inputs = |state: &ClusterState| {
+        (
+            state.config_version(),
+            state.removed().len(),
+            restarting(state),
+            state.rotation().is_some(),
+        )
+    };
     let mut failures = 0;
     loop {
         let seen = inputs(&group.state());
         nodes.mark_unchanged();
-        let result = reconcile(&group, &mut client).await;
-        let mut undrained = Vec::new();
+        let result = reconcile(&group, &mut client, &status).await;
+        let mut drains = Drains::new();
         // Without a leader this node's state may be old.
-        if restarting(&group.state()).is_some()
-            && let Some(node) = group.catch_up().await.ok().and_then(|state| restarting(&state))
+        if !restarting(&group.state()).is_empty()
+            && let Ok(state) = group.catch_up().await
         {
-            undrained.extend(drain::run(&mut client, &node).await);
+            for (name, holder) in restarting(&state) {
+                drains.insert(holder, drain::run(&mut client, &name).await);
+            }
         }
         failures = if result.is_ok() { 0 } else { failures + 1 };
         if let Err(error) = &result
@@ -58,8 +69,10 @@ pub(super) async fn run(
         {
             warn!(%error, "cannot update the Nodes of Kubernetes; retrying");
         }
-        let is_done = (result.is_ok() || failures >= FAST_RETRIES) && undrained.is_empty();
-        status.set_undrained(undrained);
+        let is_done = (result.is_ok() || failures >= FAST_RETRIES)
+            && drains.len() == seen.2.len()
+            && drains.values().all(Option::is_none);
+        status.set_drains(drains);
         sleep(RETRY_INTERVAL).await;
         if is_done {
             tokio::select! {
@@ -71,12 +84,16 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the node that holds the disruption slot for a restart of its machine. Other disruptions leave its
-/// pods running.
-fn restarting(state: &ClusterState) -> Option<NodeName> {
-    let rollout =
-        state.rollout().filter(|rollout| rollout.disruption == Disruption::RestartMachine)?;
-    Some(state.member(&rollout.disrupted().next()?.node)?.name.clone())
+/// Returns the nodes that hold the disruption slot for a restart of their machine, and since when. Other
+/// disruptions leave pods running.
+fn restarting(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
+    let rollout = state.rollout().filter(|rollout| rollout.disruption.needs_drain());
+    let holders = rollout.into_iter().flat_map(|rollout| rollout.disrupted());
+    holders
+        .filter_map(|holder| {
+            Some((state.member(&holder.node)?.name.clone(), (holder.node, holder.since)))
+        })
+        .collect()
 }
 
 fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> DesiredNode {
@@ -87,7 +104,7 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
     DesiredNode {
         labels: settings.labels,
         is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
-        is_cordoned: restarting(state).as_ref() == Some(&member.name),
+        is_cordoned: restarting(state).contains_key(&member.name),
     }
 }
 
@@ -95,6 +112,7 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
 async fn reconcile(
     group: &Group,
     client: &mut Client,
+    status: &StatusWriter,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut nodes = Vec::new();
     let keep = |node: &Value| {
@@ -103,6 +121,10 @@ async fn reconcile(
         nodes.push(kept);
     };
     client.list(PATH, keep).await?;
+    let cordoned = nodes.iter().filter(|node| node["spec"]["unschedulable"] == true);
+    status.set_cordoned(
+        cordoned.filter_map(|node| node["metadata"]["name"].as_str()?.parse().ok()).collect(),
+    );
     let state = group.catch_up().await?;
     let config = agreed_config::of_state(&state)?;
     let was_configured = |label: &str| {
@@ -111,7 +133,7 @@ async fn reconcile(
             .rev()
             .any(|revision| revision.files.values().any(|text| text.contains(label)))
     };
-    let mut result = rbac::apply(client).await;
+    let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
     for node in nodes {
         let Some(name) =
             node["metadata"]["name"].as_str().and_then(|name| name.parse::<NodeName>().ok())
@@ -132,4 +154,17 @@ async fn reconcile(
         }
     }
     Ok(result?)
+}
+
+/// Removes replaced authorities from those that extension API servers trust. The API server only adds to them.
+async fn withdraw_authorities(state: &ClusterState, client: &mut Client) -> Result<(), ApiError> {
+    if state.rotation().is_some()
+        || !state.rollouts().any(|rollout| matches!(rollout.disruption, Disruption::Rotate { .. }))
+    {
+        return Ok(());
+    }
+    let trusted = |kind| state.trusted_pem(RotatedKey::Authority(kind));
+    let data = json!({"client-ca-file": trusted(Kubernetes), "requestheader-client-ca-file": trusted(FrontProxy)});
+    let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+    client.change(Verb::Merge, path, &json!({"data": data})).await
 }

@@ -48,7 +48,7 @@ impl UnitController {
             let was_started = std::mem::replace(&mut is_started, blocked.is_none());
             let status = statuses.borrow_and_update().clone();
             self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
-            self.status.set_outdated(name, unit.is_outdated());
+            self.status.set_started_flags(name, unit.started_flags());
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,
                 (true, false) => unit.supervisor.stop().await?,

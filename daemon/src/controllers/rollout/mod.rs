@@ -2,7 +2,6 @@
 
 mod safeguards;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,14 +21,9 @@ use crate::rollout_observer::{RolloutObserver, relevant};
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until `stop`.
-pub async fn run(
-    group: Group,
-    observer: RolloutObserver,
-    state_dir: PathBuf,
-    stop: CancellationToken,
-) {
+pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToken) {
     let mut observer = observer.with_history();
-    let mut safeguards = Safeguards::new(state_dir, group.me());
+    let mut safeguards = Safeguards::new(observer.paths(), group.me());
     let mut states = group.watch_state();
     loop {
         // A paused rollout needs nothing until an operator acts, or a node returns.
@@ -79,7 +73,7 @@ async fn decide(
 ) -> Result<Option<Plan>, GroupError> {
     let state = group.catch_up().await?;
     let Some(rollout) = state.rollout().cloned() else { return Ok(None) };
-    let mut nodes = observer.observe(&state, relevant(&state, &rollout)).await?;
+    let mut nodes = observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await?;
     safeguards.hold_refused(&rollout, &mut nodes);
     let decision = next_step(&state, &rollout, &nodes, clock::cluster_now(&state));
     Ok(Some(Plan { state, rollout, decision }))
@@ -113,7 +107,7 @@ async fn proceed(
                 confirmed = &mut confirmation => break confirmed,
                 // A node that is not ready for a moment must not go unnoticed.
                 () = sleep(INTERVAL) => {
-                    observer.observe(&state, relevant(&state, &rollout)).await.map_err(chain)?;
+                    observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await.map_err(chain)?;
                 }
             }
         }
@@ -130,19 +124,32 @@ async fn proceed(
             return Ok(());
         }
     }
-    if let (RolloutStep::Settle { node, granted_at, .. }, RolloutStep::Halt { .. }) =
+    if let (RolloutStep::FreeSlot { node, granted_at, .. }, RolloutStep::Halt { .. }) =
         (&planned, &step)
     {
         safeguards.refuse(*node, *granted_at);
     }
-    if let RolloutStep::Settle { node, failure: None, .. } = &step
+    if let RolloutStep::FreeSlot { node, failure: None, .. } = &step
         && !observer.accept(&state, *node).await
     {
         return Err("the node has not confirmed that it is accepted".to_owned());
     }
-    info!(rollout = %rollout.id, ?step, "next step of the rollout");
+    log_step(&state, &rollout, &step);
     let step = StepRollout { rollout: rollout.id, step };
     let outcome = group.propose(Command::StepRollout(step)).await.map_err(chain)?;
     debug!(?outcome, "step of the rollout committed");
     Ok(())
+}
+
+fn log_step(state: &ClusterState, rollout: &Rollout, step: &RolloutStep) {
+    let rollout = rollout.id.0;
+    match step {
+        RolloutStep::Grant { node, .. } => {
+            info!(rollout, node = state.name_or_id(node), "granting the disruption slot");
+        }
+        RolloutStep::FreeSlot { node, failure, .. } => {
+            info!(rollout, node = state.name_or_id(node), failure, "freeing the disruption slot");
+        }
+        RolloutStep::Halt { reason } => info!(rollout, reason, "pausing the rollout"),
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_init::units::etcd::client::snapshot;
@@ -16,6 +17,7 @@ use tracing::{debug, info};
 
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
+use crate::node_paths::NodePaths;
 use crate::user_check::{self, CheckPhase};
 
 /// Name of the copy in the state directory.
@@ -45,7 +47,7 @@ enum CopyError {
 /// The safeguards of one leader.
 #[derive(Debug)]
 pub(super) struct Safeguards {
-    state_dir: PathBuf,
+    paths: Arc<NodePaths>,
     me: NodeId,
     etcd: EtcdClients,
     /// The rollout before which this node has copied etcd's data.
@@ -57,9 +59,9 @@ pub(super) struct Safeguards {
 }
 
 impl Safeguards {
-    pub(super) fn new(state_dir: PathBuf, me: NodeId) -> Self {
+    pub(super) fn new(paths: Arc<NodePaths>, me: NodeId) -> Self {
         Self {
-            state_dir,
+            paths,
             me,
             etcd: EtcdClients::default(),
             copied_for: None,
@@ -100,19 +102,28 @@ impl Safeguards {
             RolloutStep::Grant { node, .. } => {
                 let name = state.name_or_id(node);
                 match self.copy_etcd(state, rollout, node).await {
-                    Ok(()) => user_check::run(checks, &name, CheckPhase::Before).await,
+                    Ok(()) => {
+                        user_check::run(checks, &self.paths.config_dir, &name, CheckPhase::Before)
+                            .await
+                    }
                     Err(error) => Err(format!(
                         "etcd's data cannot be saved before {name} is disrupted: {}",
                         self.give_up(&chain(&error))?
                     )),
                 }
             }
-            RolloutStep::Settle { node, failure: None, .. }
+            RolloutStep::FreeSlot { node, failure: None, .. }
                 if rollout.phase != RolloutPhase::Aborted =>
             {
-                user_check::run(checks, &state.name_or_id(node), CheckPhase::After).await
+                user_check::run(
+                    checks,
+                    &self.paths.config_dir,
+                    &state.name_or_id(node),
+                    CheckPhase::After,
+                )
+                .await
             }
-            RolloutStep::Settle { .. } | RolloutStep::Halt { .. } => Ok(()),
+            RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } => Ok(()),
         };
         Some(result.map_or_else(|reason| RolloutStep::Halt { reason }, |()| step))
     }
@@ -144,14 +155,14 @@ impl Safeguards {
         }
         let member = self.etcd.member(state, &self.me, clock::now())?;
         let needed = member.status().await?.db_size.saturating_mul(1 + SPARE);
-        let path = || self.state_dir.clone();
-        let disk = rustix::fs::statvfs(&self.state_dir)
+        let path = || self.paths.state_dir.clone();
+        let disk = rustix::fs::statvfs(&self.paths.state_dir)
             .map_err(|source| CopyError::Disk { path: path(), source })?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         if free < needed {
             return Err(CopyError::Space { path: path(), needed, free });
         }
-        let path = self.state_dir.join(COPY);
+        let path = self.paths.state_dir.join(COPY);
         let copy = snapshot::save(&member, &path).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
         (self.copied_for, self.copy_fails_since) = (Some(rollout.id), None);

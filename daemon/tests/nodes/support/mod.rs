@@ -16,7 +16,7 @@ use muster_state::command::{Admit, CreateToken, FoundCluster, Founder, Grant, In
 use muster_state::{Actor, ClusterState, Command, Outcome, Report};
 use muster_transport::endpoint::{Directory, Peer, Trust};
 use muster_types::{ClusterId, ConfigVersion, FeatureLevel, NodeId, NodeName, Role};
-use musterd::controllers::founding::generate_authorities;
+use musterd::certificate::generate_authorities;
 use musterd::raft::Group;
 
 use node::{Node, Plan};

@@ -22,6 +22,7 @@ use musterd::api::node_calls::NodeCalls;
 use musterd::api::node_status::NodeStatusProvider;
 use musterd::controllers::voters;
 use musterd::disruptions::Disruptions;
+use musterd::node_paths::NodePaths;
 use musterd::raft::{self, Group, StartError};
 use musterd::releases::Releases;
 use musterd::status::StatusWriter;
@@ -100,7 +101,7 @@ impl Node {
         // No test reads it, so no file is opened.
         let log = Log::new(LogConfig::new("musterd.log".into()));
         let releases = Releases::new(Path::new("unused"));
-        let (disruptions, _) = Disruptions::new(Path::new("unused"), releases.clone());
+        let (disruptions, _) = Disruptions::new(NodePaths::default(), releases.clone());
         let node_calls = Arc::new(NodeCalls::new(node_status, log, disruptions, releases));
         let (rejections, _) = mpsc::channel(64);
         let hello_service = Arc::new(HelloService {

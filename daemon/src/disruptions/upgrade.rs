@@ -1,23 +1,34 @@
 //! Upgrade of this node to a release that the cluster keeps. The release is copied into the idle slot, and
 //! `muster-init` starts it after a restart. `next` decides; `muster_boot` has the slots.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use muster_boot::{BootPhase, Program, Slots, Status, TrialLimits};
+use muster_boot::{BootPhase, InstalledRelease, Program, Slot, Slots, Status, TrialLimits};
+use muster_init::units::etcd::dir::EtcdDir;
+use muster_init::units::etcd::{self, Tool};
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
-use muster_types::VERSION;
 use muster_types::error::chain;
+use muster_types::{FeatureLevel, VERSION};
+use tokio::fs;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::job::{Job, Progress};
+use crate::node_paths::NodePaths;
 use crate::releases::Releases;
+use crate::state_dir::StateDir;
 
 /// Name of the program that a slot starts.
 const MUSTERD: &str = "musterd";
+
+/// Name of the program that takes the place of the installed etcd, if a release has it.
+const ETCD: &str = "etcd";
 
 /// An order to run a release.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +37,8 @@ pub struct UpgradeOrder {
     pub attempt: (u64, i64),
     /// Digest of the release's manifest.
     pub release: Digest,
+    /// True to leave that release, for the one before it.
+    pub is_rollback: bool,
     /// True if this `musterd` runs since before the order was given.
     pub is_new: bool,
     /// The cluster has found the node healthy: the release stays.
@@ -34,32 +47,14 @@ pub struct UpgradeOrder {
     pub deadline: Duration,
 }
 
-/// Progress of an order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Progress {
-    Working,
-    Done,
-    Failed(String),
-}
-
 /// Upgrades this node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Upgrades {
-    state_dir: PathBuf,
+    paths: Arc<NodePaths>,
     releases: Releases,
     /// Ordered once a switch is prepared.
     restart: watch::Sender<bool>,
-    attempt: Arc<Mutex<Option<Attempt>>>,
-    /// The task of the last attempt.
-    task: Arc<Mutex<JoinSet<()>>>,
-}
-
-/// The last preparation of a switch.
-#[derive(Debug, Clone)]
-struct Attempt {
-    order: (u64, i64),
-    /// `None` while it runs.
-    failure: Option<String>,
+    job: Arc<Job>,
 }
 
 /// The next action for an order.
@@ -76,7 +71,8 @@ enum Action {
 
 /// Decides the next action. `status`: the slots, as they are now.
 fn next(order: &UpgradeOrder, status: &Status) -> Action {
-    if status.digest == Some(order.release) {
+    let is_target = |digest: Option<Digest>| (digest == Some(order.release)) != order.is_rollback;
+    if is_target(status.digest) {
         return match status.phase {
             BootPhase::OnTrial { .. } if order.is_accepted => Action::Confirm,
             BootPhase::OnTrial { .. } | BootPhase::Good | BootPhase::WaitsForRestart { .. } => {
@@ -84,12 +80,12 @@ fn next(order: &UpgradeOrder, status: &Status) -> Action {
             }
         };
     }
-    if matches!(&status.phase, BootPhase::WaitsForRestart { to } if to.digest == order.release) {
+    if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
         return Action::Restart;
     }
     // A failure from before the order is what the operator wants to try again.
     let failed =
-        status.fallback.as_ref().filter(|fallback| fallback.release.digest == order.release);
+        status.fallback.as_ref().filter(|fallback| is_target(Some(fallback.release.digest)));
     match failed.filter(|_| !order.is_new) {
         Some(fallback) => Action::Report(Progress::Failed(format!(
             "it returned to {}: {}",
@@ -100,9 +96,8 @@ fn next(order: &UpgradeOrder, status: &Status) -> Action {
 }
 
 impl Upgrades {
-    pub fn new(state_dir: &Path, releases: Releases, restart: watch::Sender<bool>) -> Self {
-        let (attempt, task) = (Arc::default(), Arc::default());
-        Self { state_dir: state_dir.to_owned(), releases, restart, attempt, task }
+    pub fn new(paths: Arc<NodePaths>, releases: Releases, restart: watch::Sender<bool>) -> Self {
+        Self { paths, releases, restart, job: Arc::default() }
     }
 
     /// Carries out an order as far as it is not yet, without waiting for long.
@@ -141,70 +136,162 @@ impl Upgrades {
         looked.await.ok().flatten().unwrap_or_default()
     }
 
-    fn slots(&self) -> Result<Slots, String> {
-        let slots = Slots::of_this_process(&self.state_dir, VERSION, SUPPORTED);
+    pub(super) fn slots(&self) -> Result<Slots, String> {
+        let slots = Slots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
         slots.map_err(|error| error.to_string())
     }
 
     /// Begins the installation, unless it has begun. Returns the failure of the last one.
     fn install(&self, order: UpgradeOrder) -> Progress {
-        let mut attempt = self.attempt.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(attempt) = attempt.as_ref().filter(|attempt| attempt.order == order.attempt) {
-            return attempt.failure.clone().map_or(Progress::Working, Progress::Failed);
-        }
-        *attempt = Some(Attempt { order: order.attempt, failure: None });
         let this = self.clone();
-        let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
-        task.spawn(async move {
-            match this.switch(order).await {
+        self.job.poll(order.attempt, async move {
+            let switched = if order.is_rollback {
+                this.switch_back(order).await
+            } else {
+                this.switch(order).await
+            };
+            match switched {
                 Ok(version) => {
                     info!(version, "the release is installed; musterd restarts with it");
                     this.restart.send_replace(true);
+                    Progress::Working
                 }
                 Err(why) => {
                     warn!(why, "cannot switch to the release");
-                    let mut attempt = this.attempt.lock().unwrap_or_else(PoisonError::into_inner);
-                    *attempt = Some(Attempt { order: order.attempt, failure: Some(why) });
+                    Progress::Failed(why)
                 }
             }
+        })
+    }
+
+    /// Refuses a release whose etcd must not run on this node's data, or that this machine cannot run.
+    pub(super) async fn check_upgrade(&self, release: Digest) -> Result<(), String> {
+        let stored = self.releases.store().get(&release).ok_or("the release was removed")?;
+        if Architecture::of_this_build() != Some(stored.signed().manifest().architecture) {
+            return Err("the release is for another processor architecture".to_owned());
+        }
+        if stored.signed().manifest().component(ETCD).is_none() {
+            return self.check_etcd(None).await;
+        }
+        let source = self.releases.program(&release, ETCD).await.map_err(|error| chain(&error))?;
+        let copy = self.paths.state_dir.join("etcd-of-release");
+        let checked = async {
+            fs::copy(source, &copy).await?;
+            fs::set_permissions(&copy, Permissions::from_mode(0o700)).await?;
+            std::io::Result::Ok(self.check_etcd(Some(&copy)).await)
+        }
+        .await;
+        fs::remove_file(&copy).await.ok(); // the next check replaces it
+        checked.map_err(|error| format!("cannot write {}: {error}", copy.display()))?
+    }
+
+    /// Refuses to leave a release if the one before is gone, or cannot read this node's data.
+    pub(super) async fn check_rollback(
+        &self,
+        release: Digest,
+        level: Option<FeatureLevel>,
+    ) -> Result<(), String> {
+        // Without slots it has never switched.
+        let Ok(slots) = self.slots() else { return Ok(()) };
+        let status = slots.status().map_err(|error| chain(&error))?;
+        if status.digest != Some(release) {
+            return Ok(());
+        }
+        let (slot, before) = previous(status)?;
+        if level.is_some_and(|level| before.feature_level < level) {
+            return Err(format!(
+                "release {} cannot read its data since `musterctl upgrade finish`",
+                before.version
+            ));
+        }
+        self.check_etcd(slots.program(slot, ETCD).as_deref()).await
+    }
+
+    /// Applies etcd's rules for versions to a program; `None` for the installed one.
+    async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
+        let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
+        let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
+        let locate = || etcd::locate(Tool::Etcd, program.or(self.paths.etcd.as_deref()));
+        let found = match locate().await {
+            Err(error) if error.is_transient() => locate().await,
+            found => found,
+        };
+        etcd::check_version(
+            found.map_err(|error| chain(&error))?.version,
+            last.version,
+            last.agreed_version,
+        )
+        .map_err(|error| error.to_string())
+    }
+
+    /// Asks `muster-init` to start the release before. Returns its version.
+    async fn switch_back(&self, order: UpgradeOrder) -> Result<String, String> {
+        let slots = self.slots()?;
+        let switched = spawn_blocking(move || {
+            let (_, release) = previous(slots.status().map_err(|error| chain(&error))?)?;
+            request_switch(&slots, release, order.deadline)
         });
-        Progress::Working
+        switched.await.map_err(|error| error.to_string())?
     }
 
     /// Installs a release into the idle slot and asks `muster-init` to start it. Returns its version.
     async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
-        let path = self.releases.program(&order.release, MUSTERD).await;
-        let path = path.map_err(|error| chain(&error))?;
         let stored = self.releases.store().get(&order.release).ok_or("the release was removed")?;
+        let mut programs = Vec::new();
+        for name in [MUSTERD, ETCD] {
+            let Some(component) = stored.signed().manifest().component(name) else { continue };
+            let path =
+                self.releases.program(&order.release, name).await.map_err(|error| chain(&error))?;
+            programs.push(Program { name: name.to_owned(), path, digest: component.digest });
+        }
         let this = self.clone();
         let switched = spawn_blocking(move || {
             let manifest = stored.signed().manifest();
-            if Architecture::of_this_build() != Some(manifest.architecture) {
-                return Err("the release is for another processor architecture".to_owned());
-            }
-            let digest = manifest.component(MUSTERD).ok_or("the release has no musterd")?.digest;
-            let release = muster_boot::InstalledRelease {
+
+            let release = InstalledRelease {
                 version: manifest.version.to_string(),
                 digest: order.release,
                 feature_level: manifest.feature_level,
             };
-            let program = Program { name: MUSTERD.to_owned(), path, digest };
+
             let slots = this.slots()?;
-            slots.install(&release, &[program]).map_err(|error| chain(&error))?;
-            // An operator has ordered this attempt.
-            slots.clear_denied().map_err(|error| chain(&error))?;
-            let limits = TrialLimits { deadline: order.deadline, ..TrialLimits::default() };
-            slots.switch(&order.release, limits).map_err(|error| chain(&error))?;
-            Ok::<_, String>(release.version)
+            slots.install(&release, &programs).map_err(|error| chain(&error))?;
+            request_switch(&slots, release, order.deadline)
         });
         switched.await.map_err(|error| error.to_string())?
     }
 }
 
+fn previous(status: Status) -> Result<(Slot, InstalledRelease), &'static str> {
+    status.previous.ok_or("it no longer has the release before; use `musterctl upgrade --release`")
+}
+
+fn request_switch(
+    slots: &Slots,
+    release: InstalledRelease,
+    deadline: Duration,
+) -> Result<String, String> {
+    // An operator has ordered this attempt.
+    slots.clear_denied().map_err(|error| chain(&error))?;
+    slots
+        .switch(&release.digest, TrialLimits { deadline, ..TrialLimits::default() })
+        .map_err(|error| chain(&error))?;
+    Ok(release.version)
+}
+
+/// Returns the etcd of the running release, and those of both slots.
+pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
+    let Ok(slots) = Slots::of_this_process(state_dir, VERSION, SUPPORTED) else {
+        return (None, Vec::new());
+    };
+    let running = slots.status().ok().and_then(|status| slots.program(status.slot, ETCD));
+    (running, [Slot::A, Slot::B].into_iter().filter_map(|slot| slots.program(slot, ETCD)).collect())
+}
+
 #[cfg(test)]
 mod tests {
-    use muster_boot::{FailedRelease, InstalledRelease, Slot};
-    use muster_types::{FeatureLevel, UnixMillis};
+    use muster_boot::FailedRelease;
+    use muster_types::UnixMillis;
 
     use super::*;
 
@@ -221,12 +308,27 @@ mod tests {
             is_denied: true,
         });
         let InstalledRelease { version, digest, .. } = release(running);
-        Status { slot: Slot::A, version, digest: Some(digest), phase, fallback, others: Vec::new() }
+        Status {
+            slot: Slot::A,
+            version,
+            digest: Some(digest),
+            phase,
+            fallback,
+            others: Vec::new(),
+            previous: None,
+        }
     }
 
     fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
         let deadline = Duration::from_mins(5);
-        UpgradeOrder { attempt: (1, 1), release: release(2).digest, is_new, is_accepted, deadline }
+        UpgradeOrder {
+            attempt: (1, 1),
+            release: release(2).digest,
+            is_rollback: false,
+            is_new,
+            is_accepted,
+            deadline,
+        }
     }
 
     #[test]

@@ -1,22 +1,33 @@
-//! Disruptions of this node that a rollout orders: restarts of `musterd` and of its units, and upgrades.
+//! Disruptions of this node that a rollout orders: restarts, upgrades and reboots.
 
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+mod job;
+mod reboot;
+pub mod upgrade;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_init::units::UnitName;
 use muster_messages::node::disrupt_reply::Result as Outcome;
+use muster_messages::node::disrupt_request::Action;
 use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
+use muster_types::LogIndex;
 use muster_types::text::sanitize;
 use tokio::sync::watch;
 use tracing::info;
 
+use self::job::Job;
+pub use self::job::Progress;
+use self::upgrade::{UpgradeOrder, Upgrades};
+use crate::node_paths::NodePaths;
 use crate::releases::Releases;
 use crate::status::{NodeStatus, StatusReader};
 use crate::unit_orders::UnitOrders;
-use crate::upgrade::{Progress, UpgradeOrder, Upgrades};
+
+/// Time after which a failed preparation is tried again. The leader has paused the rollout by then.
+const PREPARATION_RETRY: Duration = Duration::from_secs(1);
 
 /// Makes the disruptions of this node.
 #[derive(Debug)]
@@ -29,6 +40,11 @@ pub struct Disruptions {
     /// The machine's updater has said that it needs no restart, or no other one.
     updater_is_done: AtomicBool,
     pub upgrades: Upgrades,
+    pub paths: Arc<NodePaths>,
+    preparation: Job,
+    reboot: reboot::RebootJobs,
+    /// Log index of the state that the units were started with. The maximum on a worker, which asks for a current one.
+    first_index: AtomicU64,
 }
 
 /// The last restart of a unit that a rollout has ordered.
@@ -53,12 +69,27 @@ enum DisruptionStep {
 
 impl Disruptions {
     /// Returns the disruptions, and the order to restart `musterd`.
-    pub fn new(state_dir: &Path, releases: Releases) -> (Self, watch::Receiver<bool>) {
+    pub fn new(paths: NodePaths, releases: Releases) -> (Self, watch::Receiver<bool>) {
         let (restart, ordered) = watch::channel(false);
-        let upgrades = Upgrades::new(state_dir, releases, restart.clone());
+        let (paths, first_index) = (Arc::new(paths), AtomicU64::new(u64::MAX));
+        let (preparation, reboot) = (Job::default(), reboot::RebootJobs::default());
+        let upgrades = Upgrades::new(Arc::clone(&paths), releases, restart.clone());
         let instance = rand::random::<u64>() | 1;
         let (unit, updater_is_done) = (Mutex::default(), AtomicBool::new(false));
-        (Self { instance, restart, unit, updater_is_done, upgrades }, ordered)
+        (
+            Self {
+                instance,
+                restart,
+                unit,
+                updater_is_done,
+                upgrades,
+                paths,
+                preparation,
+                reboot,
+                first_index,
+            },
+            ordered,
+        )
     }
 
     /// Carries out an order, unless that was done before. Returns the result so far, without the health.
@@ -74,21 +105,20 @@ impl Disruptions {
             let result = if is_done { Outcome::Done } else { Outcome::Unspecified };
             return DisruptReply { result: result.into(), ..DisruptReply::default() };
         }
-        if request.release.is_empty() {
-            return self.restart(request, status, orders);
-        }
-        let progress = match Digest::from_slice(&request.release) {
-            None => Progress::Failed("the digest of the release is malformed".to_owned()),
-            Some(release) => {
-                let order = UpgradeOrder {
-                    attempt: (request.rollout, request.granted_ms),
-                    release,
-                    is_new: request.instance == self.instance,
-                    is_accepted: request.accepted,
-                    deadline: Duration::from_millis(request.trial_ms),
-                };
-                self.upgrades.proceed(order).await
+        let progress = match &request.action {
+            None if request.release.is_empty() => return self.restart(request, status, orders),
+            None => self.switch(request, &request.release).await,
+            Some(Action::Rollback(release)) => self.switch(request, release).await,
+            Some(Action::Reboot(order)) => {
+                reboot::proceed(
+                    &self.paths,
+                    &self.reboot,
+                    (request.rollout, request.granted_ms),
+                    order,
+                )
+                .await
             }
+            Some(Action::Rotate(_)) => self.load_keys(request),
         };
         let (result, failure) = match progress {
             Progress::Working => (Outcome::Unspecified, String::new()),
@@ -96,6 +126,80 @@ impl Disruptions {
             Progress::Failed(why) => (Outcome::Failed, why),
         };
         DisruptReply { result: result.into(), failure, health: None }
+    }
+
+    /// Prepares for an order that comes later. For one that is only planned, checks what takes no time.
+    pub async fn prepare(&self, order: &DisruptRequest, status: &StatusReader) -> Progress {
+        self.preparation.forget_failure(PREPARATION_RETRY);
+        let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
+        let (upgrades, config_dir) = (self.upgrades.clone(), self.paths.config_dir.clone());
+        let holds =
+            |release| status.get(|node| crate::status::complete(&node.releases).contains(&release));
+        match (order.action.clone(), Digest::from_slice(&order.release)) {
+            (Some(Action::Reboot(order)), _) => match reboot::driver(&config_dir) {
+                Ok(_) if is_started => self.preparation.poll(attempt, async move {
+                    reboot::run_driver(&config_dir, "prepare", &order.os).await.into()
+                }),
+                found => found.map(drop).into(),
+            },
+            (Some(Action::Rollback(release)), _)
+                if let Some(release) = Digest::from_slice(&release) =>
+            {
+                upgrades
+                    .check_rollback(
+                        release,
+                        status.group().map(|group| group.state().feature_level()),
+                    )
+                    .await
+                    .into()
+            }
+            (None, Some(release)) => match upgrades.slots() {
+                Ok(_) if is_started && holds(release) => self
+                    .preparation
+                    .poll(attempt, async move { upgrades.check_upgrade(release).await.into() }),
+                Ok(_) if is_started => Progress::Working,
+                found => found.map(drop).into(),
+            },
+            _ => Progress::Done,
+        }
+    }
+
+    /// Returns true once the driver was asked to reboot this machine.
+    pub fn is_rebooting(&self) -> bool {
+        self.reboot.is_imminent()
+    }
+
+    /// Notes the log index of the state that this control-plane node has started with.
+    pub fn set_first_index(&self, index: LogIndex) {
+        self.first_index.store(index.0, Ordering::SeqCst);
+    }
+
+    /// Restarts `musterd` unless it has started with the keys of this phase. etcd and the API server read theirs once.
+    fn load_keys(&self, request: &DisruptRequest) -> Progress {
+        if request.instance != self.instance
+            && self.first_index.load(Ordering::SeqCst) >= request.rollout
+        {
+            return Progress::Done;
+        }
+        if !self.restart.send_replace(true) {
+            info!(rollout = request.rollout, "a rotation restarts musterd");
+        }
+        Progress::Working
+    }
+
+    async fn switch(&self, request: &DisruptRequest, release: &[u8]) -> Progress {
+        let Some(release) = Digest::from_slice(release) else {
+            return Progress::Failed("the digest of the release is malformed".to_owned());
+        };
+        let order = UpgradeOrder {
+            attempt: (request.rollout, request.granted_ms),
+            release,
+            is_rollback: request.action.is_some(),
+            is_new: request.instance == self.instance,
+            is_accepted: request.accepted,
+            deadline: Duration::from_millis(request.trial_ms),
+        };
+        self.upgrades.proceed(order).await
     }
 
     /// Notes if the machine's updater still wants to restart it.

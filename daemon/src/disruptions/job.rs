@@ -1,0 +1,84 @@
+//! Work for an order that outlasts the call that began it. Orders are repeated until there is a result.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// Identifies an order: the rollout, and the time of the node's last change in it.
+pub(super) type Attempt = (u64, i64);
+
+/// Progress of an order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    Working,
+    Done,
+    Failed(String),
+}
+
+impl From<Result<(), String>> for Progress {
+    fn from(result: Result<(), String>) -> Self {
+        result.map_or_else(Self::Failed, |()| Self::Done)
+    }
+}
+
+/// The work for the last attempt.
+#[derive(Debug, Default)]
+pub(super) struct Job(Mutex<Option<Run>>);
+
+#[derive(Debug)]
+struct Run {
+    attempt: Attempt,
+    task: JoinSet<Progress>,
+    progress: Progress,
+    /// Time at which `progress` was first returned.
+    since: Instant,
+}
+
+impl Job {
+    /// Begins `work`, unless work for this attempt has begun. Ends that of another attempt.
+    pub(super) fn poll(
+        &self,
+        attempt: Attempt,
+        work: impl Future<Output = Progress> + Send + 'static,
+    ) -> Progress {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|run| run.attempt != attempt);
+        let run = last.get_or_insert_with(|| Run {
+            attempt,
+            task: JoinSet::from_iter([work]),
+            progress: Progress::Working,
+            since: Instant::now(),
+        });
+        if let Some(ended) = run.task.try_join_next() {
+            run.progress = ended.unwrap_or_else(|error| Progress::Failed(error.to_string()));
+            run.since = Instant::now();
+        }
+        run.progress.clone()
+    }
+
+    pub(super) fn has_begun(&self, attempt: Attempt) -> bool {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .is_some_and(|run| run.attempt == attempt)
+    }
+
+    pub(super) fn is_working(&self) -> bool {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .is_some_and(|run| run.progress == Progress::Working)
+    }
+
+    /// Lets failed work begin again once its failure was shown for this time.
+    pub(super) fn forget_failure(&self, after: Duration) {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|run| {
+            matches!(run.progress, Progress::Failed(_)) && run.since.elapsed() > after
+        });
+    }
+}

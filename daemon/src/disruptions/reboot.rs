@@ -1,0 +1,124 @@
+//! Reboot of this machine by its driver, perhaps into another operating system. The evidence is another boot id
+//! of the kernel: a restart of `musterd` alone does not count.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_messages::node::disrupt_request::{Drain, Reboot};
+use muster_state::rollout::NOT_DRAINED;
+use muster_types::error::chain;
+use tokio::fs::read_to_string;
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+use super::job::{Attempt, Job, Progress};
+use crate::hooks::Hook;
+use crate::node_paths::NodePaths;
+
+/// Time limit of each action of the driver. The longest one downloads an operating system.
+const DRIVER_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// File in the state directory with the last order and the boot in which it came. Further words are ignored.
+const RECORD: &str = "reboot";
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The two steps. The second needs an order of its own: the node may lose the slot during the first.
+#[derive(Debug, Default)]
+pub(super) struct RebootJobs {
+    switch: Job,
+    reboot: Job,
+}
+
+impl RebootJobs {
+    /// Returns true if the machine may go down at any moment.
+    pub(super) fn is_imminent(&self) -> bool {
+        self.reboot.is_working()
+    }
+}
+
+pub(super) fn driver(config_dir: &Path) -> Result<Hook, String> {
+    Hook::find(config_dir, "driver")
+}
+
+/// Runs an action of the driver about an operating system. Without one there is nothing to do.
+pub(super) async fn run_driver(config_dir: &Path, action: &str, os: &str) -> Result<(), String> {
+    if os.is_empty() {
+        return Ok(());
+    }
+    driver(config_dir)?.run(&[action, os], DRIVER_TIMEOUT).await.map_err(|error| error.to_string())
+}
+
+/// Carries out an order as far as it is not yet, without waiting for long.
+pub(super) async fn proceed(
+    paths: &NodePaths,
+    RebootJobs { switch: job, reboot: last }: &RebootJobs,
+    attempt: Attempt,
+    order: &Reboot,
+) -> Progress {
+    let (path, config_dir, os) =
+        (paths.state_dir.join(RECORD), paths.config_dir.clone(), order.os.clone());
+    let boot = match read_to_string(BOOT_ID).await {
+        Ok(boot) => boot,
+        Err(error) => return Progress::Failed(format!("cannot read {BOOT_ID}: {error}")),
+    };
+    let record = read_to_string(&path).await.unwrap_or_default();
+    match (ordered_in(&record, attempt), order.drain()) {
+        (Some(before), _) if before != boot.trim() => {
+            job.poll(attempt, async move { run_driver(&config_dir, "status", &os).await.into() })
+        }
+        (None, Drain::Unspecified) if !job.has_begun(attempt) => Progress::Working,
+        (None, Drain::Cancelled) if !job.has_begun(attempt) => {
+            job.poll(attempt, async { Progress::Failed(NOT_DRAINED.to_owned()) })
+        }
+        _ => {
+            let record = (path, format!("{} {} {boot}", attempt.0, attempt.1));
+            match job.poll(attempt, async move { switch(&config_dir, record, &os).await.into() }) {
+                Progress::Done => last.poll(attempt, reboot(paths.config_dir.clone())),
+                progress => progress,
+            }
+        }
+    }
+}
+
+/// Returns the boot id in a record of this attempt.
+fn ordered_in(record: &str, (rollout, granted): Attempt) -> Option<&str> {
+    record.strip_prefix(&format!("{rollout} {granted} "))?.split_whitespace().next()
+}
+
+async fn switch(
+    config_dir: &Path,
+    (path, record): (PathBuf, String),
+    os: &str,
+) -> Result<(), String> {
+    let written = spawn_blocking(move || {
+        muster_files::replace(&path, record.as_bytes(), muster_files::PRIVATE_MODE)
+    });
+    written.await.map_err(|error| chain(&error))?.map_err(|error| chain(&error))?;
+    run_driver(config_dir, "apply", os).await
+}
+
+async fn reboot(config_dir: PathBuf) -> Progress {
+    info!("a rollout reboots this machine");
+    let driver = match driver(&config_dir) {
+        Ok(driver) => driver,
+        Err(why) => return Progress::Failed(why),
+    };
+    match driver.run(&["reboot"], DRIVER_TIMEOUT).await {
+        Ok(()) => {}
+        Err(error) if error.is_interrupted => {
+            info!(%error, "the driver was ended, perhaps by the shutdown");
+        }
+        Err(error) => return Progress::Failed(error.to_string()),
+    }
+    Progress::Working
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_record_counts_for_its_attempt_only_and_may_have_more_words() {
+        assert_eq!(super::ordered_in("9 12 a-b\nnewer\n", (9, 12)), Some("a-b"));
+        assert_eq!(super::ordered_in("9 12 a-b\n", (9, 1)), None);
+    }
+}

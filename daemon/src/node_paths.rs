@@ -1,0 +1,15 @@
+//! The places of this node's files and programs.
+
+use std::path::PathBuf;
+
+/// Paths as the command line and `node.yaml` give them.
+#[derive(Debug, Clone, Default)]
+pub struct NodePaths {
+    pub state_dir: PathBuf,
+    /// Directory of `node.yaml`, which also has the [hooks](crate::hooks).
+    pub config_dir: PathBuf,
+    /// The installed etcd; `None` for the one on `PATH`.
+    pub etcd: Option<PathBuf>,
+    /// Directory of the programs of Kubernetes; `None` on a node without it.
+    pub kubernetes: Option<PathBuf>,
+}

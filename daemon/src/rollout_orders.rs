@@ -1,0 +1,89 @@
+//! The orders of a rollout to its nodes. Pure.
+
+use std::time::Duration;
+
+use muster_messages::node::DisruptRequest;
+use muster_messages::node::disrupt_request::{Action, Drain, Reboot, Rotate};
+use muster_state::ClusterState;
+use muster_state::rollout::{
+    Disruption, DrainPolicy, NodeProgress, Rollout, RolloutNode, RolloutOptions, RolloutPhase,
+};
+use muster_types::time::whole_millis;
+use muster_types::{NodeId, UnixMillis};
+
+use crate::status::Drains;
+
+/// Time that a node with a new release has beyond the deadline and the settle time of the rollout, until it
+/// returns to the release before by itself.
+const TRIAL_MARGIN: Duration = Duration::from_mins(1);
+
+/// The unit of an order with an action. A worker that does not know the action fails with these words.
+const NO_UNIT: &str = "(its musterd is too old for this rollout)";
+
+/// Returns the order that a waiting node will get.
+pub(crate) fn for_waiting(
+    state: &ClusterState,
+    rollout: &Rollout,
+    node: NodeId,
+) -> Option<DisruptRequest> {
+    let found = rollout.nodes.iter().find(|found| found.node == node)?;
+    (found.progress == NodeProgress::Waiting)
+        .then(|| order(state, rollout, found, Drain::Unspecified))
+}
+
+/// Returns the order for a node that holds the disruption slot, and the reason why it is not drained yet.
+pub(crate) fn for_holder(
+    state: &ClusterState,
+    node: NodeId,
+    drains: &Drains,
+    now: UnixMillis,
+) -> Option<(DisruptRequest, Option<String>)> {
+    let rollout = state.rollout()?;
+    let found = rollout.nodes.iter().find(|found| found.node == node)?;
+    let NodeProgress::Disrupted { instance } = found.progress else { return None };
+    let has_pods = rollout.disruption.needs_drain() && state.kubernetes().is_some();
+    let undrained = drains.get(&(node, found.since)).cloned();
+    let undrained =
+        undrained.unwrap_or_else(|| has_pods.then(|| "the drain has not begun".to_owned()));
+    let is_late =
+        now.saturating_duration_since(found.since) > rollout.options.deadline.as_duration() / 2;
+    let drain = match rollout.options.drain_policy {
+        _ if undrained.is_none() => Drain::Done,
+        _ if rollout.phase == RolloutPhase::Aborted => Drain::Cancelled,
+        DrainPolicy::Force if is_late => Drain::Done,
+        DrainPolicy::Skip if is_late => Drain::Cancelled,
+        DrainPolicy::Pause | DrainPolicy::Force | DrainPolicy::Skip => Drain::Unspecified,
+    };
+    Some((DisruptRequest { instance, ..order(state, rollout, found, drain) }, undrained))
+}
+
+fn order(
+    state: &ClusterState,
+    rollout: &Rollout,
+    node: &RolloutNode,
+    drain: Drain,
+) -> DisruptRequest {
+    let RolloutOptions { settle, deadline, .. } = &rollout.options;
+    let order = DisruptRequest {
+        rollout: rollout.id.0,
+        granted_ms: node.since.as_millis(),
+        trial_ms: whole_millis(settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN),
+        ..DisruptRequest::default()
+    };
+    let action = match &rollout.disruption {
+        Disruption::RestartNode => return order,
+        Disruption::RestartMachine => return DisruptRequest { by_updater: true, ..order },
+        Disruption::RestartUnit { unit } => return DisruptRequest { unit: unit.clone(), ..order },
+        Disruption::Upgrade { release } => {
+            return DisruptRequest { release: release.as_bytes().to_vec(), ..order };
+        }
+        Disruption::Reboot { os } => {
+            Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })
+        }
+        Disruption::Rollback { release } => Action::Rollback(release.as_bytes().to_vec()),
+        Disruption::Rotate { .. } => {
+            Action::Rotate(Rotate { machine_authorities: state.machine_authorities() })
+        }
+    };
+    DisruptRequest { action: Some(action), unit: NO_UNIT.to_owned(), ..order }
+}
