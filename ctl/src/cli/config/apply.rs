@@ -4,19 +4,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::ConfigFiles;
+use muster_config::{ConfigFiles, redact};
 use muster_messages::operator::{
-    ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfirmConfigRequest,
+    ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfigRevision,
+    ConfirmConfigRequest, NodeConfigStatus,
 };
 use muster_types::time::whole_millis;
 use serde::Serialize;
 
 use super::fetch::{Secrets, fetch};
 use super::files;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::{candidates, parse};
 use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, Render};
+use crate::output::{Output, Render, non_empty};
 
 /// Names of nodes in one line.
 const MAX_NAMES: usize = 8;
@@ -54,6 +55,7 @@ pub(crate) struct ApplyOptions {
 
 /// Keep the configuration that is on trial
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config confirm 4")]
 pub(crate) struct Confirm {
     /// Version to keep [default: the current one]
     #[arg(value_name = "VERSION", value_parser = version, add = candidates::versions())]
@@ -62,6 +64,7 @@ pub(crate) struct Confirm {
 
 /// Make an earlier version the configuration again, as a new version
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config rollback 3 --dry-run")]
 pub(crate) struct Rollback {
     /// Version, as `config history` lists it
     #[arg(value_name = "VERSION", value_parser = version, add = candidates::versions())]
@@ -79,7 +82,7 @@ pub(super) fn version(text: &str) -> Result<u64, String> {
 impl Apply {
     pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let files = files::read_checked(&self.file)?;
-        Ok(out.show(&apply(api, files, &self.options).await?)?)
+        apply(api, files, &self.options).await?.show(out)
     }
 }
 
@@ -111,7 +114,7 @@ impl Rollback {
             message: format!("version {} again", self.version),
         };
         let applied = apply(api, files::from_messages(earlier.files), &options).await?;
-        Ok(out.show(&applied)?)
+        applied.show(out)
     }
 }
 
@@ -120,9 +123,9 @@ pub(super) async fn apply(
     api: &mut Api,
     files: ConfigFiles,
     options: &ApplyOptions,
-) -> Result<Applied, CallError> {
+) -> Result<Applied, ApplyError> {
     let message = ApplyConfigRequest {
-        files: files::to_messages(files),
+        files: files::to_messages(files.clone()),
         if_version: options.if_version.unwrap_or(0),
         dry_run: options.dry_run,
         trial_ms: options.trial.map(whole_millis).unwrap_or_default(),
@@ -133,9 +136,17 @@ pub(super) async fn apply(
         .call(CallKind::Idempotent, what, message, async |client, request| {
             client.apply_config(request).await
         })
-        .await?;
-    let ApplyConfigReply { version, changed, changes, unused_patches } = reply;
+        .await;
+    let ApplyConfigReply { version, changed, changes, unused_patches, problems } =
+        match (reply, options.if_version) {
+            (Err(error @ CallError::Failed { .. }), Some(base)) => {
+                return Err(explain_conflict(api, error, base, &files).await);
+            }
+            (reply, _) => reply?,
+        };
     Ok(Applied {
+        unchecked: problems.iter().filter_map(|node| non_empty(node.unreachable.clone())).collect(),
+        problems: problems.into_iter().flat_map(describe_problems).collect(),
         version,
         changed,
         dry_run: options.dry_run,
@@ -143,6 +154,76 @@ pub(super) async fn apply(
         changes: changes.into_iter().map(ChangesView::from).collect(),
         unused_patches,
     })
+}
+
+/// Error of making a new version.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApplyError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("{refusal}\nfrom the current version (-) to yours (+):\n{}", diff.trim_end())]
+    Conflict { refusal: CallError, diff: String },
+    #[error(
+        "version {0} is on trial, and a change of it would keep it for good\n\
+         try: musterctl config confirm, or repeat this with --try"
+    )]
+    OnTrial(u64),
+    #[error("not every node could make these settings")]
+    Problems,
+}
+
+impl CommandError for ApplyError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Call(error) => error.exit_code(),
+            Self::Conflict { .. } | Self::OnTrial(_) | Self::Problems => ExitCode::Failed,
+        }
+    }
+}
+
+impl ApplyOptions {
+    /// Returns the options for a change of `base`. A version that another operator makes meanwhile is not lost.
+    pub(super) fn based_on(self, base: &ConfigRevision) -> Result<Self, ApplyError> {
+        if base.trial.is_some()
+            && self.trial.is_none()
+            && self.if_version.is_none()
+            && !self.dry_run
+        {
+            return Err(ApplyError::OnTrial(base.version));
+        }
+        Ok(Self { if_version: self.if_version.or(Some(base.version)), ..self })
+    }
+}
+
+/// Adds the differences to a refusal, if another version than `base` is current.
+async fn explain_conflict(
+    api: &mut Api,
+    refusal: CallError,
+    base: u64,
+    own: &ConfigFiles,
+) -> ApplyError {
+    match fetch(api, "read the configuration", 0, Secrets::Redacted).await {
+        Ok(current) if current.version != base => ApplyError::Conflict {
+            refusal,
+            diff: files::diff(&files::from_messages(current.files), &redact(own)),
+        },
+        _ => refusal.into(),
+    }
+}
+
+fn describe_problems(status: NodeConfigStatus) -> impl Iterator<Item = String> {
+    status
+        .problems
+        .into_iter()
+        .map(move |problem| format!("{}: {}: {}", status.node, problem.path, problem.message))
+}
+
+impl Applied {
+    /// Shows it. Fails if a dry run has found problems.
+    pub(super) fn show(&self, out: &mut Output<'_>) -> Result<(), Failure> {
+        out.show(self)?;
+        if self.problems.is_empty() { Ok(()) } else { Err(ApplyError::Problems.into()) }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -155,6 +236,9 @@ pub(super) struct Applied {
     confirm_within_ms: Option<u64>,
     changes: Vec<ChangesView>,
     unused_patches: Vec<String>,
+    problems: Vec<String>,
+    /// The reasons why nodes have not checked a dry run.
+    unchecked: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -168,11 +252,18 @@ struct ChangeView {
     path: String,
     before: Option<String>,
     after: Option<String>,
+    /// The unit that must restart; `None` for a change while the node runs.
+    restarts: Option<String>,
 }
 
 impl From<ConfigChanges> for ChangesView {
     fn from(changes: ConfigChanges) -> Self {
-        let setting = |ConfigChange { path, before, after }| ChangeView { path, before, after };
+        let setting = |ConfigChange { path, before, after, restarts }| ChangeView {
+            path,
+            before,
+            after,
+            restarts: non_empty(restarts),
+        };
         Self { nodes: changes.nodes, settings: changes.changes.into_iter().map(setting).collect() }
     }
 }
@@ -193,13 +284,16 @@ impl ChangesView {
 
 impl ChangeView {
     fn text(&self) -> String {
-        let Self { path, before, after } = self;
+        let Self { path, before, after, restarts } = self;
+        let effect = restarts
+            .as_ref()
+            .map_or("live".to_owned(), |unit| format!("needs a restart of {unit}"));
         match (before.as_deref().map(one_line), after.as_deref().map(one_line)) {
-            (None, Some(after)) => format!("  + {path}: {after}"),
-            (Some(before), None) => format!("  - {path}: {before}"),
+            (None, Some(after)) => format!("  + {path}: {after}  ({effect})"),
+            (Some(before), None) => format!("  - {path}: {before}  ({effect})"),
             (before, after) => {
                 let [before, after] = [before, after].map(Option::unwrap_or_default);
-                format!("  ~ {path}: {before} -> {after}")
+                format!("  ~ {path}: {before} -> {after}  ({effect})")
             }
         }
     }
@@ -215,12 +309,15 @@ fn one_line(value: &str) -> String {
 
 impl Render for Applied {
     fn text(&self) -> String {
-        self.changes.iter().map(ChangesView::text).collect::<Vec<_>>().join("\n")
+        let problems = self.problems.iter().map(|problem| format!("! {problem}"));
+        self.changes.iter().map(ChangesView::text).chain(problems).collect::<Vec<_>>().join("\n")
     }
 
     fn prose(&self) -> String {
-        let Self { version, changed, dry_run, confirm_within_ms, changes, unused_patches } = self;
-        let mut lines = Vec::new();
+        let Self { version, changed, dry_run, confirm_within_ms, changes, unused_patches, .. } =
+            self;
+        let mut lines: Vec<_> =
+            self.unchecked.iter().map(|why| format!("Not checked: {why}")).collect();
         if !unused_patches.is_empty() {
             lines.push(format!(
                 "No node is selected by the patch at {}.",
@@ -235,6 +332,10 @@ impl Render for Applied {
                 format!("Version {version} is current; see `musterctl config status`.")
             }
         });
+        if changes.iter().flat_map(|group| &group.settings).any(|change| change.restarts.is_some())
+        {
+            lines.push("No unit restarts before you run `musterctl config rollout`.".to_owned());
+        }
         if let Some(time) = confirm_within_ms {
             let time = crate::clock::format_span(*time);
             lines.push(format!(

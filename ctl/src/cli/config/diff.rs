@@ -1,12 +1,10 @@
 //! `config diff`: the differences between two versions, or between a version and files.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_config::{ConfigFiles, redact};
+use muster_config::{as_patch, redact};
 use serde::Serialize;
-use similar::TextDiff;
 
 use super::fetch::{Secrets, fetch};
 use super::{apply, files};
@@ -35,6 +33,9 @@ pub(crate) struct Diff {
     /// Compare comments and values that may be secrets too; only for admins, and audited
     #[arg(long)]
     show_secrets: bool,
+    /// Show them as a patch for `config patch`
+    #[arg(long)]
+    as_patch: bool,
 }
 
 /// There are differences. They are the output, so the text only says so.
@@ -48,10 +49,21 @@ impl CommandError for Differs {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the result depends on values that may be secrets\ntry: --show-secrets")]
+struct NeedsSecrets;
+
+impl CommandError for NeedsSecrets {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
 impl Diff {
     pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let what = "compare the configurations";
         let secrets = Secrets::of_option(self.show_secrets);
+
         let (from, to, after) = if let Some(path) = &self.file {
             let after = files::read_checked(path)?;
             let after = if self.show_secrets { after } else { redact(&after) };
@@ -64,25 +76,19 @@ impl Diff {
         let older = fetch(api, what, from, secrets).await?;
         let (from, before) =
             (format!("version {}", older.version), files::from_messages(older.files));
-        let diff = diff(&before, &after);
+
+        let diff =
+            if self.as_patch { as_patch(&before, &after) } else { files::diff(&before, &after) };
         let is_equal = diff.is_empty();
+        let has_secrets =
+            !self.show_secrets && after.values().any(|text| text.contains("REDACTED"));
+        // A pipeline takes exit code 0 for proof that the files are applied.
+        if has_secrets && (self.as_patch || (is_equal && self.file.is_some())) {
+            return Err(NeedsSecrets.into());
+        }
         out.show(&DiffView { is_redacted: !self.show_secrets, from, to, diff })?;
         if is_equal { Ok(()) } else { Err(Differs.into()) }
     }
-}
-
-/// Unified diffs of the files that differ.
-pub(super) fn diff(before: &ConfigFiles, after: &ConfigFiles) -> String {
-    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-    let mut text = String::new();
-    for name in names {
-        let [old, new] = [before, after].map(|files| files.get(name).map_or("", String::as_str));
-        if old != new {
-            let diff = TextDiff::from_lines(old, new);
-            text.push_str(&diff.unified_diff().header(name, name).to_string());
-        }
-    }
-    text
 }
 
 #[derive(Debug, Serialize)]

@@ -25,6 +25,7 @@ const FIRST: &str = "\
 
 /// Edit the configuration with $EDITOR, then apply it
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config edit --try 5m")]
 pub(crate) struct Edit {
     #[command(flatten)]
     options: ApplyOptions,
@@ -47,9 +48,9 @@ enum EditError {
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
     #[error(
-        "{error}\nnothing was changed; your text is kept in {path}\ntry: musterctl config apply -f {path}"
+        "{error}\nnothing was changed; your text is kept in {path}\ntry: musterctl config apply -f {path} --if-version {base}"
     )]
-    Kept { error: String, path: String, exit_code: ExitCode },
+    Kept { error: String, path: String, base: u64, exit_code: ExitCode },
 }
 
 impl CommandError for EditError {
@@ -65,6 +66,7 @@ impl CommandError for EditError {
 impl Edit {
     pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
+        let options = self.options.based_on(&current)?;
         let mut texts = files::from_messages(current.files);
         if texts.is_empty() {
             texts.insert(files::SINGLE_FILE.to_owned(), FIRST.to_owned());
@@ -76,14 +78,11 @@ impl Edit {
             std::fs::write(path, text).map_err(EditError::Write)?;
         }
         edit(&paths)?;
-        let options = ApplyOptions {
-            if_version: Some(self.options.if_version.unwrap_or(current.version)),
-            ..self.options
-        };
+
         // A mistake must not cost the text.
         let kept = |directory: tempfile::TempDir, error: String, exit_code| {
             let path = directory.keep().display().to_string();
-            EditError::Kept { error, path, exit_code }
+            EditError::Kept { error, path, base: current.version, exit_code }
         };
         let edited = match files::read_checked(directory.path()) {
             Ok(edited) => edited,
@@ -91,7 +90,7 @@ impl Edit {
         };
         debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
         match apply(api, edited, &options).await {
-            Ok(applied) => Ok(out.show(&applied)?),
+            Ok(applied) => applied.show(out),
             Err(error) => Err(kept(directory, error.to_string(), error.exit_code()).into()),
         }
     }

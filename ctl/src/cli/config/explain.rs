@@ -5,7 +5,7 @@ use muster_config::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, Schem
 use serde::Serialize;
 
 use crate::cli::candidates;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, EXIT_CODES, ExitCode, Failure};
 use crate::output::{Output, Render, or_dash, table};
 
 /// Explain a field: its type, its default, the effect of a change, an example
@@ -13,7 +13,8 @@ use crate::output::{Output, Render, or_dash, table};
 #[command(after_help = "Examples:\n  \
     musterctl config explain                         every field\n  \
     musterctl config explain machine.sysctls\n  \
-    musterctl config explain machine.network         a section, here of node.yaml")]
+    musterctl config explain machine.network         a section, here of node.yaml\n  \
+    musterctl explain exit-codes                     or one of them, such as 3")]
 pub(crate) struct Explain {
     /// Field or section, such as machine.sysctls [default: the whole configuration]
     #[arg(value_name = "FIELD", default_value = "", hide_default_value = true,
@@ -38,6 +39,13 @@ impl CommandError for UnknownField {
 
 impl Explain {
     pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+        let codes = EXIT_CODES
+            .into_iter()
+            .filter(|(code, _)| self.field == "exit-codes" || self.field == code.to_string());
+        let codes: Vec<_> = codes.map(|(code, meaning)| CodeView { code, meaning }).collect();
+        if !codes.is_empty() {
+            return Ok(out.show(&CodesView { codes })?);
+        }
         for document in DOCUMENTS {
             let fields = find(document.1, &self.field).into_iter();
             let fields: Vec<_> = fields.map(|entry| describe(entry, document)).collect();
@@ -88,7 +96,7 @@ const fn change(disturbs: Disturbs) -> &'static str {
         Disturbs::Live => "is applied while the node runs",
         Disturbs::Restart(Unit::Musterd) => "restarts musterd",
         Disturbs::Restart(Unit::Etcd) => "restarts etcd",
-        Disturbs::Restart(Unit::Kubernetes) => "takes effect with `musterctl restart UNIT`",
+        Disturbs::Restart(Unit::Kubernetes) => "takes effect with `musterctl config rollout`",
         Disturbs::Reboot => "reboots the machine",
         Disturbs::BirthOnly => "has no effect: the value is fixed once the node is a member",
     }
@@ -161,6 +169,26 @@ impl Render for FieldsView {
             [field.path.to_owned(), field.field_type.clone(), first_sentence(&field.description)]
         });
         table(["FIELD", "TYPE", "MEANING"], rows)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct CodesView {
+    codes: Vec<CodeView>,
+}
+
+#[derive(Debug, Serialize)]
+struct CodeView {
+    code: u8,
+    meaning: &'static str,
+}
+
+impl Render for CodesView {
+    fn text(&self) -> String {
+        table(
+            ["CODE", "MEANING"],
+            self.codes.iter().map(|one| [one.code.to_string(), one.meaning.to_owned()]),
+        )
     }
 }
 

@@ -1,10 +1,12 @@
 //! The files of a configuration on this machine: one file, a directory, or standard input.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use muster_config::{ClusterConfig, ConfigFiles, ConfigFilesError, MAX_BYTES};
 use muster_messages::operator::ConfigFile;
+use similar::TextDiff;
 
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::files::{self, FileError};
@@ -80,4 +82,18 @@ pub(super) fn from_messages(files: Vec<ConfigFile>) -> ConfigFiles {
 
 pub(super) fn to_messages(files: ConfigFiles) -> Vec<ConfigFile> {
     files.into_iter().map(|(name, text)| ConfigFile { name, text }).collect()
+}
+
+/// Unified diffs of the files that differ.
+pub(super) fn diff(before: &ConfigFiles, after: &ConfigFiles) -> String {
+    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let mut text = String::new();
+    for name in names {
+        let [old, new] = [before, after].map(|files| files.get(name).map_or("", String::as_str));
+        if old != new {
+            let diff = TextDiff::from_lines(old, new);
+            text.push_str(&diff.unified_diff().header(name, name).to_string());
+        }
+    }
+    text
 }

@@ -11,6 +11,7 @@ use crate::output::{Output, Render, or_dash, table};
 
 /// List the versions of the configuration, oldest first
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config history")]
 pub(crate) struct History {}
 
 impl History {

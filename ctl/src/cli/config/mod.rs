@@ -7,7 +7,9 @@ mod explain;
 mod fetch;
 mod files;
 mod history;
+mod import;
 mod patch;
+mod rollout;
 mod schema;
 mod show;
 mod status;
@@ -19,9 +21,11 @@ pub(crate) use self::apply::Apply;
 use self::apply::{Confirm, Rollback};
 use self::diff::Diff;
 use self::edit::Edit;
-use self::explain::Explain;
+pub(crate) use self::explain::Explain;
 use self::history::History;
+use self::import::Import;
 use self::patch::Patch;
+use self::rollout::Rollout;
 use self::schema::Schema;
 pub(crate) use self::show::Get;
 use self::status::Status;
@@ -41,6 +45,8 @@ pub(crate) enum ConfigCommand {
     Edit(Edit),
     History(History),
     Rollback(Rollback),
+    Rollout(Rollout),
+    Import(Import),
     Status(Status),
     Validate(Validate),
     Explain(Explain),
@@ -50,13 +56,14 @@ pub(crate) enum ConfigCommand {
 impl ConfigCommand {
     /// Returns true if `--node` applies to this command.
     pub(super) fn takes_node(&self) -> bool {
-        matches!(self, Self::Get(_))
+        matches!(self, Self::Get(_) | Self::Rollout(_))
     }
 
     /// `api` connects to the cluster. Some commands need none.
     pub(crate) async fn run<E: Into<Failure>>(
         self,
         api: impl FnOnce() -> Result<Api, E>,
+        endpoints: &[String],
         out: &mut Output<'_>,
     ) -> Result<(), Failure> {
         let api = || api().map_err(Into::into);
@@ -70,6 +77,8 @@ impl ConfigCommand {
             Self::History(history) => history.run(&mut api()?, out).await,
             Self::Rollback(rollback) => rollback.run(&mut api()?, out).await,
             Self::Status(status) => status.run(&mut api()?, out).await,
+            Self::Rollout(rollout) => rollout.run(&mut api()?, out).await,
+            Self::Import(import) => import.run(endpoints, out),
             Self::Validate(validate) => validate.run(out),
             Self::Explain(explain) => explain.run(out),
             Self::Schema(schema) => schema.run(out),

@@ -52,12 +52,11 @@ impl Patch {
         };
         let what = "read the configuration";
         let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
+        let options = options.based_on(&current)?;
         let patched = merge_patch(&files::from_messages(current.files), &patch);
         let patched = patched.map_err(PatchError)?;
         ClusterConfig::parse(&patched).map_err(ConfigInputError::Invalid)?;
-        // A version that another operator has made meanwhile must not be lost.
-        let options = ApplyOptions { if_version: Some(current.version), ..options };
-        Ok(out.show(&apply(api, patched, &options).await?)?)
+        apply(api, patched, &options).await?.show(out)
     }
 }
 

@@ -9,6 +9,7 @@ use crate::output::{Output, Render};
 
 /// Print the JSON Schema of the configuration, for editors
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config schema > cluster.schema.json")]
 pub(crate) struct Schema {
     /// The one of node.yaml instead
     #[arg(long)]

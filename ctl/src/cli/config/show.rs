@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::fetch::{Secrets, fetch};
 use super::{apply, files};
+use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::failure::Failure;
 use crate::client::{Api, CallKind};
@@ -24,6 +25,12 @@ pub(crate) struct Get {
     /// Version [default: the current one]
     #[arg(value_name = "VERSION", value_parser = apply::version, add = candidates::versions())]
     version: Option<u64>,
+    /// The same as VERSION
+    #[arg(long = "version", value_name = "VERSION", value_parser = apply::version, conflicts_with = "version")]
+    numbered: Option<u64>,
+    /// Show the settings of a node after all patches; --node implies it
+    #[arg(long)]
+    effective: bool,
     /// Show comments and values that may be secrets too; only for admins, and audited
     #[arg(long)]
     show_secrets: bool,
@@ -32,17 +39,32 @@ pub(crate) struct Get {
 impl Get {
     pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let what = "read the configuration";
-        if api.has_target_node() {
-            let message = EffectiveConfigRequest { show_secrets: self.show_secrets };
-            let reply = api
-                .call(CallKind::Idempotent, what, message, async |client, request| {
-                    client.effective_config(request).await
+        let version = self.version.or(self.numbered).unwrap_or(0);
+        if self.effective || api.has_target_node() {
+            let (message, is_one) = (
+                EffectiveConfigRequest { show_secrets: self.show_secrets, version },
+                api.names_one_node(),
+            );
+            let answers = api
+                .on_each_node(what, async |api| {
+                    api.call(CallKind::Idempotent, what, message, async |client, request| {
+                        client.effective_config(request).await
+                    })
+                    .await
                 })
                 .await?;
-            return Ok(out.show(&NodeView::from(reply))?);
+            if version != 0 && answers.answers.iter().any(|(_, reply)| reply.version != version) {
+                return Err(api
+                    .invalid_reply("it is too old to show the settings of an earlier version")
+                    .into());
+            }
+            return show_answers(answers, out, |answers| NodesView {
+                is_one,
+                nodes: answers.into_iter().map(|(_, reply)| reply.into()).collect(),
+            });
         }
         let secrets = Secrets::of_option(self.show_secrets);
-        let revision = fetch(api, what, self.version.unwrap_or(0), secrets).await?;
+        let revision = fetch(api, what, version, secrets).await?;
         let (version, files) = (revision.version, files::from_messages(revision.files));
         Ok(out.show(&ConfigView { is_redacted: !self.show_secrets, version, files })?)
     }
@@ -111,5 +133,26 @@ impl Render for NodeView {
         } else {
             String::new()
         }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct NodesView {
+    /// The command line names the only node.
+    #[serde(skip)]
+    is_one: bool,
+    nodes: Vec<NodeView>,
+}
+
+impl Render for NodesView {
+    fn text(&self) -> String {
+        let text = |view: &NodeView| {
+            if self.is_one { view.text() } else { format!("# {}\n{}", view.node, view.text()) }
+        };
+        self.nodes.iter().map(text).collect::<Vec<_>>().join("\n")
+    }
+
+    fn prose(&self) -> String {
+        self.nodes.iter().filter(|_| self.is_one).map(Render::prose).collect()
     }
 }

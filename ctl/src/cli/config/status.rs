@@ -1,17 +1,18 @@
 //! `config status`: which node has applied the configuration, and what it could not do.
 
 use clap::Args;
-use muster_messages::operator::{ConfigStatusRequest, NodeConfigStatus};
+use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
 use serde::Serialize;
 
 use crate::cli::failure::Failure;
 use crate::cli::watch::Watch;
-use crate::client::{Api, CallKind};
+use crate::client::{Api, CallError, CallKind};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Output, Render, table};
+use crate::output::{Output, Render, or_dash, table};
 
 /// Show which nodes have applied the current version, and which settings they could not make
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config status --watch")]
 pub(crate) struct Status {
     #[command(flatten)]
     watch: Watch,
@@ -23,13 +24,16 @@ impl Status {
     }
 }
 
-async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn fetch_status(api: &mut Api) -> Result<ConfigStatusReply, CallError> {
     let what = "show the state of the configuration";
-    let reply = api
-        .call(CallKind::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
-            client.config_status(request).await
-        })
-        .await?;
+    api.call(CallKind::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
+        client.config_status(request).await
+    })
+    .await
+}
+
+async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let reply = fetch_status(api).await?;
     let current = reply.version;
     let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, current)).collect();
     let reverted_in_ms = reply.trial.map(|trial| trial.left_ms);
@@ -50,6 +54,7 @@ struct StatusView {
 struct NodeView {
     node: String,
     version: u64,
+    digest: String,
     /// `applied`, `behind`, `problems` or `unreachable`.
     state: &'static str,
     problems: Vec<String>,
@@ -59,7 +64,7 @@ struct NodeView {
 
 impl NodeView {
     fn new(status: NodeConfigStatus, current: u64) -> Self {
-        let NodeConfigStatus { node, version, problems, drift, unreachable } = status;
+        let NodeConfigStatus { node, version, problems, drift, unreachable, digest, .. } = status;
         let state = if !unreachable.is_empty() {
             "unreachable"
         } else if version != current {
@@ -78,7 +83,7 @@ impl NodeView {
         let restored = drift.into_iter().map(|drift| {
             format!("{} at {}", drift.path, rfc3339(drift.time_ms).unwrap_or_default())
         });
-        Self { node, version, state, problems, restored: restored.collect() }
+        Self { node, version, digest, state, problems, restored: restored.collect() }
     }
 }
 
@@ -88,9 +93,15 @@ impl Render for StatusView {
             let restored = node.restored.iter().map(|one| format!("restored: {one}"));
             let remarks: Vec<_> = node.problems.iter().cloned().chain(restored).collect();
             let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };
-            [node.node.clone(), node.version.to_string(), node.state.to_owned(), remarks]
+            [
+                node.node.clone(),
+                node.version.to_string(),
+                or_dash(&node.digest),
+                node.state.to_owned(),
+                remarks,
+            ]
         });
-        table(["NODE", "VERSION", "STATE", "REMARKS"], rows)
+        table(["NODE", "VERSION", "DIGEST", "STATE", "REMARKS"], rows)
     }
 
     fn prose(&self) -> String {

@@ -11,6 +11,7 @@ use crate::output::{Output, Render};
 
 /// Check a file, or a directory of files, without a cluster
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl config validate -f cluster.yaml")]
 pub(crate) struct Validate {
     /// File, directory, or - for standard input
     #[arg(short, long, value_name = "PATH")]

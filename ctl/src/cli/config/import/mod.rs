@@ -1,0 +1,134 @@
+//! `config import`: writes the files of a new cluster from machine documents of Talos.
+
+mod convert;
+#[cfg(test)]
+mod fuzz;
+mod render;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_config::MAX_BYTES;
+use muster_types::{NodeName, Role};
+use serde::Serialize;
+
+use self::convert::{Finding, Machine};
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::init::{InitOptions, Initialised};
+use crate::cli::parse;
+use crate::context::ContextStore;
+use crate::output::{Output, Render, table};
+use crate::{clock, files};
+
+/// Write the files of a new cluster from machine documents of Talos, and report on each field
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config import controlplane.yaml worker.yaml --kubernetes /opt/kubernetes\n  \
+    musterctl config import node-01.yaml node-02.yaml node-03.yaml --static 10.0.0.11")]
+pub(crate) struct Import {
+    /// Documents. One with a host name describes that node, any other every node of its type
+    #[arg(value_name = "FILE", required = true, value_parser = parse::path)]
+    files: Vec<PathBuf>,
+    /// Cluster name [default: cluster.clusterName]
+    #[arg(long, value_name = "NAME", value_parser = parse::cluster_name)]
+    name: Option<NodeName>,
+    /// Number of nodes that found the cluster [default: by the named control-plane nodes, or 3]
+    #[arg(long, value_name = "N", value_parser = parse::founders)]
+    control_planes: Option<u8>,
+    #[command(flatten)]
+    options: InitOptions,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot import the documents; nothing was written\n{0}")]
+struct ImportError(String);
+
+impl CommandError for ImportError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Config
+    }
+}
+
+impl Import {
+    pub(super) fn run(self, endpoints: &[String], out: &mut Output<'_>) -> Result<(), Failure> {
+        let (mut machines, mut mistakes) = (Vec::new(), Vec::new());
+        for path in &self.files {
+            let file = path.display().to_string();
+            match Machine::convert(&file, &files::read(path, MAX_BYTES)?, clock::now()) {
+                Ok(machine) => machines.push(machine),
+                Err(why) => mistakes.push(format!("{file}: {why}")),
+            }
+        }
+        if !mistakes.is_empty() {
+            return Err(ImportError(mistakes.join("\n")).into());
+        }
+        let mut birth = render::agreed(&machines, |machine| &machine.birth).map_err(ImportError)?;
+        let has_kubernetes = self.options.kubernetes.is_some();
+        let settings = render::cluster_file(&machines, has_kubernetes).map_err(ImportError)?;
+        let given = birth
+            .remove(convert::CLUSTER_NAME)
+            .and_then(|name| parse::cluster_name(name.as_str()?).ok());
+        let name = self.name.or(given).ok_or_else(|| {
+            ImportError("no document has a usable cluster.clusterName\ntry: --name NAME".to_owned())
+        })?;
+        let named = machines
+            .iter()
+            .filter(|machine| machine.role == Role::ControlPlane && machine.name.is_some())
+            .count();
+        let founders = self
+            .control_planes
+            .or([7, 5, 3, 1].into_iter().find(|count| usize::from(*count) <= named))
+            .unwrap_or(3);
+        let cluster = self.options.write(
+            (&name, founders),
+            &ContextStore::of_user()?,
+            endpoints,
+            |plan| {
+                let mut documents = render::node_files(&plan.document()?, &birth)?;
+                documents.push((super::files::SINGLE_FILE, settings.into()));
+                Ok(documents)
+            },
+        )?;
+        let view = Imported {
+            cluster,
+            founders,
+            fields: machines.into_iter().flat_map(|machine| machine.findings).collect(),
+        };
+        out.show(&view)?;
+        if !has_kubernetes {
+            out.note("\nWithout --kubernetes DIR it runs no Kubernetes, and those settings have no effect.");
+        }
+        view.cluster.report_switch();
+        Ok(())
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Imported {
+    #[serde(flatten)]
+    cluster: Initialised,
+    #[serde(skip)]
+    founders: u8,
+    fields: Vec<Finding>,
+}
+
+impl Render for Imported {
+    fn text(&self) -> String {
+        let rows = self
+            .fields
+            .iter()
+            .map(|one| [&one.file, &one.path, one.result, &one.remark].map(str::to_owned));
+        table(["FILE", "FIELD", "RESULT", "REMARK"], rows)
+    }
+
+    fn prose(&self) -> String {
+        let (directory, founders) = (self.cluster.directory.display(), self.founders);
+        format!(
+            "Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\nNext:\n  \
+             1. copy node.yaml to the control-plane machines and worker.yaml to the others, each as\n     \
+             /etc/muster/node.yaml (mode 0600); give them their host names, and start musterd\n  \
+             2. musterctl health --wait -e ADDRESS\n  \
+             3. musterctl config apply -f {directory}/cluster.yaml"
+        )
+    }
+}

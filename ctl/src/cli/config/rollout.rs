@@ -1,0 +1,94 @@
+//! `config rollout`: restarts the units that run with the flags of an earlier version.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use muster_messages::operator::NodeConfigStatus;
+use muster_messages::operator::disruption::{Kind, RestartNode, RestartUnit};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::status::fetch_status;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::rollout::Start;
+use crate::client::Api;
+use crate::output::{Output, Render};
+
+/// Interval at which nodes are asked that do not have the current version yet.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Restart what the configuration has changed, one node after the other; the first node that fails stops it
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl config rollout --dry-run   the nodes that need it\n  \
+    musterctl config rollout --watch")]
+pub(crate) struct Rollout {
+    #[command(flatten)]
+    start: Start,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RolloutError {
+    #[error(
+        "{0} has not applied the current version, or is too old to say so\n\
+         try: musterctl config status, or musterctl restart UNIT"
+    )]
+    Behind(String),
+    #[error(
+        "the current version is on trial, and its end would restart nothing\ntry: musterctl config confirm"
+    )]
+    OnTrial,
+}
+
+impl CommandError for RolloutError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::NotReady
+    }
+}
+
+impl Rollout {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let mut nodes = converged_nodes(api).await?;
+        nodes.retain(|node| !node.outdated_units.is_empty());
+        let mut units: BTreeSet<_> =
+            nodes.iter().flat_map(|node| node.outdated_units.clone()).collect();
+        let Some(unit) = units.pop_first() else {
+            return Ok(out.show(&Unneeded { rollout: () })?);
+        };
+        let kind = if units.is_empty() {
+            Kind::RestartUnit(RestartUnit { unit })
+        } else {
+            Kind::RestartNode(RestartNode {})
+        };
+        self.start.run_on(nodes.into_iter().map(|node| node.node).collect(), kind, api, out).await
+    }
+}
+
+/// Returns the selected nodes once all have the current version.
+async fn converged_nodes(api: &mut Api) -> Result<Vec<NodeConfigStatus>, Failure> {
+    let deadline = Instant::now() + api.timeout();
+    loop {
+        let status = fetch_status(api).await?;
+        let nodes = api.keep_target_nodes(status.nodes, |node| &node.node).await?;
+        match nodes.iter().find(|node| node.version != status.version || node.digest.is_empty()) {
+            _ if status.trial.is_some() => return Err(RolloutError::OnTrial.into()),
+            None => return Ok(nodes),
+            Some(node) if Instant::now() > deadline => {
+                return Err(RolloutError::Behind(node.node.clone()).into());
+            }
+            Some(_) => sleep(INTERVAL).await,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Unneeded {
+    rollout: (),
+}
+
+impl Render for Unneeded {
+    fn prose(&self) -> String {
+        "Nothing to do: every unit runs with the current configuration.".to_owned()
+    }
+}
