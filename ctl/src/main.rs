@@ -11,6 +11,7 @@ mod files;
 mod local;
 mod output;
 
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
@@ -27,19 +28,54 @@ fn main() -> ExitCode {
     if cli::answer_shell(&mut io::stdout().lock()) {
         return ExitCode::SUCCESS;
     }
-    let cli = match Cli::try_parse() {
+    let arguments = arguments();
+    let is_json = asks_for_json(&arguments);
+    let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
+        Err(error) if is_json && error.use_stderr() => {
+            return fail(error.to_string().trim_end(), cli::ExitCode::Usage, true);
+        }
         Err(error) => exit_with_usage_error(&error),
     };
     match cli::run(cli, &mut io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if failure.is_closed_pipe() => ExitCode::SUCCESS,
-        Err(failure) => {
-            let message = output::redact_tokens(&sanitize_lines(&chain(&failure)));
-            writeln!(io::stderr(), "musterctl: {message}").ok();
-            ExitCode::from(failure.exit_code() as u8)
-        }
+        Err(failure) => fail(&chain(&failure), failure.exit_code(), is_json),
     }
+}
+
+/// Returns the command line. talosctl's `service UNIT ACTION` becomes `service ACTION UNIT`.
+fn arguments() -> Vec<OsString> {
+    let mut words: Vec<_> = std::env::args_os().collect();
+    let is_action = |word: &OsString| {
+        ["start", "stop", "restart", "status"].iter().any(|action| word == action)
+    };
+    let is_unit = |word: &OsString| word != "help" && !word.as_encoded_bytes().starts_with(b"-");
+    if let Some(at) = words
+        .windows(3)
+        .position(|three| three[0] == "service" && is_unit(&three[1]) && is_action(&three[2]))
+    {
+        words.swap(at + 1, at + 2);
+    }
+    words
+}
+
+/// Reads the output format without the parser, whose own errors need it.
+fn asks_for_json(words: &[OsString]) -> bool {
+    words.iter().any(|word| ["-ojson", "-o=json", "--output=json"].iter().any(|form| word == form))
+        || words.windows(2).any(|two| (two[0] == "-o" || two[0] == "--output") && two[1] == "json")
+}
+
+/// Writes an error to standard error.
+fn fail(message: &str, code: cli::ExitCode, is_json: bool) -> ExitCode {
+    let (message, code) = (output::redact_tokens(&sanitize_lines(message)), code as u8);
+    let line = if is_json {
+        serde_json::json!({"error": message, "exitCode": code}).to_string()
+    } else {
+        format!("musterctl: {message}")
+    };
+    writeln!(io::stderr(), "{line}").ok();
+    ExitCode::from(code)
 }
 
 /// Exits as clap does. clap repeats the arguments, so the secret of a token is redacted.

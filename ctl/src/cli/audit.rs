@@ -3,26 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{
-    AuditEntry, ListAuditReply, ListAuditRequest, WatchAuditReply, WatchAuditRequest,
-};
+use muster_messages::operator::{AuditEntry, ListAuditReply, ListAuditRequest};
 use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
 use serde::Serialize;
-use tokio::time::sleep;
-use tonic::Code;
 
-use super::failure::{CommandError as _, ExitCode, Failure};
+use super::failure::Failure;
+use super::follow::{Source, read_entries};
 use super::parse;
-use crate::client::{Api, CallError, CallKind, Client};
+use crate::client::{Api, CallKind, Client};
 use crate::clock::{now, rfc3339};
-use crate::output::{Output, Render, non_empty, or_dash, print_notice, table};
+use crate::output::{Output, Render, non_empty, or_dash, table};
 
 /// Number of entries that are shown without an option that selects some.
 const DEFAULT_LIMIT: u32 = 100;
-
-/// Delay before the next attempt while no node can continue.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Show who changed or tried what, oldest first
 #[derive(Debug, Args)]
@@ -79,7 +73,14 @@ impl Audit {
             out.item(&entry)?;
             out.flush()?;
         }
-        self.follow(index, api, out).await
+        // Entries from now on are in any span of time.
+        read_entries(api, Source::Audit, index, |entry| {
+            if self.selects(&entry, entry.time_ms) {
+                out.item(&EntryView::from(entry))?;
+            }
+            out.flush()
+        })
+        .await
     }
 
     fn selects(&self, entry: &AuditEntry, now: i64) -> bool {
@@ -90,66 +91,6 @@ impl Audit {
             && self.actor.as_ref().is_none_or(is_actor)
             && self.action.as_ref().is_none_or(|action| entry.action == *action)
     }
-
-    /// Shows the entries after a log index as they are made, each once. Another node continues when one
-    /// ends.
-    async fn follow(
-        &self,
-        mut read: u64,
-        api: &mut Api,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
-        let watch = async |client: &mut Client, request| client.watch_audit(request).await;
-        let mut is_interrupted = false;
-        loop {
-            let request = WatchAuditRequest { after: read };
-            let what = "follow the audit log";
-            let mut replies = match api.call(CallKind::Idempotent, what, request, watch).await {
-                Ok(replies) => replies,
-                Err(error) if is_temporary(&error) => {
-                    if !is_interrupted {
-                        print_notice("no node can continue the audit log now; trying again");
-                    }
-                    is_interrupted = true;
-                    sleep(RETRY_DELAY).await;
-                    continue;
-                }
-                Err(error) => return Err(error.into()),
-            };
-            is_interrupted = false;
-            loop {
-                match replies.message().await {
-                    Ok(Some(WatchAuditReply { entries, index, is_incomplete })) => {
-                        if is_incomplete {
-                            print_notice(
-                                "the cluster does not keep all entries since the last one",
-                            );
-                        }
-                        // Entries from now on are in any span of time.
-                        for entry in entries.into_iter().filter(|e| self.selects(e, e.time_ms)) {
-                            out.item(&EntryView::from(entry))?;
-                            out.flush()?;
-                        }
-                        read = index;
-                    }
-                    Err(status)
-                        if matches!(
-                            status.code(),
-                            Code::Unauthenticated | Code::PermissionDenied
-                        ) =>
-                    {
-                        return Err(api.refused(what, status.message()).into());
-                    }
-                    Ok(None) | Err(_) => break,
-                }
-            }
-        }
-    }
-}
-
-/// Returns true if a node can answer later.
-fn is_temporary(error: &CallError) -> bool {
-    matches!(error.exit_code(), ExitCode::NotReady | ExitCode::Unreachable)
 }
 
 #[derive(Debug, Serialize)]

@@ -16,17 +16,22 @@ use crate::output::{Output, Render, or_dash, print_notice, table};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// List the contexts
+    #[command(after_help = "Examples:\n  musterctl context list")]
     List,
     /// Print the name of the current context
+    #[command(after_help = "Examples:\n  musterctl context current")]
     Current,
     /// Make a context the current one
+    #[command(after_help = "Examples:\n  musterctl context use prod")]
     Use {
         #[arg(value_name = "NAME", add = candidates::contexts())]
         name: String,
     },
     /// Show a context: the current one, or the one of --context
+    #[command(after_help = "Examples:\n  musterctl context show")]
     Show,
     /// Give a context another name
+    #[command(after_help = "Examples:\n  musterctl context rename lab staging")]
     Rename {
         #[arg(value_name = "NAME", add = candidates::contexts())]
         name: String,
@@ -50,11 +55,13 @@ pub(crate) enum ContextCommand {
         key: Option<PathBuf>,
     },
     /// Set the endpoints of the current context, or of the one of --context
+    #[command(after_help = "Examples:\n  musterctl context endpoints 10.0.0.11 10.0.0.12")]
     Endpoints {
         #[arg(value_name = "ADDRESS[:PORT]", required = true, value_parser = parse_endpoint)]
         endpoints: Vec<String>,
     },
     /// Delete a context and its operator key
+    #[command(after_help = "Examples:\n  musterctl context remove lab")]
     Remove {
         #[arg(value_name = "NAME", add = candidates::contexts())]
         name: String,

@@ -17,11 +17,15 @@ pub(crate) enum GetCommand {
     #[command(visible_alias = "units")]
     Services(Services),
     /// The same as `token list`
+    #[command(after_help = "Examples:\n  musterctl get tokens")]
     Tokens,
     /// The same as `operator list`
+    #[command(after_help = "Examples:\n  musterctl get operators")]
     Operators,
     /// The same as `context list`
+    #[command(after_help = "Examples:\n  musterctl get contexts")]
     Contexts,
     /// The same as `config get`
+    #[command(visible_aliases = ["machineconfig", "mc"])]
     Config(GetConfig),
 }

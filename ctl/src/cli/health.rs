@@ -149,6 +149,8 @@ struct CheckView {
     passed: bool,
     /// The condition could not be checked.
     unknown: bool,
+    /// It has passed with findings.
+    warning: bool,
     detail: String,
 }
 
@@ -157,10 +159,11 @@ impl From<HealthReply> for HealthView {
         let checks: Vec<CheckView> = reply
             .checks
             .into_iter()
-            .map(|Check { name, passed, detail, unknown }| CheckView {
+            .map(|Check { name, passed, detail, unknown, warning }| CheckView {
                 name,
                 passed,
                 unknown,
+                warning,
                 detail,
             })
             .collect();
@@ -207,6 +210,7 @@ impl Render for HealthView {
     fn text(&self) -> String {
         let rows = self.checks.iter().map(|check| {
             let result = match (check.passed, check.unknown) {
+                (true, _) if check.warning => "WARNING",
                 (true, _) => "ok",
                 (false, true) => "UNKNOWN",
                 (false, false) => "FAILED",
@@ -231,6 +235,7 @@ mod tests {
 
     fn reply(passed: bool) -> HealthReply {
         let check = |name: &str, passed, detail: &str| Check {
+            warning: false,
             name: name.to_owned(),
             passed,
             detail: detail.to_owned(),
@@ -265,6 +270,7 @@ mod tests {
     fn ill_health_is_reported_again_when_a_check_or_a_node_changes() {
         let change_key = |checks: &[(&str, &str)]| {
             let checks = checks.iter().map(|(name, detail)| Check {
+                warning: false,
                 name: (*name).to_owned(),
                 passed: detail.is_empty(),
                 detail: (*detail).to_owned(),

@@ -18,6 +18,11 @@ use crate::context::{ContextError, ContextStore, Description, new_files};
 use crate::files::{self, FileError};
 use crate::output::{Output, Render};
 
+pub(crate) const NODE_FILE: &str = "node.yaml";
+
+/// Names and texts of files.
+pub(crate) type Documents = Vec<(&'static str, Zeroizing<String>)>;
+
 /// Write the configuration of a new cluster and its first operator's key
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -32,6 +37,13 @@ pub(crate) struct Init {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
         allow_negative_numbers = true)]
     control_planes: u8,
+    #[command(flatten)]
+    options: InitOptions,
+}
+
+/// Options of the commands that write the files of a new cluster.
+#[derive(Debug, Args)]
+pub(crate) struct InitOptions {
     /// Host name of a control-plane node that founds the cluster; repeat it for each. Needed only if
     /// twice as many control-plane machines start before the cluster exists
     #[arg(long = "founder", value_name = "NAME", value_parser = parse::node_name)]
@@ -47,7 +59,7 @@ pub(crate) struct Init {
     fixed: Vec<String>,
     /// Run Kubernetes, from the programs in this directory of every machine
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
-    kubernetes: Option<PathBuf>,
+    pub(crate) kubernetes: Option<PathBuf>,
     /// Do not discover nodes by multicast DNS
     #[arg(long)]
     no_mdns: bool,
@@ -141,14 +153,26 @@ impl Init {
     ) -> Result<(), Failure> {
         let view = self.write(store, endpoints)?;
         out.show(&view)?;
-        if let Some(name) = &view.context {
-            report_context_switch(name, view.previous.as_deref());
-        }
+        view.report_switch();
         Ok(())
     }
 
     fn write(self, store: &ContextStore, endpoints: &[String]) -> Result<Initialised, InitError> {
-        let Self { name, control_planes, founders, out, operator, fixed, .. } = self;
+        let documents = |plan: &NewCluster| Ok(vec![(NODE_FILE, plan.document()?)]);
+        self.options.write((&self.name, self.control_planes), store, endpoints, documents)
+    }
+}
+
+impl InitOptions {
+    /// Writes the context of a new cluster, and the files that `documents` returns by their names.
+    pub(crate) fn write(
+        self,
+        (name, control_planes): (&NodeName, u8),
+        store: &ContextStore,
+        endpoints: &[String],
+        documents: impl FnOnce(&NewCluster) -> Result<Documents, ConfigError>,
+    ) -> Result<Initialised, InitError> {
+        let Self { founders, out, operator, fixed, .. } = self;
         let (no_mdns, no_context) = (self.no_mdns, self.no_context);
         let name = name.as_str();
         // They are addresses of nodes, so operators find the cluster there too.
@@ -169,8 +193,11 @@ impl Init {
         let is_named = !founders.is_empty();
         plan.template.founders = founders;
         plan.template.static_peers = fixed;
-        let config = directory.join("node.yaml");
-        let mut all = vec![(config.clone(), plan.document()?)];
+        let config = directory.join(NODE_FILE);
+        let mut all: Vec<_> = documents(&plan)?
+            .into_iter()
+            .map(|(name, text)| (directory.join(name), text))
+            .collect();
         all.extend(plan.context(&directory, endpoints, None)?);
         let mut added = None;
         if !no_context {
@@ -208,13 +235,13 @@ impl Init {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Initialised {
+pub(crate) struct Initialised {
     cluster_name: String,
     control_planes: u8,
     /// Fewer control-plane machines may start before the cluster exists. None if its founders are named.
     #[serde(skip)]
     limit: Option<u8>,
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     config: PathBuf,
     /// Name of the context. None if it was not added to the user's contexts.
     context: Option<String>,
@@ -226,6 +253,14 @@ struct Initialised {
     /// Previous current context. None if it did not change.
     #[serde(skip)]
     previous: Option<String>,
+}
+
+impl Initialised {
+    pub(crate) fn report_switch(&self) {
+        if let Some(name) = &self.context {
+            report_context_switch(name, self.previous.as_deref());
+        }
+    }
 }
 
 impl Render for Initialised {
@@ -275,13 +310,15 @@ mod tests {
         Init {
             name: name.parse().unwrap(),
             control_planes: 3,
-            founders: Vec::new(),
-            out: Some(out),
-            operator: "admin".to_owned(),
-            fixed: Vec::new(),
-            kubernetes: None,
-            no_mdns: false,
-            no_context: false,
+            options: InitOptions {
+                founders: Vec::new(),
+                out: Some(out),
+                operator: "admin".to_owned(),
+                fixed: Vec::new(),
+                kubernetes: None,
+                no_mdns: false,
+                no_context: false,
+            },
         }
     }
 
@@ -316,7 +353,7 @@ mod tests {
         let store = ContextStore::at(&dir.path().join("config"));
         let write = |name: &str, founders: &[&str]| {
             let mut init = init(name, dir.path().join(name));
-            init.founders = founders.iter().map(|name| name.parse().unwrap()).collect();
+            init.options.founders = founders.iter().map(|name| name.parse().unwrap()).collect();
             init.write(&store, &[])
         };
         let rule = "fewer than 6 control";

@@ -13,9 +13,11 @@ mod context;
 mod debug;
 mod describe;
 mod etcd;
+mod events;
 mod failure;
 mod failure_tolerance;
 mod files;
+mod follow;
 mod get;
 mod health;
 mod init;
@@ -47,11 +49,12 @@ use self::args::Global;
 use self::audit::Audit;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
-use self::config::{Apply, ConfigCommand};
+use self::config::{Apply, ConfigCommand, Explain};
 use self::context::ContextCommand;
 use self::debug::{Capture, Captured, DebugCommand};
 use self::describe::Describe;
 use self::etcd::EtcdCommand;
+use self::events::Events;
 use self::failure::CommandError;
 pub(crate) use self::failure::{ExitCode, Failure};
 use self::files::{Ls, Read};
@@ -67,7 +70,7 @@ use self::operator::OperatorCommand;
 use self::pki::PkiCommand;
 use self::probe::{Ping, Probe};
 use self::release::ReleaseCommand;
-use self::rollout::{Restart, RolloutCommand};
+use self::rollout::{Reboot, Restart, Rollback, RolloutCommand};
 use self::service::{ServiceCommand, Services};
 use self::status::Status;
 use self::token::TokenCommand;
@@ -101,7 +104,10 @@ enum Command {
     #[command(subcommand)]
     Get(GetCommand),
     /// The same as `config apply`
+    #[command(alias = "apply-config")]
     Apply(Apply),
+    /// Explain a field of the configuration, or an exit code
+    Explain(Explain),
     Services(Services),
     #[command(subcommand)]
     Service(ServiceCommand),
@@ -123,9 +129,12 @@ enum Command {
     #[command(subcommand)]
     Pki(PkiCommand),
     Audit(Audit),
+    Events(Events),
     #[command(subcommand)]
     Etcd(EtcdCommand),
     Restart(Restart),
+    Reboot(Reboot),
+    Rollback(Rollback),
     #[command(subcommand)]
     Rollout(RolloutCommand),
     #[command(subcommand)]
@@ -146,6 +155,7 @@ impl Command {
     fn resolve(self) -> Self {
         match self {
             Self::Apply(apply) => Self::Config(ConfigCommand::Apply(apply)),
+            Self::Explain(explain) => Self::Config(ConfigCommand::Explain(explain)),
             Self::Get(GetCommand::Nodes(members)) => Self::Members(members),
             Self::Get(GetCommand::Services(services)) => Self::Services(services),
             Self::Get(GetCommand::Tokens) => Self::Token(TokenCommand::List),
@@ -170,7 +180,10 @@ impl Command {
             | Self::Probe(_)
             | Self::Version(_)
             | Self::Restart(_)
-            | Self::Pki(_) => true,
+            | Self::Reboot(_)
+            | Self::Rollback(_)
+            | Self::Events(_) => true,
+            Self::Pki(pki) => matches!(pki, PkiCommand::Show),
             Self::Config(config) => config.takes_node(),
             Self::Etcd(etcd) => etcd.takes_node(),
             Self::Upgrade(upgrade) => upgrade.takes_node(),
@@ -181,6 +194,7 @@ impl Command {
             | Self::Describe(_)
             | Self::Get(_)
             | Self::Apply(_)
+            | Self::Explain(_)
             | Self::Node(_)
             | Self::Token(_)
             | Self::Operator(_)
@@ -205,13 +219,18 @@ enum StartError {
          try: without it, or --endpoint ADDRESS to ask a particular node"
     )]
     NodeNotApplicable,
+    #[error(
+        "--node does not apply to this command: all nodes have one configuration\n\
+         try: `patches: [{{match: {{name: NODE}}, patch: …}}]` in it"
+    )]
+    NodeInConfig,
 }
 
 impl CommandError for StartError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Runtime(_) => ExitCode::Failed,
-            Self::NodeNotApplicable => ExitCode::Usage,
+            Self::NodeNotApplicable | Self::NodeInConfig => ExitCode::Usage,
         }
     }
 }
@@ -231,7 +250,10 @@ async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
     let Cli { global, command } = cli;
     let command = command.resolve();
     if !global.nodes.is_empty() && !command.takes_node() {
-        return Err(StartError::NodeNotApplicable.into());
+        return Err(match command {
+            Command::Config(_) => StartError::NodeInConfig.into(),
+            _ => StartError::NodeNotApplicable.into(),
+        });
     }
     execute(command, &global, || api(&global), &mut Output::new(global.output, out)).await
 }
@@ -260,7 +282,7 @@ async fn execute(
         Command::Read(read) => read.run(&mut api()?, out).await,
         Command::Ping(ping) => ping.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
-        Command::Config(config) => config.run(api, out).await,
+        Command::Config(config) => config.run(api, &global.endpoints, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
         Command::Token(token) => token.run(&mut api()?, out).await,
         Command::Operator(operator) => operator.run(|| context(global), api, out).await,
@@ -271,6 +293,9 @@ async fn execute(
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
         Command::Restart(restart) => restart.run(&mut api()?, out).await,
+        Command::Reboot(reboot) => reboot.run(&mut api()?, out).await,
+        Command::Rollback(rollback) => rollback.run(&mut api()?, out).await,
+        Command::Events(events) => events.run(&mut api()?, out).await,
         Command::Rollout(rollout) => rollout.run(&mut api()?, out).await,
         Command::Cluster(cluster) => {
             cluster.run(&ContextStore::of_user()?, global.timeout, out).await
@@ -281,7 +306,9 @@ async fn execute(
         }
         Command::Version(version) => version.run(api, out).await,
         Command::Completion(completion) => completion.run(out),
-        Command::Get(_) | Command::Apply(_) => unreachable!("`resolve` has replaced them"),
+        Command::Get(_) | Command::Apply(_) | Command::Explain(_) => {
+            unreachable!("`resolve` has replaced them")
+        }
     }
 }
 
@@ -292,7 +319,8 @@ fn run_line(line: &'static str, format: Format, api: Api) -> LocalBoxFuture<'sta
         let Cli { global, command } = Cli::parse_from(words);
         let mut output = Capture::default();
         let mut out = Output::captured(format, &mut output);
-        let failure = execute(command.resolve(), &global, || Ok(api), &mut out).await.err();
+        let failure =
+            Box::pin(execute(command.resolve(), &global, || Ok(api), &mut out)).await.err();
         Captured { output, failure }
     })
 }
@@ -327,42 +355,29 @@ mod tests {
     }
 
     #[test]
-    fn the_help_of_the_main_commands_has_examples_that_are_right() {
-        for path in [
-            &["init"][..],
-            &["token", "create"],
-            &["operator", "keygen"],
-            &["operator", "change"],
-            &["node", "remove"],
-            &["health"],
-            &["kubeconfig"],
-            &["members"],
-            &["status"],
-            &["describe"],
-            &["restart"],
-            &["rollout", "status"],
-            &["upgrade"],
-            &["config", "apply"],
-            &["config", "get"],
-            &["config", "diff"],
-            &["etcd", "snapshot"],
-            &["release", "build"],
-            &["release", "sign"],
-            &["context", "add"],
-        ] {
-            let mut command = Cli::command();
-            for name in path {
-                command = command.find_subcommand(name).unwrap().clone();
-            }
-            let help = command.render_help().to_string();
-            let examples = help.split_once("Examples:").unwrap().1;
+    fn every_help_has_examples_that_are_right() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(
+                command.has_subcommands() || examples.contains("musterctl "),
+                "{command} has no example"
+            );
             for line in examples.lines().filter_map(|line| line.split_once("musterctl ")) {
                 // Without the remark, and the rest of a shell's line.
                 let line = line.1.split("  ").next().unwrap();
-                let line = line.split([')', '|']).next().unwrap();
-                let words = ["musterctl"].into_iter().chain(line.split_whitespace());
-                let parsed = Cli::try_parse_from(words);
-                assert!(parsed.is_ok(), "{path:?}: {}", parsed.unwrap_err());
+                let line = line.split([')', '|', '>']).next().unwrap();
+                let parts = line.split('\'').zip([false, true].into_iter().cycle());
+                let words = parts.flat_map(|(part, is_quoted)| {
+                    if is_quoted { vec![part] } else { part.split_whitespace().collect() }
+                });
+                let parsed = Cli::try_parse_from(["musterctl"].into_iter().chain(words));
+                assert!(
+                    parsed.is_ok() || line.contains('…') || line.contains("PUBLIC"),
+                    "{line}: {}",
+                    parsed.unwrap_err()
+                );
             }
         }
     }

@@ -1,28 +1,66 @@
-//! `pki`: lists authorities and certificates.
+//! `pki`: lists authorities and certificates, and replaces keys.
 
 use std::time::SystemTime;
 
-use clap::Subcommand;
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Subcommand};
+use muster_messages::operator::disruption::rotate::Key;
+use muster_messages::operator::disruption::{self, Kind};
 use muster_messages::operator::{
     Authority, AuthorityKind, Leaf, NodeLeaves, ShowPkiReply, ShowPkiRequest,
 };
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::rollout::Start;
 use crate::client::{Api, CallKind};
 use crate::clock::{format_relative, now, rfc3339};
 use crate::output::{Output, Render, non_empty, or_dash, table};
 
-/// Inspect authorities and certificates
+/// Inspect certificates, and rotate authorities
 #[derive(Debug, Subcommand)]
 pub(crate) enum PkiCommand {
     /// Show every authority and every node's certificates, with their expiry
+    #[command(after_help = "Examples:\n  musterctl pki show -n cp-1")]
     Show,
+    Rotate(Rotate),
 }
+
+/// Replace keys without an outage, in three rollouts; the same command continues an aborted rotation
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl pki rotate machine etcd --watch\n  \
+    musterctl pki rotate etcd --pause           with time for clients of etcd outside of the cluster")]
+pub(crate) struct Rotate {
+    /// Authorities, or the key that signs the tokens of service accounts
+    #[arg(value_name = "KEY", required = true, value_parser = PossibleValuesParser::new(KEYS.map(|(name, _)| name)))]
+    keys: Vec<String>,
+    /// Pause between the phases, until `musterctl rollout resume`; always so for keys that pods use
+    #[arg(long)]
+    pause: bool,
+    #[command(flatten)]
+    start: Start,
+}
+
+const KEYS: [(&str, Key); 5] = [
+    ("machine", Key::Machine),
+    ("etcd", Key::Etcd),
+    ("kubernetes", Key::Kubernetes),
+    ("front-proxy", Key::FrontProxy),
+    ("service-account", Key::ServiceAccount),
+];
 
 impl PkiCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        let Self::Show = self;
+        if let Self::Rotate(Rotate { keys, pause, start }) = self {
+            let named = KEYS.into_iter().filter(|(name, _)| keys.iter().any(|key| key == name));
+            let rotation = disruption::Rotate {
+                keys: named.map(|(_, key)| key.into()).collect(),
+                pauses: pause,
+                ..Default::default()
+            };
+            return start.run(Kind::Rotate(rotation), api, out).await;
+        }
         let mut reply = api
             .call(
                 CallKind::Idempotent,

@@ -38,8 +38,7 @@ pub(crate) async fn show_streams<T>(
                 out.flush()?;
             }
             Err(status) => {
-                let message = status.message().to_owned();
-                let error = CallError::Interrupted { what, message };
+                let error = CallError::of_stream(what, &node, &status);
                 // The others go on, perhaps for hours.
                 if !streams.is_empty() {
                     print_notice(&format!("{node}: {error}"));

@@ -21,8 +21,10 @@ use crate::output::{Output, Render, non_empty, or_dash, table};
 pub(crate) enum TokenCommand {
     Create(Create),
     /// List the tokens; secrets are not stored and never shown
+    #[command(after_help = "Examples:\n  musterctl token list -o json")]
     List,
     /// Revoke a token at once; members that joined with it stay
+    #[command(after_help = "Examples:\n  musterctl token revoke abcdefgh27")]
     Revoke {
         /// The part of the token before the dot
         #[arg(value_name = "ID", value_parser = id, add = candidates::tokens())]

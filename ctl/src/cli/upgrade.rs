@@ -1,13 +1,14 @@
 //! `upgrade`: a rollout of a release, and the last step afterwards.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use muster_messages::operator::disruption::{Kind, Upgrade as ToRelease};
+use muster_messages::operator::disruption::{Kind, Reboot, Upgrade as ToRelease};
 use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgradeRequest};
 use serde::Serialize;
 
 use super::confirm::confirm;
 use super::failure::Failure;
-use super::rollout::Start;
+use super::rollout::{DrainPolicy, Start};
 use crate::client::{Api, CallKind};
 use crate::output::{Output, Render};
 
@@ -25,8 +26,14 @@ pub(crate) struct Upgrade {
     #[command(subcommand)]
     command: Option<UpgradeCommand>,
     /// Version of a release that the cluster keeps, as `musterctl release list` shows it
-    #[arg(long, value_name = "VERSION", required = true)]
+    #[arg(long, value_name = "VERSION", required_unless_present = "os")]
     release: Option<String>,
+    /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
+    #[arg(long, value_name = "TARGET", conflicts_with = "release", value_parser = NonEmptyStringValueParser::new())]
+    os: Option<String>,
+    /// With --os: treatment of a node that is not drained after half of the deadline
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t, conflicts_with = "release")]
+    drain_policy: DrainPolicy,
     #[command(flatten)]
     start: Start,
 }
@@ -38,6 +45,7 @@ enum UpgradeCommand {
 
 /// Enable the features of a new version, once every control-plane node runs it
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl upgrade finish")]
 pub(crate) struct Finish {
     /// Do it without a question
     #[arg(long)]
@@ -50,9 +58,13 @@ impl Upgrade {
         self.command.is_none()
     }
 
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         match self.command {
             Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
+            None if let Some(os) = self.os.clone() => {
+                self.start.drain_policy = self.drain_policy;
+                self.start.run(Kind::Reboot(Reboot { os }), api, out).await
+            }
             None => {
                 // clap requires it.
                 let version = self.release.unwrap_or_default();

@@ -12,6 +12,7 @@ use crate::output::{Output, Render};
 
 /// Show the version of this program and of the node that answers (or of those that --node selects)
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl version -n all")]
 pub(crate) struct Version {
     /// Show only this program's version and ask no node
     #[arg(long)]
@@ -71,7 +72,7 @@ async fn ask(api: &mut Api) -> Result<Asked, CallError> {
         let servers = answers.into_iter().map(server).collect();
         return Ok(Asked { servers, levels: None, failed: failure_of(failures, total) });
     }
-    let VersionReply { version, node, feature_levels } = api.fetch_version(what).await?;
+    let VersionReply { version, node, feature_levels, .. } = api.fetch_version(what).await?;
     Ok(Asked { servers: vec![Server { node, version }], levels: feature_levels, failed: None })
 }
 

@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Response, Status};
 
-use super::bootstrap;
 use super::classify::{NextStep, classify};
 use super::error::{Attempt, CallError, CallKind, FailureKind};
 use super::selector::NodeArgument;
 use super::session::{Client, Session};
+use super::{bootstrap, trust};
 use crate::context::{Context, ContextError};
 
 /// Default timeout of one call; `--timeout` overrides it.
@@ -72,6 +72,12 @@ impl Api {
     pub(crate) fn use_endpoint(&mut self, endpoint: String) {
         self.endpoints = vec![endpoint];
         self.session = None;
+    }
+
+    /// Makes the next calls over a new connection. Clones keep theirs.
+    pub(super) async fn reconnect(&mut self, what: &'static str) -> Result<(), CallError> {
+        self.session = None;
+        self.fetch_version(what).await.map(drop)
     }
 
     /// Timeout of one call.
@@ -235,7 +241,22 @@ impl Api {
             self.context.pin(&anchor)?;
         }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
-        Ok(Session::open(endpoint, &identity, &anchor, deadline).await)
+        let mut opened = Session::open(endpoint, &identity, &anchor, deadline).await;
+        match &mut opened {
+            Ok(session) if session.has_cross_certificate => {
+                timeout_at(
+                    deadline,
+                    Box::pin(trust::follow_rotation(session, &self.context, &anchor)),
+                )
+                .await
+                .ok();
+            }
+            Ok(_) => {}
+            Err(attempt) => {
+                Box::pin(trust::name_other_cluster(attempt, &self.context, deadline)).await;
+            }
+        }
+        Ok(opened)
     }
 
     fn request<Q>(&self, message: Q, deadline: Instant) -> Request<Q> {

@@ -2,6 +2,7 @@
 //! decide what happens next.
 
 use muster_types::error::chain;
+use tonic::{Code, Status};
 
 use crate::context::ContextError;
 
@@ -112,6 +113,22 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// Returns the error with which the stream about a node has ended.
+    pub(crate) fn of_stream(what: &'static str, node: &str, status: &Status) -> Self {
+        let why = status.message().to_owned();
+        if !matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) {
+            return Self::Interrupted { what, message: why };
+        }
+        Self::Refused {
+            what,
+            refusals: vec![Attempt {
+                endpoint: node.to_owned(),
+                why,
+                failure: FailureKind::Rejected,
+            }],
+        }
+    }
+
     /// Error for a call that failed at every endpoint.
     pub(super) fn unreachable(
         what: &'static str,

@@ -12,6 +12,7 @@ mod nodes;
 mod requests;
 mod selector;
 mod session;
+mod trust;
 
 pub(crate) use self::api::{Api, CALL_TIMEOUT};
 pub(crate) use self::endpoint::parse as parse_endpoint;

@@ -10,6 +10,9 @@ use super::selector::{NodeArgument, select};
 /// Calls at a time. The operator port takes 64 on one connection, streams that stay open included.
 const MAX_CALLS: usize = 48;
 
+/// Open streams of one command, over as many connections as they need.
+const MAX_STREAMS: usize = 10 * MAX_CALLS;
+
 /// Outcomes of one call to several nodes, by the nodes' names.
 #[derive(Debug)]
 pub(crate) struct NodeAnswers<T> {
@@ -64,12 +67,19 @@ impl Api {
         call: impl AsyncFn(&mut Self) -> Result<T, CallError>,
     ) -> Result<NodeAnswers<T>, CallError> {
         let nodes = self.fix_selected_nodes(what).await?;
-        let is_only = nodes.len() == 1;
+        self.call_nodes(&nodes, nodes.len() == 1, &call).await
+    }
+
+    async fn call_nodes<T>(
+        &self,
+        nodes: &[String],
+        is_only: bool,
+        call: &impl AsyncFn(&mut Self) -> Result<T, CallError>,
+    ) -> Result<NodeAnswers<T>, CallError> {
         let mut calls = Vec::new();
         for node in nodes {
-            let mut api = self.about(&node)?;
-            let call = &call;
-            calls.push(async move { (node, call(&mut api).await) });
+            let mut api = self.about(node)?;
+            calls.push(async move { (node.clone(), call(&mut api).await) });
         }
         let mut outcomes = stream::iter(calls).buffered(MAX_CALLS);
         let (mut answers, mut failures) = (Vec::new(), Vec::new());
@@ -96,10 +106,20 @@ impl Api {
         what: &'static str,
         call: impl AsyncFn(&mut Self) -> Result<T, CallError>,
     ) -> Result<NodeAnswers<T>, CallError> {
-        let nodes = self.fix_selected_nodes(what).await?.len();
-        if nodes > MAX_CALLS {
-            return Err(CallError::TooManyNodes { what, nodes, most: MAX_CALLS });
+        let nodes = self.fix_selected_nodes(what).await?;
+        if nodes.len() > MAX_STREAMS {
+            return Err(CallError::TooManyNodes { what, nodes: nodes.len(), most: MAX_STREAMS });
         }
-        self.on_each_node(what, call).await
+        let mut all = NodeAnswers { answers: Vec::new(), failures: Vec::new() };
+        for (number, part) in nodes.chunks(MAX_CALLS).enumerate() {
+            if number > 0 {
+                self.reconnect(what).await?;
+            }
+            let NodeAnswers { answers, failures } =
+                self.call_nodes(part, nodes.len() == 1, &call).await?;
+            all.answers.extend(answers);
+            all.failures.extend(failures);
+        }
+        Ok(all)
     }
 }

@@ -43,6 +43,8 @@ pub(crate) type Client = OperatorClient<Channel>;
 pub(super) struct Session {
     pub(super) client: Client,
     endpoint: String,
+    /// The cluster has replaced its machine authority, or is doing so.
+    pub(super) has_cross_certificate: bool,
 }
 
 /// Failure to open a session at one address.
@@ -86,14 +88,23 @@ impl Session {
         let attempt = |failure, why| Attempt { endpoint: endpoint.to_owned(), why, failure };
         let mut attempts = Vec::new();
         for &address in addresses {
+            let mut has_cross_certificate = false;
             let channel = match connect(address, identity, anchor, deadline).await {
-                Ok(stream) => channel(stream).await,
+                Ok(stream) => {
+                    has_cross_certificate =
+                        stream.get_ref().1.peer_certificates().is_some_and(|chain| chain.len() > 1);
+                    channel(stream).await
+                }
                 Err(error) => Err(error),
             };
             match channel {
                 Ok(channel) => {
                     let client = Client::new(channel).max_decoding_message_size(MAX_MESSAGE);
-                    return Ok(Self { client, endpoint: endpoint.to_owned() });
+                    return Ok(Self {
+                        client,
+                        endpoint: endpoint.to_owned(),
+                        has_cross_certificate,
+                    });
                 }
                 Err(SessionError::Failed(why)) => {
                     attempts.push(attempt(FailureKind::NoAnswer, why));

@@ -40,3 +40,15 @@ fn a_context_is_read_as_it_was_written() {
     let error = load("clusterName: [x]\nformat: 2\n").unwrap_err();
     assert!(matches!(error, ContextError::Newer { .. }), "{error}");
 }
+
+#[test]
+fn the_context_of_an_operator_reset_is_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let sample = muster_compat::sample("node/operator-reset-context.json");
+    fs::write(directory.path().join(FILE), sample).unwrap();
+    let read = Context::load(directory.path(), "demo").unwrap().description;
+    assert_eq!((&*read.cluster_name, &*read.operator), ("demo", "recovered-admin"));
+    assert_eq!(read.endpoints, ["192.0.2.1:50000"]);
+    assert_eq!(read.cluster_id, Some(ClusterId::from_bytes([7; 32])));
+    assert!(read.unknown.is_empty());
+}

@@ -62,7 +62,7 @@ pub(crate) enum ContextError {
     Name(String),
     #[error(
         "context {0} already exists\n\
-         try: another name, or `musterctl context remove {0}`"
+         try: another name (--name), or `musterctl context rename {0} NEW`"
     )]
     AlreadyExists(String),
     #[error(
@@ -225,10 +225,15 @@ impl Context {
         })
     }
 
+    /// Replaces the pinned authorities.
+    pub(crate) fn set_authorities(&self, authorities: &TrustBundle) -> Result<(), FileError> {
+        files::replace(&self.directory.join(AUTHORITIES), authorities.to_pem().as_bytes())
+    }
+
     fn record_anchor(&mut self, anchor: &TrustAnchor) -> Result<(), ContextError> {
         let certificate = self.identity()?.certificate_pem(clock::now());
         files::replace(&self.directory.join(CERTIFICATE), certificate.as_bytes())?;
-        files::replace(&self.directory.join(AUTHORITIES), anchor.authorities.to_pem().as_bytes())?;
+        self.set_authorities(&anchor.authorities)?;
         self.update(|description| description.cluster_id = Some(anchor.cluster_id))?;
         files::remove(&self.directory.join(TOKEN))?;
         Ok(())

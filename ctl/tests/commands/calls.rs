@@ -274,10 +274,13 @@ fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
     let output = ask("all");
     assert_eq!(versions(&output), ["cp-1", "cp-2"]);
     let error = output.failure(4);
-    assert!(error.starts_with("musterctl: 1 of 3 nodes failed\nworker-1: "), "{error}");
+    assert!(error.starts_with(r#"{"error":"1 of 3 nodes failed\nworker-1: "#), "{error}");
     assert!(error.contains("worker-1 did not answer cp-1"), "{error}");
     let error = ask("worker-1").failure(4).to_owned();
-    assert!(error.starts_with("musterctl: could not ask for the version: worker-1 did"), "{error}");
+    assert!(
+        error.starts_with("{\"error\":\"could not ask for the version: worker-1 did"),
+        "{error}"
+    );
 
     let output = user.run_at(&[node.address], &["etcd", "defrag", "-n", "role=control-plane"]);
     assert!(output.failure(2).contains("--node selects 2: cp-1, cp-2"), "{output:?}");

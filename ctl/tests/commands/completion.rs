@@ -71,6 +71,42 @@ fn a_cluster_that_does_not_answer_costs_neither_time_nor_an_error() {
     assert!(started.elapsed().as_secs() < 5, "{:?}", started.elapsed());
 }
 
+/// Types a line and a tab into an interactive zsh, and prints the words that it then runs.
+const IN_ZSH: &str = r#"
+    zmodload zsh/zpty
+    zpty shell zsh -f
+    zpty -w shell 'autoload compinit; compinit -u -D; source <(musterctl completion zsh); echo "RE"ADY'
+    zpty -r shell seen '*READY*'
+    zpty -w shell $'musterctl context use d\t\Caecho "RAN"- \Ce "E"ND'
+    zpty -r shell seen '*END*'
+    print -r -- ${seen##*RAN-}
+"#;
+
+#[test]
+fn zsh_and_fish_complete_a_context() {
+    let user = User::new();
+    user.init();
+    let program = user.command(&[]);
+    let directory = std::path::Path::new(program.get_program()).parent().unwrap();
+    for (shell, script, expected) in [
+        ("zsh", IN_ZSH, "use demo END"),
+        (
+            "fish",
+            "musterctl completion fish | source; complete -C 'musterctl context use d'",
+            "demo",
+        ),
+    ] {
+        let mut command = Command::new(shell);
+        command.args(["-c", script]).env_clear().current_dir("/");
+        command.env("HOME", user.path("")).env("MUSTER_CONFIG", user.path("config"));
+        let output = command
+            .env("PATH", format!("{}:/usr/bin:/bin", directory.display()))
+            .output()
+            .expect("zsh and fish are installed");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{shell}: {output:?}");
+    }
+}
+
 /// The scripts of zsh and fish read a candidate with its description.
 #[test]
 fn other_shells_get_descriptions() {

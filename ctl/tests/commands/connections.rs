@@ -199,3 +199,31 @@ fn an_election_is_waited_for_and_a_lost_majority_is_reported() {
     let error = output.failure(3);
     assert!(error.contains("hears no majority"), "{error}");
 }
+
+#[test]
+fn a_node_or_a_key_of_another_known_cluster_is_named_in_json() {
+    let (user, colleague) = (User::new(), User::new());
+    let (own, other) = (Node::start(&user.init()), Node::start(&colleague.init()));
+    assert_eq!(user.run_at(&[own.address], &["members"]).code, 0);
+    assert_eq!(
+        user.run(&["context", "add", colleague.path("demo").to_str().unwrap(), "--name", "other"])
+            .code,
+        0
+    );
+    assert_eq!(user.run_at(&[other.address], &["members", "--context", "other"]).code, 0);
+    let assert_named = |node: &Node, subject: &str| {
+        let output = user.run_at(&[node.address], &["members", "--context", "demo", "-o", "json"]);
+        let error: serde_json::Value = serde_json::from_str(&output.err).unwrap();
+        assert_eq!(error["exitCode"], output.code);
+        let expected = format!("the {subject} belongs to the cluster demo (--context other)");
+        assert!(error["error"].as_str().unwrap().contains(&expected), "{error}");
+    };
+    assert_named(&other, "node");
+    std::fs::copy(
+        colleague.path("demo/operator.key"),
+        user.path("config/contexts/demo/operator.key"),
+    )
+    .unwrap();
+    assert_named(&own, "key");
+    assert!(user.run(&["members", "--wrong", "-ojson"]).failure(2).starts_with('{'));
+}

@@ -21,11 +21,17 @@ use crate::output::Output;
 /// Run a whole cluster on this machine, on loopback addresses
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    #[command(after_help = "Examples:\n  musterctl cluster create --control-planes 3 --workers 2")]
     Create(create::Create),
+    #[command(after_help = "Examples:\n  musterctl cluster list")]
     List(list::List),
+    #[command(after_help = "Examples:\n  musterctl cluster show lab")]
     Show(show::Show),
+    #[command(after_help = "Examples:\n  musterctl cluster start lab")]
     Start(start::Start),
+    #[command(after_help = "Examples:\n  musterctl cluster stop lab")]
     Stop(stop::Stop),
+    #[command(after_help = "Examples:\n  musterctl cluster destroy lab")]
     Destroy(destroy::Destroy),
 }
 

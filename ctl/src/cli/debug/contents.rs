@@ -41,6 +41,8 @@ pub(super) const CLUSTER: &[Item] = &[
     json("tokens.json", "token list"),
     json("operators.json", "operator list"),
     json("audit.json", "audit --limit 0"),
+    json("events.json", "events --tail all"),
+    json("rollouts.json", "rollout list"),
     json("config.json", "config get"),
     json("config-history.json", "config history"),
     json("config-status.json", "config status"),

@@ -18,12 +18,18 @@ use crate::output::Output;
 /// Operate the cluster's etcd
 #[derive(Debug, Subcommand)]
 pub(crate) enum EtcdCommand {
+    #[command(after_help = "Examples:\n  musterctl etcd members")]
     Members(members::Members),
+    #[command(after_help = "Examples:\n  musterctl etcd status")]
     Status(status::Status),
     Snapshot(snapshot::Snapshot),
+    #[command(after_help = "Examples:\n  musterctl etcd alarms --disarm")]
     Alarms(alarms::Alarms),
+    #[command(after_help = "Examples:\n  musterctl etcd defrag -n cp-2")]
     Defrag(defrag::Defrag),
+    #[command(after_help = "Examples:\n  musterctl etcd forfeit-leadership -n cp-2")]
     ForfeitLeadership(forfeit::ForfeitLeadership),
+    #[command(after_help = "Examples:\n  musterctl etcd client-config --out etcd-client")]
     ClientConfig(client_config::ClientConfig),
 }
 

@@ -1,5 +1,7 @@
 //! Adds a context to a kubeconfig, and keeps everything else in it. No I/O.
 
+use data_encoding::BASE64;
+use muster_pki::bundle::TrustBundle;
 use serde_json::{Value, json};
 
 /// A cluster, a user and a context of one name.
@@ -15,7 +17,9 @@ pub(super) enum MergeError {
     // Without the parser's message, which may repeat a key.
     #[error("it is no kubeconfig\ntry: another FILE")]
     Malformed,
-    #[error("it has {0} for another cluster\ntry: --name OTHER, or --force to replace it")]
+    #[error(
+        "it has {0} for another cluster, or for this one before a rotation\ntry: --name OTHER, or --force to replace it"
+    )]
     OtherCluster(String),
 }
 
@@ -40,7 +44,7 @@ impl Entries {
         };
         let authority = "certificate-authority-data";
         let is_foreign = match find("cluster") {
-            Some(known) => known[authority] != self.cluster[authority],
+            Some(known) => !share_an_authority(&known[authority], &self.cluster[authority]),
             None => find("user").or(find("context")).is_some(),
         };
         if is_foreign && !force {
@@ -60,6 +64,16 @@ impl Entries {
         config["current-context"] = name.into();
         Ok(config)
     }
+}
+
+/// Compares two values of `certificate-authority-data`. During a rotation a cluster has several authorities.
+fn share_an_authority(one: &Value, other: &Value) -> bool {
+    let read = |data: &Value| {
+        let pem = String::from_utf8(BASE64.decode(data.as_str()?.as_bytes()).ok()?).ok()?;
+        Some(TrustBundle::from_pem(&pem).ok()?.to_der())
+    };
+    let both = read(one).zip(read(other));
+    one == other || both.is_some_and(|(one, other)| one.iter().any(|known| other.contains(known)))
 }
 
 #[cfg(test)]

@@ -110,6 +110,10 @@ impl Kubeconfig {
         }
         let path = self.file.clone().or_else(default_file).ok_or(KubeconfigError::NoFile)?;
         let (reply, key) = self.request(api).await?;
+        if let Some(path) = self.cache_path(api)? {
+            // It may be from an authority that a rotation drops. There may be none.
+            files::remove(&path).ok();
+        }
         let encoded = |text: &str| BASE64.encode(text.as_bytes());
         let user = if self.embed {
             json!({"client-certificate-data": encoded(&reply.certificate_pem), "client-key-data": encoded(&key.to_pem())})
@@ -172,9 +176,8 @@ impl Kubeconfig {
         )
     }
 
-    /// Returns an `ExecCredential`. kubectl asks at each of its runs, and each certificate is an entry of the
-    /// audit log. So one is kept for most of its lifetime.
-    async fn exec_credential(&self, api: &mut Api) -> Result<Value, Failure> {
+    /// Returns the file in which the credential is kept.
+    fn cache_path(&self, api: &Api) -> Result<Option<PathBuf>, Failure> {
         let context = api.context();
         let inputs = format!(
             "{:?}",
@@ -186,7 +189,13 @@ impl Kubeconfig {
             )
         );
         let name = HEXLOWER.encode(digest(&SHA256, inputs.as_bytes()).as_ref());
-        let path = env::home_dir().map(|home| home.join(".kube/cache/muster").join(name));
+        Ok(env::home_dir().map(|home| home.join(".kube/cache/muster").join(name)))
+    }
+
+    /// Returns an `ExecCredential`. kubectl asks at each of its runs, and each certificate is an entry of the
+    /// audit log. So one is kept for most of its lifetime.
+    async fn exec_credential(&self, api: &mut Api) -> Result<Value, Failure> {
+        let path = self.cache_path(api)?;
         let kept = path.as_ref().and_then(|path| {
             serde_json::from_str::<Value>(&files::read(path, MAX_FILE).ok()?).ok()
         });

@@ -30,9 +30,11 @@ pub(crate) enum OperatorCommand {
     Keygen(Keygen),
     Add(Add),
     /// List the operators with their public keys
+    #[command(after_help = "Examples:\n  musterctl operator list")]
     List,
     Change(Change),
     /// Remove an operator at once; its open calls end
+    #[command(after_help = "Examples:\n  musterctl operator remove bob")]
     Remove {
         #[arg(value_name = "NAME", value_parser = parse::operator, add = candidates::operators())]
         name: String,

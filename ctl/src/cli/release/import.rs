@@ -11,7 +11,7 @@ use muster_release::SignedManifest;
 use serde::Serialize;
 
 use super::error::ReleaseError;
-use super::file;
+use super::{file, source};
 use crate::cli::failure::Failure;
 use crate::cli::parse;
 use crate::client::{Api, CallError, CallKind};
@@ -22,14 +22,16 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// Give the release FILE to the cluster; every node then fetches it
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl release import 0.2.0.release")]
 pub(crate) struct Import {
-    /// Path of the release
+    /// Path of the release, a URL (downloaded with curl), or the directory of an OCI layout that has it as its layer
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: PathBuf,
 }
 
 impl Import {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(mut self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let _download = source::resolve(&mut self.file)?;
         let signed = file::open(&self.file)?.signed().clone();
         let mut progress = Progress::new();
         for _ in 0..MAX_ATTEMPTS {

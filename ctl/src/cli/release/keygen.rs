@@ -17,6 +17,7 @@ use crate::output::{Output, Render};
 #[command(
     after_help = "The file is a private key of minisign without a password, as `minisign -G -W` writes it."
 )]
+#[command(after_help = "Examples:\n  musterctl release keygen release.key")]
 pub(crate) struct Keygen {
     /// Path of the new key file
     #[arg(value_name = "FILE", value_parser = parse::path)]

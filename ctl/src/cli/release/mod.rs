@@ -8,6 +8,7 @@ mod import;
 mod keygen;
 mod list;
 mod sign;
+mod source;
 mod verify;
 mod view;
 
@@ -32,8 +33,10 @@ pub(crate) enum ReleaseCommand {
     Verify(Verify),
     Import(Import),
     /// List the releases that every node keeps, and the nodes that do not have all of them yet
+    #[command(after_help = "Examples:\n  musterctl release list")]
     List,
     /// Remove a release from every node
+    #[command(after_help = "Examples:\n  musterctl release remove 0.2.0")]
     Remove {
         #[arg(value_name = "VERSION")]
         version: muster_release::Version,

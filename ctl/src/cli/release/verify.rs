@@ -14,6 +14,7 @@ use crate::output::Output;
 
 /// Verify the signatures and the contents of the release FILE
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl release verify 0.2.0.release --key RWQ…")]
 pub(crate) struct Verify {
     /// Path of the release
     #[arg(value_name = "FILE", value_parser = parse::path)]

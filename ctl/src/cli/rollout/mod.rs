@@ -1,7 +1,9 @@
 //! `rollout`: what the cluster does to one node after the other. `restart` starts one.
 
 mod can_go;
+mod reboot;
 mod restart;
+mod rollback;
 mod start;
 mod view;
 mod watch;
@@ -18,20 +20,27 @@ use crate::client::{Api, CallKind};
 use crate::output::Output;
 
 pub(crate) use self::can_go::CanGo;
+pub(crate) use self::reboot::Reboot;
 pub(crate) use self::restart::Restart;
-pub(crate) use self::start::Start;
+pub(crate) use self::rollback::Rollback;
+pub(crate) use self::start::{DrainPolicy, Start};
 
 /// Show and control rollouts: the cluster restarts one node after the other
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
     Status(Status),
     /// List the last rollouts
+    #[command(visible_alias = "history")]
+    #[command(after_help = "Examples:\n  musterctl rollout list")]
     List,
     /// Disrupt no further node until the rollout is resumed
+    #[command(after_help = "Examples:\n  musterctl rollout pause")]
     Pause,
     /// Continue a paused rollout; nodes that have failed stay as they are
+    #[command(after_help = "Examples:\n  musterctl rollout resume")]
     Resume,
     /// Continue a paused rollout, and disrupt the nodes that have failed again
+    #[command(after_help = "Examples:\n  musterctl rollout retry")]
     Retry,
     Skip(Skip),
     Abort(Abort),
@@ -50,6 +59,7 @@ pub(crate) struct Status {
 
 /// Leave a node out that waits or has failed
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl rollout skip worker-2")]
 pub(crate) struct Skip {
     /// Name or node id
     #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
@@ -58,6 +68,7 @@ pub(crate) struct Skip {
 
 /// End the rollout; a node that is disrupted now still returns
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl rollout abort")]
 pub(crate) struct Abort {
     /// Do not wait for nodes that have not returned: another rollout may then disrupt a second node
     #[arg(long)]

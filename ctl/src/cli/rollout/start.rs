@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use muster_messages::hello::NodeRole;
 use muster_messages::operator::disruption::Kind;
+use muster_messages::operator::rollout::Node;
+use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
 use muster_messages::operator::{
-    Disruption, RolloutOptions, StartRolloutReply, StartRolloutRequest,
+    Disruption, Member, RolloutOptions, StartRolloutReply, StartRolloutRequest,
 };
 
 use super::view::{RolloutView, last_change};
 use super::watch::follow;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::parse;
 use crate::client::{Api, CallKind};
+use crate::clock::format_span;
 use crate::output::Output;
 
 /// Options of a rollout.
@@ -38,16 +42,46 @@ pub(crate) struct Start {
     /// several
     #[arg(long = "window", value_name = "WINDOW")]
     windows: Vec<String>,
-    /// URL (http) that must answer with success before and after each node, or the rollout pauses; repeat it for
-    /// several
-    #[arg(long = "check", value_name = "URL")]
+    /// URL (http), or exec:NAME of a program on the nodes, that must succeed before and after each node, or the
+    /// rollout pauses; repeat it for several
+    #[arg(long = "check", value_name = "CHECK")]
     checks: Vec<String>,
+    /// Nodes that come first among those of their role
+    #[arg(long, value_name = "NODE,…", value_delimiter = ',', value_parser = parse::node)]
+    order: Vec<String>,
+    /// Disrupt only workers with the same value of this label together
+    #[arg(long, value_name = "LABEL")]
+    group_by: Option<String>,
+    #[arg(skip)]
+    pub(crate) drain_policy: DrainPolicy,
     /// Show the plan, and what it would wait for; start nothing
     #[arg(long)]
     dry_run: bool,
     /// Show the rollout until it is over or paused; it goes on without this command
     #[arg(long, short)]
     watch: bool,
+}
+
+/// The treatment of a node that is not drained after half of the deadline.
+#[derive(Debug, Clone, Copy, Default, ValueEnum)]
+pub(crate) enum DrainPolicy {
+    /// Wait; the deadline pauses the rollout
+    #[default]
+    Pause,
+    /// Leave the node out
+    Skip,
+    /// Reboot it with its pods
+    Force,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--order and --group-by need feature level 3\ntry: musterctl version")]
+struct OlderCluster;
+
+impl CommandError for OlderCluster {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
 }
 
 fn nodes(text: &str) -> Result<u32, String> {
@@ -62,9 +96,34 @@ impl Start {
         api: &mut Api,
         out: &mut Output<'_>,
     ) -> Result<(), Failure> {
+        let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
+        self.run_on(nodes, kind, api, out).await
+    }
+
+    /// Starts a rollout on these nodes; without any, on all.
+    pub(crate) async fn run_on(
+        self,
+        nodes: Vec<String>,
+        kind: Kind,
+        api: &mut Api,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
         let what = "start the rollout";
-        let nodes = api.selected_nodes(what).await?.unwrap_or_default();
+        // An older node would ignore these options.
+        if (self.group_by.is_some() || !self.order.is_empty())
+            && api.fetch_version(what).await?.feature_levels.unwrap_or_default().current < 3
+        {
+            return Err(OlderCluster.into());
+        }
+        let is_privileged = matches!(&kind, Kind::Rotate(_))
+            || matches!(&kind, Kind::Reboot(reboot) if !reboot.os.is_empty());
+        let drain_policy = match self.drain_policy {
+            DrainPolicy::Pause => WirePolicy::Unspecified,
+            DrainPolicy::Skip => WirePolicy::Skip,
+            DrainPolicy::Force => WirePolicy::Force,
+        };
         let options = RolloutOptions {
+            drain_policy: drain_policy.into(),
             settle_ms: parse::milliseconds(self.settle),
             deadline_ms: parse::milliseconds(self.deadline),
             max_unavailable: self.max_unavailable,
@@ -79,16 +138,48 @@ impl Start {
             options: Some(options),
             nodes,
             dry_run: self.dry_run,
+            order: self.order,
+            group_by: self.group_by.unwrap_or_default(),
         };
         let StartRolloutReply { rollout, waiting_for } = api
             .call(CallKind::Idempotent, what, request, async |client, request| {
-                client.start_rollout(request).await
+                if is_privileged {
+                    client.start_privileged_rollout(request).await
+                } else {
+                    client.start_rollout(request).await
+                }
             })
             .await?;
         if self.watch && !self.dry_run {
             return follow(api, out).await;
         }
         let now = rollout.as_ref().map_or(0, last_change);
-        Ok(out.show(&RolloutView::new(rollout, waiting_for, now))?)
+        let nodes = rollout.as_ref().map(|rollout| rollout.nodes.clone()).unwrap_or_default();
+        out.show(&RolloutView::new(rollout, waiting_for, now))?;
+        if self.dry_run {
+            out.note(&estimate(
+                &nodes,
+                &api.list_members().await?.members,
+                self.settle,
+                self.max_unavailable,
+            ));
+        }
+        Ok(())
     }
+}
+
+/// Describes the duration of a plan, and the outage of a small control plane.
+fn estimate(nodes: &[Node], members: &[Member], settle: Duration, max_unavailable: u32) -> String {
+    let control_plane: Vec<_> = members
+        .iter()
+        .filter(|member| member.role() == NodeRole::ControlPlane)
+        .map(|member| &member.name)
+        .collect();
+    let single = nodes.iter().filter(|node| control_plane.contains(&&node.name)).count() as u64;
+    let steps = single + (nodes.len() as u64 - single).div_ceil(max_unavailable.into());
+    let time = format_span(steps * parse::milliseconds(settle));
+    let outage = "\nWhile a control-plane node is away, neither Muster nor etcd nor the API of Kubernetes answers; \
+        pods on other nodes keep running. That needs --allow-outage.";
+    let outage = if single > 0 && control_plane.len() < 3 { outage } else { "" };
+    format!("It takes {time} to settle, plus {steps} times the time that a node is away.{outage}")
 }

@@ -1,6 +1,6 @@
 //! Rollouts as tables.
 
-use muster_messages::operator::disruption::Kind;
+use muster_messages::operator::disruption::{Kind, rotate};
 use muster_messages::operator::rollout::{Node, Phase, Progress};
 use muster_messages::operator::{ListRolloutsReply, Rollout};
 use serde::Serialize;
@@ -58,6 +58,18 @@ impl From<Rollout> for RolloutData {
             Some(Kind::RestartUnit(restart)) => format!("restart {}", restart.unit),
             Some(Kind::Upgrade(upgrade)) => format!("upgrade to {}", upgrade.version),
             Some(Kind::RestartMachine(_)) => "restart the machine".to_owned(),
+            Some(Kind::Reboot(reboot)) if reboot.os.is_empty() => "reboot".to_owned(),
+            Some(Kind::Reboot(reboot)) => format!("reboot into {}", reboot.os),
+            Some(Kind::Rollback(rollback)) => format!("roll {} back", rollback.version),
+            Some(Kind::Rotate(rotation)) => {
+                let keys: Vec<_> = rotation.keys.into_iter().map(rotate::Key::word_of).collect();
+                format!(
+                    "rotate {}, phase {} of 3: {}",
+                    keys.join(" "),
+                    rotation.phase,
+                    rotate::Phase::word_of(rotation.phase)
+                )
+            }
             None => "unknown to this musterctl".to_owned(),
         };
         Self {

@@ -94,7 +94,7 @@ impl Operator for ScriptedOperator {
         self.record_call("version", &request).await?;
         let (version, node) = ("0.1.0".to_owned(), "cp-1".to_owned());
         let feature_levels = Some(self.0.script.lock().unwrap().feature_levels.clone());
-        Ok(Response::new(VersionReply { version, node, feature_levels }))
+        Ok(Response::new(VersionReply { version, node, feature_levels, ..VersionReply::default() }))
     }
 
     async fn finish_upgrade(
@@ -153,6 +153,7 @@ impl Operator for ScriptedOperator {
         let looks = self.0.received.lock().unwrap().calls.len();
         let moving = format!("worker-1: no answer for {looks} s");
         let check = |name: &str, passed, detail: &str| Check {
+            warning: false,
             name: name.to_owned(),
             passed,
             detail: detail.to_owned(),

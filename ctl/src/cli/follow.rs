@@ -1,0 +1,77 @@
+//! Reads the audit log or the events from a cursor on, each entry once. Another node continues when one ends.
+
+use std::io;
+use std::time::Duration;
+
+use muster_messages::operator::{AuditEntry, WatchAuditRequest, WatchEventsRequest};
+use tokio::time::sleep;
+use tonic::{Code, Request};
+
+use super::failure::{CommandError as _, ExitCode, Failure};
+use crate::client::{Api, CallKind, Client};
+use crate::output::print_notice;
+
+/// Delay before the next attempt while no node can continue.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Audit,
+    Events,
+    /// The only one that ends.
+    PastEvents,
+}
+
+/// Passes each entry after the log index `read` to `show`.
+pub(super) async fn read_entries(
+    api: &mut Api,
+    source: Source,
+    mut read: u64,
+    mut show: impl FnMut(AuditEntry) -> io::Result<()>,
+) -> Result<(), Failure> {
+    let follow = source != Source::PastEvents;
+    let what = if source == Source::Audit { "follow the audit log" } else { "read the events" };
+    let open = async |client: &mut Client, request: Request<u64>| match source {
+        Source::Audit => client.watch_audit(request.map(|after| WatchAuditRequest { after })).await,
+        Source::Events | Source::PastEvents => {
+            client.watch_events(request.map(|after| WatchEventsRequest { after, follow })).await
+        }
+    };
+    let (mut is_interrupted, mut knows_of_gap) = (false, read == 0 && !follow);
+    loop {
+        let mut replies = match api.call(CallKind::Idempotent, what, read, open).await {
+            Err(error)
+                if follow
+                    && matches!(error.exit_code(), ExitCode::NotReady | ExitCode::Unreachable) =>
+            {
+                if !std::mem::replace(&mut is_interrupted, true) {
+                    print_notice(&format!("cannot {what} at any node now; trying again"));
+                }
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            replies => replies?,
+        };
+        is_interrupted = false;
+        loop {
+            match replies.message().await {
+                Ok(Some(reply)) => {
+                    if !std::mem::replace(&mut knows_of_gap, reply.is_incomplete)
+                        && reply.is_incomplete
+                    {
+                        print_notice("the cluster does not keep all entries since the last one");
+                    }
+                    reply.entries.into_iter().try_for_each(&mut show)?;
+                    read = reply.index;
+                }
+                Err(status)
+                    if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) =>
+                {
+                    return Err(api.refused(what, status.message()).into());
+                }
+                Ok(None) if !follow => return Ok(()),
+                Ok(None) | Err(_) => break,
+            }
+        }
+    }
+}
