@@ -6,7 +6,7 @@
 #   deploy/demo.sh --check    builds, creates the cluster, checks it, destroys it
 #   deploy/demo.sh --destroy  destroys the cluster of an earlier run
 #
-# --upgrade, before --check or alone, also upgrades the cluster, first with a release that does not start.
+# --upgrade, before --check or alone, also upgrades the cluster under load, first with a release that does not start.
 # --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
 #
 # MUSTER_BIN=DIR takes musterd and musterctl from DIR instead of building them.
@@ -96,10 +96,22 @@ etcdctl member list -w table
 release() {
   mkdir "$releases/$1"
   cp "$2" "$releases/$1/musterd"
-  "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" --feature-level 2 \
+  "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" --feature-level 3 \
     --upgrade-from 0.1.0
   "$muster" release sign "$releases/$1.release" --key "$releases/key"
   "$muster" release import "$releases/$1.release"
+}
+
+# Writes a new key to etcd ten times a second, until it is told to stop or this script ends. A write may be
+# repeated once. Prints the number of writes.
+write_load() {
+  local count=0
+  while [[ ! -e $releases/stop ]] && kill -0 $$ 2>/dev/null; do
+    count=$((count + 1))
+    etcdctl put "load/$count" x &>/dev/null || etcdctl put "load/$count" x >/dev/null || return
+    sleep 0.1
+  done
+  echo "$count"
 }
 
 if [[ $upgrade ]]; then
@@ -108,6 +120,9 @@ if [[ $upgrade ]]; then
   key=$("$muster" release keygen "$releases/key")
   echo "cluster: {releases: {keys: [$key]}}" >"$releases/config.yaml"
   "$muster" config apply --file "$releases/config.yaml"
+
+  write_load >"$releases/written" &
+  writer=$!
 
   say 'a release that does not start: the first node returns to its old one, the others are not touched'
   release 0.2.0 /bin/false
@@ -120,6 +135,11 @@ if [[ $upgrade ]]; then
   say 'a good release reaches every node, one after the other'
   release 0.3.0 "$bin/musterd"
   "$muster" upgrade --release 0.3.0 --settle 2s --watch
+  touch "$releases/stop"
+  wait "$writer" || { echo 'demo.sh: a write to etcd failed twice during the upgrades' >&2; exit 1; }
+  written=$(<"$releases/written") kept=$(etcdctl del --prefix load/)
+  say "meanwhile $written writes to etcd, of which it has $kept"
+  ((written > 0 && kept == written))
   rm -rf "$releases"
 fi
 
@@ -132,6 +152,14 @@ if [[ $check ]]; then
   for word in '"name": *"cp-1"' '"name": *"cp-2"' '"name": *"cp-3"' '"name": *"worker-1"' '"stale": *false'; do
     grep -Eq "$word" <<<"$members" || { echo "demo.sh: $word not found in $members" >&2; exit 1; }
   done
+  say 'reconfigured, watched, diagnosed and audited through musterctl alone'
+  shows() { grep -F -m 1 -- "$1" <<<"$("$muster" "${@:2}")"; }
+  "$muster" config patch -p 'machine: {nodeLabels: {zone: a}}'
+  shows 'zone: a' config get -n worker-1
+  shows apply-config events
+  shows 'belongs to a cluster' logs musterd -n worker-1 --tail all
+  shows etcd services -n cp-2
+  shows apply-config audit
   echo 'demo.sh: all checks passed'
 else
   say 'the cluster is running; try'
