@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Benchmarks of Muster next to etcd and serf, taken in one run on this machine: a table, or with --json
 # every measurement. Not part of the tests. Needs root for network namespaces, and stops what it
-# started. Takes about a quarter of an hour after the build. Use an otherwise idle machine.
+# started. Takes about 25 minutes after the build. Use an otherwise idle machine.
 #
 #   tests/bench.sh [--quick] [--json] [--charts DIR] [SECTION…]     tests/bench.sh --list
 #
@@ -14,8 +14,8 @@ command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust w
 # Standard output has the measurements only.
 deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps >&2
 deploy/kubernetes/prepare.sh >&2
-cargo build --locked --release --quiet -p musterd -p musterctl -p muster-bench \
-  --bin musterd --bin musterctl --bin bench --bin gossip-scale >&2
+cargo build --locked --release --quiet -p musterd -p musterctl -p muster-boot -p muster-bench \
+  --bin musterd --bin musterctl --bin muster-init --bin bench --bin gossip-scale >&2
 # Every host has open files and sockets, and the benchmarks read all logs.
 ulimit -n "$(ulimit -Hn)"
 MUSTER_BIN=$(cd "${CARGO_TARGET_DIR:-target}/release" && pwd)

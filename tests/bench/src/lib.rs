@@ -20,6 +20,8 @@ mod idle;
 mod joins;
 mod kubernetes;
 mod members;
+mod operators;
+mod rollouts;
 mod scale;
 mod state;
 mod writes;
@@ -65,6 +67,16 @@ pub const SECTIONS: &[Section] = &[
     },
     Section { name: "growth", about: "cost by the number of nodes", run: growth::run },
     Section { name: "kubernetes", about: "from power-on to ready nodes", run: kubernetes::run },
+    Section {
+        name: "operators",
+        about: "configuration, calls, logs and events",
+        run: operators::run,
+    },
+    Section {
+        name: "rollouts",
+        about: "duration, gaps in writes, spreading of a release",
+        run: rollouts::run,
+    },
     Section { name: "joins", about: "joins per second", run: joins::run },
     Section {
         name: "state",
