@@ -59,7 +59,7 @@ in_memory() {
 prerequisites() {
   step 'prerequisites' deploy/prerequisites.sh \
     age etcd-server etcd-client minisign openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-    e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv
+    e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv zsh fish
   step 'etcd 3.5' tests/newer-etcd.sh
   step 'Kubernetes' deploy/kubernetes/prepare.sh
   step 'Python client' tests/python-client.sh

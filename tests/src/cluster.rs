@@ -262,9 +262,21 @@ impl Cluster {
         more: &[&str],
     ) -> Result<()> {
         let node = self.node(name);
-        let on_machine = |program| match &self.machines {
+        let plain = |program: PathBuf| match &self.machines {
             Some(machines) => machines.command(&node.host, program),
             None => node.host.command(program),
+        };
+        let on_machine = |program| {
+            let boot_id = node.host.dir().join("boot_id");
+            if !boot_id.exists() {
+                return plain(program);
+            }
+            let mut command = plain("dash".into());
+            command
+                .args(["-c", "mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\""])
+                .arg(boot_id)
+                .arg(program);
+            command
         };
         ensure!(node.process.is_none(), "{name} is already running");
         let (musterd, state_dir) = (node.version.musterd()?, node.host.dir().join("state"));
@@ -302,6 +314,33 @@ impl Cluster {
         node.host.kill_all()
     }
 
+    /// Kills a machine, and starts it with another boot id.
+    pub fn reboot(&mut self, name: &str) -> Result<()> {
+        self.kill(name)?;
+        std::fs::write(
+            self.node(name).host.dir().join("boot_id"),
+            std::fs::read("/proc/sys/kernel/random/uuid")?,
+        )?;
+        self.start(name)
+    }
+
+    /// Puts a shell script next to the configuration of all nodes.
+    pub fn write_hook(&self, name: &str, script: &str) -> Result<()> {
+        let path = self.config.with_file_name(name);
+        let directory = path.parent().context("a directory")?;
+        std::fs::create_dir_all(directory)?;
+        std::fs::write(&path, format!("#!/bin/sh\ncd \"${{0%/*}}\"\n{script}\n"))?;
+        for path in [self.operator.dir(), directory, &path] {
+            std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::ctl`], with the words of a line.
+    pub fn run(&self, line: &str) -> Result<CommandOutput> {
+        self.ctl(&line.split(' ').collect::<Vec<_>>())
+    }
+
     /// Runs `musterctl` on the operator's machine with every control-plane address.
     pub fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
         let endpoints: Vec<_> = self
@@ -328,6 +367,7 @@ impl Cluster {
     fn ctl_bare(&self, args: &[&str]) -> Result<CommandOutput> {
         let mut command = self.operator.command(binary("musterctl")?);
         command.args(args).env("MUSTER_CONFIG", self.operator.dir().join("contexts"));
+        command.env("HOME", self.operator.dir());
         output_of(&mut command)
     }
 

@@ -300,6 +300,15 @@ fn a_node_whose_files_are_damaged_serves_nothing_and_says_what_to_do() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         write(&cluster, "before")?;
+        // A kill during a write would leave a last record that may be dropped.
+        muster_tests::eventually("the events of the start", || {
+            let events = cluster.ctl_at("cp-2", &["events"])?.success()?;
+            ensure!(
+                events.contains("leader-elected") && events.matches("unit-started").count() >= 3,
+                "{events}"
+            );
+            Ok(())
+        })?;
         // Some certificates and peers must be on disk.
         cluster.kill("cp-2")?;
         let dir = cluster.node("cp-2").host.dir().to_owned();

@@ -6,7 +6,7 @@ use muster_tests::checker::clients::Clients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::{Cluster, Lab, Plan, Version, scenario, until};
+use muster_tests::{Cluster, Lab, Plan, Version, eventually, scenario, until};
 
 use super::failures::leader;
 
@@ -54,6 +54,20 @@ impl Upgrade {
         })
     }
 
+    /// Applies a new configuration, and waits until every node has it.
+    fn configure_through(&self, node: &str) -> Result<()> {
+        let status = || self.cluster.ctl_at(node, &["config", "status", "-o", "json"])?.json();
+        let patch = format!("machine: {{nodeLabels: {{after: v{}}}}}", status()?["version"]);
+        eventually("a new version", || {
+            self.cluster.ctl_at(node, &["config", "patch", "-p", &patch])?.success()
+        })?;
+        eventually("all nodes to apply it", || {
+            let status = status()?;
+            ensure!((0..3).all(|at| status["nodes"][at]["state"] == "applied"), "{status}");
+            Ok(())
+        })
+    }
+
     /// Returns the last log entry at which all nodes had the same state, as they have logged it.
     fn last_agreement(&self) -> Result<u64> {
         let mut last = 0;
@@ -84,6 +98,10 @@ fn upgrade_and_return(order: [usize; 3]) {
             let names = upgrade.names()?;
             for at in order {
                 upgrade.install(&names[at], version)?;
+                // Through the node that has just changed, and through another.
+                for node in [&names[at], &names[(at + 1) % 3]] {
+                    upgrade.configure_through(node)?;
+                }
             }
         }
         upgrade.finish()
@@ -120,7 +138,7 @@ impl Upgrade {
         self.cluster.ctl_at(newer, &revoke)?.success()?;
         // To revoke it again is the command to delete it.
         let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
-        ensure!(refused.contains("needs feature level 3 and the cluster uses 2"), "{refused}");
+        ensure!(refused.contains("needs feature level 4 and the cluster uses 3"), "{refused}");
         ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
         Ok(id.to_owned())
     }

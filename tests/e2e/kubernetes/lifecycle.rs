@@ -7,7 +7,7 @@ use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
 use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
-use super::kubectl::{configure, until_ready, until_shown};
+use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
 
 #[test]
@@ -60,10 +60,13 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         let containers = kubectl.run(line)?.success()?;
         cluster.ctl(&["restart", "-n", "worker-1", "--settle", "1s", "--watch"])?.success()?;
         kubectl.until(line, &containers)?;
+        keys_are_rotated_while_the_pods_run(&cluster)?;
+        kubectl.until(line, &containers)?;
 
         kubectl
             .run("create poddisruptionbudget both --selector=app=web --min-available=2")?
             .success()?;
+        a_budget_holds_a_reboot_back_unless_it_is_forced(&mut cluster)?;
         eventually("the budget to be named", || {
             let (status, answer) = ask_fleet_lock(&cluster, "worker-1", "pre-reboot")?;
             ensure!(
@@ -126,4 +129,59 @@ fn a_snapshot_and_the_file_of_the_nodes_bring_the_workload_and_its_secrets_back(
         });
         Ok(())
     });
+}
+
+fn keys_are_rotated_while_the_pods_run(cluster: &Cluster) -> Result<()> {
+    let embedded = Kubectl::new(cluster, &["--embed"])?;
+    let token = embedded.run("create token default")?.success()?;
+    let with_token = || {
+        shell(
+            &cluster.node("worker-1").host,
+            &format!(
+                "curl -s --noproxy '*' --cacert kubelet/ca.pem -H 'Authorization: Bearer {}' https://127.0.0.1:7445/api",
+                token.trim()
+            ),
+        )
+    };
+    cluster
+        .run("pki rotate kubernetes front-proxy service-account --settle 1s --allow-outage")?
+        .success()?;
+    for _ in 0..2 {
+        let paused = cluster.run("rollout status --watch")?.failure(1)?;
+        ensure!(paused.contains("first renew the files"), "{paused}");
+        until_shown("APIVersions", with_token)?;
+        Kubectl::new(cluster, &[])?.until_served()?;
+        cluster.run("rollout resume")?.success()?;
+    }
+    cluster.run("rollout status --watch")?.success()?;
+    let kubectl = Kubectl::new(cluster, &[])?;
+    eventually("the authorities of extension servers", || {
+        let published = kubectl
+            .run("get -n kube-system configmap extension-apiserver-authentication -o yaml")?
+            .success()?;
+        ensure!(published.matches("BEGIN").count() == 2, "{published}");
+        Ok(())
+    })?;
+    until_shown("Unauthorized", with_token)?;
+    until_shown("logged in", || embedded.run("get nodes --insecure-skip-tls-verify"))
+}
+
+fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut Cluster) -> Result<()> {
+    cluster.write_hook("driver", "touch rebooted")?;
+    let (rebooted, reboot) =
+        (cluster.operator.dir().join("rebooted"), "reboot -n worker-1 --settle 1s");
+    cluster.run(&format!("{reboot} --deadline 2s --watch"))?.failure(1)?;
+    until_shown("budget both", || cluster.run("rollout status"))?;
+    cluster.run("rollout abort")?.success()?;
+    eventually("the slot", || {
+        cluster.run(&format!("{reboot} --deadline 2s --drain-policy skip"))?.success()
+    })?;
+    until_shown("skipped", || cluster.run("rollout status"))?;
+    ensure!(!rebooted.exists(), "it was rebooted with its pod");
+    cluster.run(&format!("{reboot} --deadline 2s --drain-policy force"))?.success()?;
+    eventually("the driver", || Ok(rebooted.metadata()?))?;
+    cluster.reboot("worker-1")?;
+    until_shown("is finished", || cluster.run("rollout status"))?;
+    Kubectl::new(cluster, &[])?
+        .until("get poddisruptionbudget both -o jsonpath={.status.currentHealthy}", "2")
 }

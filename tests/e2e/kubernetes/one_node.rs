@@ -158,9 +158,21 @@ fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> R
 }
 
 fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    let dry_run = |flag: &str| {
+        cluster.ctl(&[
+            "config",
+            "patch",
+            "--dry-run",
+            "-p",
+            &format!("machine: {{kubelet: {{extraArgs: {{{flag}: 77}}}}}}"),
+        ])
+    };
+    until_shown("unknown flag: --max-pots", || dry_run("max-pots"))?;
+    let accepted = eventually("a dry run", || dry_run("max-pods")?.success())?;
+    ensure!(accepted.contains("needs a restart of kubelet"), "{accepted}");
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pots: 77}}}")?;
-    until_shown("musterctl restart kubelet", || cluster.ctl(&["config", "status"]))?;
-    cluster.ctl(&["restart", "kubelet", "--settle", "1s", "--allow-outage"])?.success()?;
+    until_shown("musterctl config rollout", || cluster.ctl(&["config", "status"]))?;
+    cluster.ctl(&["config", "rollout", "--settle", "1s", "--allow-outage"])?.success()?;
     until_shown("unknown flag: --max-pots", || cluster.ctl(&["status", "-o", "json"]))?;
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: 77}}}")?;
     cluster.ctl(&["rollout", "status", "--watch"])?.success()?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
 use muster_tests::{Cluster, Plan, eventually, scenario, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// A kernel parameter that each network namespace has, with its default.
 const PARAMETER: &str = "net.ipv4.ip_default_ttl";
@@ -100,8 +100,91 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
         until_parameter(&cluster, &all, DEFAULT)?;
         let history = cluster.ctl(&["config", "history"])?.success()?;
         ensure!(history.lines().count() == 5 && history.contains("longer paths"), "{history}");
-        Ok(())
+        of_two_operators_one_wins_and_the_other_sees_the_difference(&cluster)?;
+        a_dry_run_asks_the_machines(&cluster)?;
+        a_file_is_restored_compared_and_never_shown(&cluster)
     });
+}
+
+fn of_two_operators_one_wins_and_the_other_sees_the_difference(cluster: &Cluster) -> Result<()> {
+    let apply = |node: &str, ttl| {
+        cluster.ctl_at(
+            node,
+            &["apply", "-f", &write(cluster, node, &document(ttl))?, "--if-version", "4"],
+        )
+    };
+    let (one, other) = std::thread::scope(|scope| {
+        let other = scope.spawn(|| apply("cp-2", 92));
+        (apply("cp-1", 91), other.join().expect("it does not panic"))
+    });
+    let mut both = [one?, other?];
+    both.sort_by_key(|output| output.code);
+    let [winner, loser] = both;
+    winner.success()?;
+    let error = loser.failure(1)?;
+    ensure!(
+        ["version 5 by admin", ": 91", ": 92"].iter().all(|part| error.contains(part)),
+        "{error}"
+    );
+    let patch = cluster.run("config diff 2 5 --as-patch")?.out;
+    ensure!(patch.starts_with(&format!("machine:\n  sysctls:\n    {PARAMETER}: 9")), "{patch}");
+    let shown = cluster.run("config get --version 3 --effective -n worker-1")?.success()?;
+    ensure!(shown.trim_end().ends_with(": 72"), "{shown}");
+    Ok(())
+}
+
+fn a_dry_run_asks_the_machines(cluster: &Cluster) -> Result<()> {
+    let patch =
+        "machine: {sysctls: {net.ipv4.conf.eth9.forwarding: 1}, kubelet: {extraArgs: {v: 2}}}";
+    eventually("the problems of a machine", || {
+        let dry = cluster.ctl(&["config", "patch", "--dry-run", "-p", patch])?;
+        let parts = [
+            "! worker-1: net/ipv4/conf/eth9/forwarding: the kernel has no",
+            "runs no Kubernetes",
+            "(live)",
+        ];
+        ensure!(dry.code == Some(1) && parts.iter().all(|part| dry.out.contains(part)), "{dry:?}");
+        Ok(())
+    })?;
+    cluster
+        .ctl(&["config", "patch", "-p", "machine: {nodeLabels: {a: b}, sysctl: 1}"])?
+        .failure(78)?;
+    ensure!(cluster.run("config get -o json")?.json()?["version"] == 5);
+    Ok(())
+}
+
+fn a_file_is_restored_compared_and_never_shown(cluster: &Cluster) -> Result<()> {
+    let path = cluster.node("worker-1").host.dir().join("motd");
+    let with = |content: &str| {
+        let change = json!({"machine": {"files": [{"path": path, "content": content}]}});
+        write(
+            cluster,
+            content,
+            &json!({"patches": [{"match": {"role": "worker"}, "patch": change}]}).to_string(),
+        )
+    };
+    let applied = cluster.ctl(&["apply", "-f", &with("hunter2")?, "-o", "json"])?.success()?;
+    ensure!(!applied.contains("hunter2"), "{applied}");
+    let until_written = || {
+        eventually("the file", || {
+            ensure!(std::fs::read(&path)? == b"hunter2");
+            Ok(())
+        })
+    };
+    until_written()?;
+    std::fs::write(&path, "by hand")?;
+    cluster.ctl(&["config", "diff", "--show-secrets", "-f", &with("hunter2")?])?.success()?;
+    cluster.ctl(&["config", "diff", "--show-secrets", "-f", &with("another")?])?.failure(2)?;
+    let unknown = cluster.ctl(&["config", "diff", "-f", &with("another")?])?.failure(1)?;
+    ensure!(unknown.contains("--show-secrets"), "{unknown}");
+    until_written()?;
+    eventually("the event, and the digests", || {
+        let events = cluster.run("events -n worker-1")?.success()?;
+        ensure!(events.contains("/motd"), "{events}");
+        let digest = |node| status_of(cluster, node).map(|status| status["digest"].clone());
+        ensure!(digest("cp-1")? == digest("cp-2")? && digest("cp-1")? != digest("worker-1")?);
+        Ok(())
+    })
 }
 
 /// The end of a trial does not depend on the node that took the call, on power, or on the network.
@@ -115,6 +198,17 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         let tried = write(&cluster, "tried.yaml", &document(81))?;
         let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
         cluster.ctl(&["config", "apply", "-f", &confirmed, "--try", "10m"])?.success()?;
+        for other in [
+            &["apply", "-f", &tried][..],
+            &["apply", "-f", &tried, "--dry-run"],
+            &["config", "patch", "-f", &tried],
+        ] {
+            let refused = cluster.ctl(other)?.failure(1)?;
+            ensure!(refused.contains("is on trial"), "{refused}");
+        }
+        cluster.ctl(&["apply", "-f", &tried, "--dry-run", "--if-version", "2"])?.success()?;
+        let status = cluster.run("config status -o json")?.json()?;
+        ensure!(status["version"] == 2 && status["revertedInMs"].is_u64(), "{status}");
         cluster.ctl(&["config", "confirm"])?.success()?;
         until_parameter(&cluster, &all, "80")?;
 
@@ -140,6 +234,38 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         }
         let audit = cluster.ctl(&["audit"])?.success()?;
         ensure!(audit.contains("revert-config"), "{audit}");
-        Ok(())
+        a_change_that_isolates_a_node_ends_although_all_lose_power(&mut cluster)
     });
+}
+
+/// The node that has taken the call stays off.
+fn a_change_that_isolates_a_node_ends_although_all_lose_power(cluster: &mut Cluster) -> Result<()> {
+    // Its only route leads over a link for which it answers no ARP request, and sends none.
+    let deaf = "net.ipv4.conf.all.arp_ignore: 8, net.ipv4.neigh.eth0.mcast_solicit: 0";
+    let text = format!(
+        "{}patches: [{{match: {{role: worker}}, patch: {{machine: {{sysctls: {{{deaf}}}}}}}}}]",
+        document(82)
+    );
+    cluster.until_healthy()?;
+    cluster
+        .ctl_at("cp-1", &["apply", "-f", &write(cluster, "deaf.yaml", &text)?, "--try", "20s"])?
+        .success()?;
+    until_parameter(cluster, &["worker-1"], "82")?;
+    for name in cluster.names().into_iter().rev() {
+        cluster.kill(&name)?;
+        output_of(cluster.node(&name).host.command("ip").args(["neigh", "flush", "all"]))?
+            .success()?;
+    }
+    let rest = ["cp-2", "cp-3", "worker-1"];
+    rest.into_iter().try_for_each(|name| cluster.start(name))?;
+    until_parameter(cluster, &rest, "80")?;
+    eventually("the worker to be back", || {
+        let status = status_of(cluster, "worker-1")?;
+        ensure!(status["version"] == 6, "{status}");
+        Ok(())
+    })?;
+    let log = std::fs::read_to_string(cluster.node("worker-1").host.dir().join("musterd.log"))?;
+    let (_, since) = log.rsplit_once(" starting name=").context("a start")?;
+    ensure!(since.contains("applied the configuration version=4"), "it was not isolated: {since}");
+    Ok(())
 }

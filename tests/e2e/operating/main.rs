@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod config;
+mod import;
 mod local;
 mod muster_init;
 mod names;

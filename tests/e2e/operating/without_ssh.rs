@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::documented_steps::commands_without_ssh;
+use muster_tests::resource_usage::measure;
 use muster_tests::{Cluster, Plan, scenario, until};
 use serde_json::Value;
 
@@ -27,6 +28,7 @@ fn an_operator_looks_inside_every_node_without_ssh() {
         every_command_of_the_readme_works(&cluster)?;
         a_stopped_unit_is_reported_until_it_is_started(&cluster)?;
         a_followed_log_has_every_line_once(&cluster)?;
+        a_flood_of_output_costs_no_memory_and_stops_no_call(&cluster)?;
         files_are_read_by_name_and_secrets_are_audited(&cluster)?;
         a_node_that_is_down_does_not_hide_the_others(&mut cluster)
     });
@@ -42,12 +44,18 @@ fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
 
 fn every_command_of_the_readme_works(cluster: &Cluster) -> Result<()> {
     for line in commands_without_ssh()? {
+        if let Some(patch) = line.strip_prefix("config patch -p ") {
+            let changes =
+                cluster.ctl(&["config", "patch", "-p", patch.trim_matches('"')])?.success()?;
+            ensure!(changes.contains("worker-1"), "{changes}");
+            continue;
+        }
         for node in ["cp-2", "worker-1"] {
             let line = line.replace("NODE", node);
             let arguments: Vec<_> = line.split_whitespace().collect();
             if ["-f", "--watch"].iter().any(|endless| arguments.contains(endless)) {
                 // A worker has no etcd.
-                if node == "cp-2" {
+                if node == "cp-2" || !line.contains("etcd") {
                     let followed = Followed::start(cluster, &arguments)?;
                     until(&format!("`{line}` to show something"), FIRST_OUTPUT, || {
                         let shown = followed.lines();
@@ -91,7 +99,7 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<(
     ensure!(phase(&stopped) == "stopped", "{stopped}");
     let status = ask(cluster, &["status", "-n", "cp-3"])?;
     ensure!(status.to_string().contains("an operator has stopped it"), "{status}");
-    let started = ask(cluster, &["service", "start", "etcd", "-n", "cp-3"])?;
+    let started = ask(cluster, &["service", "etcd", "start", "-n", "cp-3"])?;
     ensure!(phase(&started) == "running", "{started}");
     cluster.until_healthy()?;
     let audit = ask(cluster, &["audit"])?.to_string();
@@ -131,6 +139,26 @@ fn a_followed_log_has_every_line_once(cluster: &Cluster) -> Result<()> {
     for prefix in ["cp-1: ", "worker-1: "] {
         ensure!(both.lines().any(|line| line.starts_with(prefix)), "{prefix}: {both}");
     }
+    Ok(())
+}
+
+/// 250 MB into the pipe of etcd, as fast as they are taken. tests/bench.sh has the rate and the latencies.
+fn a_flood_of_output_costs_no_memory_and_stops_no_call(cluster: &Cluster) -> Result<()> {
+    let pid = |unit| {
+        ask(cluster, &["service", "status", unit, "-n", "cp-3"])?["units"][0]["pid"]
+            .as_u64()
+            .context("a process")
+    };
+    let flood = format!("yes {:099} | head -c 250000000 >/proc/{}/fd/2", 7, pid("etcd")?);
+    let (usage, ()) = measure(pid("musterd")?.try_into()?, || {
+        let mut flood = Command::new("sh").args(["-c", &flood]).spawn()?;
+        while flood.try_wait()?.is_none() {
+            cluster.ctl_at("cp-3", &["members"])?.success()?;
+        }
+        ensure!(flood.wait()?.success());
+        Ok(())
+    })?;
+    ensure!(usage.peak.resident < usage.before.resident + (32 << 10), "{usage}");
     Ok(())
 }
 

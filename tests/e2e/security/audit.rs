@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 /// Time limit for an entry to reach a follower.
 const SOON: Duration = Duration::from_mins(2);
 
-/// `musterctl audit -f` with its output.
+/// A command with `-f`, and its output.
 struct Follower(Process);
 
 impl Follower {
     /// Follows the log with the contexts in `contexts` of the operator's machine.
     fn start(cluster: &Cluster, contexts: &str, args: &[&str]) -> Result<Self> {
         let mut command = cluster.operator.command(binary("musterctl")?);
-        command.args(["audit", "-f", "-o", "json"]).args(args);
+        command.args(args).args(["-f", "-o", "json"]);
         command.env("MUSTER_CONFIG", cluster.operator.dir().join(contexts));
-        Ok(Self(cluster.operator.spawn(command, &format!("follow-{contexts}"))?))
+        Ok(Self(cluster.operator.spawn(command, &format!("{}-{contexts}", args[0]))?))
     }
 
     fn output(&self) -> Result<String> {
@@ -58,13 +58,23 @@ fn create_token(cluster: &Cluster) -> Result<String> {
 fn a_follower_misses_nothing_when_nodes_end(cluster: &mut Cluster) -> Result<()> {
     let nodes = ["cp-1", "cp-2", "cp-3"].map(|name| cluster.node(name).host.address().to_string());
     let [one, two, three] = nodes.each_ref().map(String::as_str);
-    let args = ["--limit", "0", "-e", one, "-e", two, "-e", three];
-    let follower = Follower::start(cluster, "contexts", &args)?;
+    let endpoints = ["-e", one, "-e", two, "-e", three];
+    let follower = Follower::start(
+        cluster,
+        "contexts",
+        &[&["audit", "--limit", "0"][..], &endpoints].concat(),
+    )?;
+    let events = Follower::start(
+        cluster,
+        "contexts",
+        &[&["events", "--after", "0"][..], &endpoints].concat(),
+    )?;
     follower.until_seen("found-cluster")?;
     for name in ["cp-1", "cp-2", "cp-3"] {
         cluster.kill(name)?;
         let token = create_token(cluster)?;
         follower.until_seen(&token)?;
+        events.until_seen(&format!(r#""node {name}","event":"node-down""#))?;
         cluster.start(name)?;
         cluster.until_healthy()?;
     }
@@ -75,7 +85,22 @@ fn a_follower_misses_nothing_when_nodes_end(cluster: &mut Cluster) -> Result<()>
     let seen = indices(&follower.entries()?);
     let same = seen.len().min(all.len());
     ensure!(seen.len() >= all.len() && seen[..same] == all, "{seen:?} instead of {all:?}");
-    Ok(())
+    events_are_those_of_the_cluster(cluster, &events)
+}
+
+fn events_are_those_of_the_cluster(cluster: &Cluster, follower: &Follower) -> Result<()> {
+    for event in ["node-up", "leader-elected", "unit-started", r#"worker-1","event":"node-started"#]
+    {
+        follower.until_seen(event)?;
+    }
+    eventually("the same events", || {
+        let seen = follower.entries()?;
+        let all = cluster.run("events --tail all -o json")?.json()?;
+        ensure!(all["events"] == json!(seen), "{seen:?} instead of {all}");
+        let rest = cluster.run(&format!("events --after {} -o json", seen[9]["cursor"]))?.json()?;
+        ensure!(rest["events"] == json!(seen[10..]), "{rest}");
+        Ok(())
+    })
 }
 
 /// Each node's file has each entry once, restarts included.
@@ -110,7 +135,10 @@ fn an_open_stream_ends_with_the_access(cluster: &Cluster) -> Result<()> {
     };
     mallory(&["context", "add", &path("mallory"), "--key", &path("mallory.key")])?.success()?;
     let worker = cluster.node("worker-1").host.address().to_string();
-    let mut follower = Follower::start(cluster, "contexts-of-mallory", &["-e", &worker])?;
+    let mut follower = Follower::start(cluster, "contexts-of-mallory", &["audit", "-e", &worker])?;
+    let mut logs =
+        Follower::start(cluster, "contexts-of-mallory", &["logs", "musterd", "-n", "worker-1"])?;
+    logs.until_seen("line")?;
     follower.until_seen("found-cluster")?;
 
     for _ in 0..40 {
@@ -132,7 +160,13 @@ fn an_open_stream_ends_with_the_access(cluster: &Cluster) -> Result<()> {
     ensure!(denied.len() < 30, "{} entries", denied.len());
     ensure!(denied.iter().all(is_complete), "{denied:?}");
 
+    eventually("a denied secret to be recorded", || {
+        mallory(&["config", "get", "--show-secrets"])?.failure(5)?;
+        ensure!(follower.output()?.contains("GetConfig"));
+        Ok(())
+    })?;
     cluster.ctl(&["operator", "remove", "mallory"])?.success()?;
+    ensure!(logs.0.wait_exit(SOON)?.code() == Some(5), "{}", logs.output()?);
     let status = follower.0.wait_exit(SOON)?;
     let output = follower.output()?;
     ensure!(status.code() == Some(5), "{status}: {output}");

@@ -11,8 +11,9 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
     ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply,
-    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, ReportReply,
-    ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
+    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
+    SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
@@ -132,6 +133,13 @@ impl Node for Echo {
         &self,
         _: Request<JoinKubernetesRequest>,
     ) -> Result<Response<JoinKubernetesReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn record_event(
+        &self,
+        _: Request<RecordEventRequest>,
+    ) -> Result<Response<RecordEventReply>, Status> {
         Err(Status::unimplemented(""))
     }
 

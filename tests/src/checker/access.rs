@@ -71,7 +71,7 @@ impl Access {
     }
 
     /// Returns a client of one node's etcd member, at its current address.
-    pub(super) fn etcd(&self, node: &str) -> MemberClient {
+    pub fn etcd(&self, node: &str) -> MemberClient {
         let deadlines = Deadlines { call: CALL_TIMEOUT, ..Deadlines::default() };
         MemberClient::new(self.addresses.of(node, ETCD_CLIENT_PORT), &self.etcd, deadlines)
     }

@@ -41,6 +41,9 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("config edit", &[0, 2]),
     ("config rollback 1", &[0]),
     ("config explain", &[0]),
+    ("explain exit-codes", &[0]),
+    ("config rollout --timeout 2s", &[0, 3]),
+    ("config import DIR/node.yaml", &[1, 78]),
     ("config schema", &[0]),
     ("config validate -f /dev/null", &[0]),
 ];

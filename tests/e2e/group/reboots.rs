@@ -1,0 +1,65 @@
+//! Reboots by a driver. It records its calls, and the test switches the machine off and on.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use muster_tests::{Cluster, Plan, eventually, scenario};
+
+const DRIVER: &str = r#"echo "$(hostname) $*" >>calls
+case "$(hostname) $*" in
+"cp-1 prepare missing") echo no such image >&2; exit 1 ;;
+"worker-1 status"*) echo it fell back >&2; exit 1 ;;
+esac"#;
+
+/// Waits until the driver had this call so many times. Returns all calls.
+fn until_called(cluster: &Cluster, call: &str, times: usize) -> Result<String> {
+    eventually(call, || {
+        let calls = fs::read_to_string(cluster.operator.dir().join("calls"))?;
+        ensure!(calls.matches(call).count() == times, "{calls}");
+        Ok(calls)
+    })
+}
+
+#[test]
+fn machines_prepare_first_reboot_in_order_and_only_another_boot_counts() {
+    scenario("reboots", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(2))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let fails = |line, reason| {
+            let error = cluster.run(line)?.failure(1)?;
+            ensure!(error.contains(reason), "{line}: {error}");
+            Ok(())
+        };
+        fails("reboot -n all", "driver: No such file")?;
+        cluster.write_hook("driver", DRIVER)?;
+        fails("upgrade --os a;b", "one word")?;
+        fails("reboot -n all --check exec:../driver", "not the name of a file")?;
+        fails("reboot -n all --group-by zone", "no node has the label")?;
+        fails("upgrade --os missing --allow-outage --watch", "no such image")?;
+        cluster.run("rollout abort")?.success()?;
+
+        cluster.write_hook("checks/note", r#"echo "$2 $1" >>../calls"#)?;
+        cluster
+            .run("upgrade --os 13 -n role=worker --order worker-2 --settle 1s --check exec:note")?
+            .success()?;
+        let calls = until_called(&cluster, "worker-2 reboot", 1)?;
+        let own: Vec<_> = calls.lines().filter_map(|line| line.strip_prefix("worker-2 ")).collect();
+        ensure!(
+            own.contains(&"prepare 13") && own.ends_with(&["before", "apply 13", "reboot"]),
+            "{calls}"
+        );
+        until_called(&cluster, "worker-1 prepare 13", 1)?;
+        cluster.stop("worker-2")?;
+        cluster.start("worker-2")?;
+        let calls = until_called(&cluster, "worker-2 reboot", 2)?;
+        ensure!(!calls.contains("worker-1 apply"), "{calls}");
+        cluster.reboot("worker-2")?;
+        let calls = until_called(&cluster, "worker-1 reboot", 1)?;
+        ensure!(calls.contains("worker-2 status 13\nworker-2 after"), "{calls}");
+        cluster.reboot("worker-1")?;
+        let end = cluster.run("rollout status --watch")?;
+        ensure!(end.code == Some(1) && end.out.contains("it fell back"), "{end:?}");
+        Ok(())
+    });
+}

@@ -1,0 +1,41 @@
+//! Releases for a cluster in the lab.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::cluster::Cluster;
+use crate::lab;
+
+/// Builds, signs and imports a release of this program, without its debug information. The other files
+/// in the operator's directory `version` are part of it.
+pub fn import(cluster: &Cluster, version: &str, musterd: &Path) -> Result<()> {
+    let directory = cluster.operator.dir().join(version);
+    fs::create_dir_all(&directory)?;
+    let stripped = directory.join("musterd").display().to_string();
+    lab::run("strip", &["-o", &stripped, &musterd.display().to_string()])?;
+    import_directory(cluster, version)
+}
+
+/// Builds, signs and imports a release of the files in the operator's directory `version`.
+pub fn import_directory(cluster: &Cluster, version: &str) -> Result<()> {
+    let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
+    let (release, key) = (path(&format!("{version}.release")), path("release.key"));
+    let directory = path(version);
+    let build = ["release", "build", &directory, &release, "--release-version", version];
+    let more = ["--feature-level", "4", "--upgrade-from", "0.1.0"];
+    cluster.ctl(&[&build[..], &more].concat())?.success()?;
+    cluster.ctl(&["release", "sign", &release, "--key", &key])?.success()?;
+    cluster.ctl(&["release", "import", &release])?.success()?;
+    Ok(())
+}
+
+/// Lets the cluster trust the release key of its operator.
+pub fn trust_releases(cluster: &Cluster) -> Result<()> {
+    let key = cluster.operator.dir().join("release.key").display().to_string();
+    let public = cluster.ctl(&["release", "keygen", &key])?.success()?;
+    let config = cluster.operator.dir().join("releases.yaml");
+    fs::write(&config, format!("cluster: {{releases: {{keys: [{}]}}}}\n", public.trim()))?;
+    cluster.ctl(&["config", "apply", "-f", &config.display().to_string()])?.success().map(drop)
+}
