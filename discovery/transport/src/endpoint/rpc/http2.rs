@@ -82,6 +82,9 @@ impl Limits {
 /// Maximum header size of one call, in bytes: gRPC needs a few hundred.
 const MAX_HEADERS: u32 = 8 << 10;
 
+/// Time to read a reply that has arrived before its connection ended.
+const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Authorises a call before its body is read.
 pub(crate) trait Authorize: Clone + Send + Sync + 'static {
     /// Returns the call with its extensions filled in, or the error that rejects it.
@@ -191,7 +194,18 @@ impl StreamChannel {
         mut request: http::Request<Body>,
     ) -> Result<http::Response<Incoming>, Status> {
         make_absolute(&mut request);
-        self.sender.send_request(request).await.map_err(|e| Self::failed(&self.connection, &e))
+        // hyper never answers a request that is queued in the instant in which its connection ends
+        // (https://github.com/hyperium/hyper/issues/4122).
+        let closed = async {
+            let reason = self.connection.closed().await;
+            tokio::time::sleep(LAST_REPLY_TIMEOUT).await;
+            DisconnectReason::of(&reason).status(self.connection.remote_address())
+        };
+        tokio::select! {
+            biased;
+            reply = self.sender.send_request(request) => reply.map_err(|e| Self::failed(&self.connection, &e)),
+            status = closed => Err(status),
+        }
     }
 
     /// Returns the reason for which the connection ended, as a status.
@@ -231,5 +245,30 @@ impl tower::Service<http::Request<Body>> for StreamChannel {
         let deadline = Deadline::of(request.headers());
         let remote = self.connection.remote_address();
         Box::pin(deadline.enforce(remote, self.clone().send(request)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_pki::identity::Identity;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_that_hyper_never_answers_ends_with_its_connection() {
+        let node = muster_kit::TestNode::start("127.0.0.1:0");
+        let (quic, config) =
+            muster_kit::raw_client::raw_client(b"muster-hello/1", Some(&Identity::generate()));
+        let connection =
+            quic.connect_with(config, node.address, "muster.internal").unwrap().await.unwrap();
+        let (send, receive) = connection.open_bi().await.unwrap();
+        let tasks = Tasks::new(CancellationToken::new());
+        let opened = hyper::client::conn::http2::handshake(tasks, stream(send, receive));
+        let (sender, _never_polled) = opened.await.unwrap();
+        connection.close(0u32.into(), b"");
+        let call = StreamChannel { sender, connection }.send(http::Request::new(Body::empty()));
+        let ended =
+            tokio::time::timeout(Duration::from_secs(30), call).await.expect("the call hangs");
+        assert_eq!(ended.unwrap_err().code(), tonic::Code::Unavailable);
     }
 }
