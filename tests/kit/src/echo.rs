@@ -9,11 +9,11 @@ use muster_messages::hello::ProveReply;
 use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
-    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
-    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply,
-    ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
-    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
-    SnapshotChunk, WatchRequest,
+    FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest,
+    JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply, ProposeReply, ProposeRequest,
+    RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
+    ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
@@ -126,6 +126,13 @@ impl Node for Echo {
         &self,
         _: Request<FetchConfigRequest>,
     ) -> Result<Response<FetchConfigReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn fetch_audit(
+        &self,
+        _: Request<FetchAuditRequest>,
+    ) -> Result<Response<FetchAuditReply>, Status> {
         Err(Status::unimplemented(""))
     }
 
