@@ -74,9 +74,15 @@ impl Group {
         reply.into_inner().granted.then_some(peer)
     }
 
-    /// Returns whether this node would vote for the sender. Changes nothing.
-    pub(crate) async fn receive_pre_vote_request(&self, message: &[u8]) -> Result<bool, Status> {
-        let request: VoteRequest<NodeId> = decode(message, "pre-vote request")?;
+    /// Returns whether this node would vote for the sender. Changes nothing, unless it is a [`super::handover`].
+    pub(crate) async fn receive_pre_vote_request(
+        &self,
+        message: &RaftMessage,
+    ) -> Result<bool, Status> {
+        let request: VoteRequest<NodeId> = decode(&message.body, "pre-vote request")?;
+        if message.timeout_now {
+            return Ok(self.receive_timeout_now(request.vote).await);
+        }
         let state = self.election_state().await;
         Ok(!self.is_leader() && state.is_some_and(|state| state.grants(request.last_log_id)))
     }

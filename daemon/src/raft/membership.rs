@@ -9,8 +9,7 @@ use muster_types::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, timeout, timeout_at};
-use tracing::info;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::LocalRaftError;
 use super::group::Group;
@@ -155,37 +154,11 @@ impl Group {
         }
         Ok(Ok(Some(lock)))
     }
-
-    /// Hands the leadership over to another node, if one is elected in time.
-    pub(crate) async fn hand_over(&self) {
-        info!("handing over leadership before this node is removed or restarted");
-        let _handover = LeadershipHandover::begin(self);
-        let mut metrics = self.raft.metrics();
-        let other = metrics.wait_for(|m| m.current_leader.is_some_and(|leader| leader != self.me));
-        timeout(ATTEMPT_TIMEOUT, other).await.ok(); // the caller looks for the leader either way
-    }
 }
 
 fn not_changed(error: &MembershipError) -> LocalRaftError {
     match error {
         RaftError::APIError(_) => LocalRaftError::NotLeader,
         RaftError::Fatal(_) => LocalRaftError::Stopped(error.to_string()),
-    }
-}
-
-/// Guard of a handover. Until it is dropped, this leader sends no heartbeats (see
-/// [`super::quorum_watch`]) and accepts no commands, so that the others elect a leader.
-struct LeadershipHandover<'a>(&'a Group);
-
-impl<'a> LeadershipHandover<'a> {
-    fn begin(group: &'a Group) -> Self {
-        group.channels.stepping_down.send_replace(true);
-        Self(group)
-    }
-}
-
-impl Drop for LeadershipHandover<'_> {
-    fn drop(&mut self) {
-        self.0.channels.stepping_down.send_replace(false);
     }
 }

@@ -10,6 +10,7 @@ mod error;
 mod evidence;
 mod feature_level;
 mod group;
+mod handover;
 mod health;
 mod membership;
 mod network;

@@ -25,7 +25,7 @@ pub(super) struct WatchChannels {
     /// This node's own log.
     pub log: LogReader,
     /// Read by the watch. True while this node steps down, until another leader is elected. See
-    /// [`super::membership`].
+    /// [`super::handover`].
     pub stepping_down: watch::Sender<bool>,
 }
 

@@ -1,11 +1,14 @@
 //! The Raft group of real nodes: agreement, membership, compaction.
 
+use std::time::Duration;
+
 use crate::support::{Lab, LabOptions};
 use muster_kit::until;
 use muster_state::command::Remove;
 use muster_state::{Actor, Command, Outcome, RefusalKind};
 use muster_types::NodeId;
 use musterd::raft::{Group, Metrics};
+use tokio::time::Instant;
 
 type Test = anyhow::Result<()>;
 
@@ -233,5 +236,25 @@ async fn a_membership_change_whose_leader_died_half_way_is_finished_by_the_next(
     lab.leader_among(&left).await;
     lab.group(3).propose(lab.numbered_write(1)).await?.into_result()?;
     lab.assert_equal(&left).await;
+    Ok(())
+}
+
+/// Election timers alone take more than half a second. A busy machine may need several attempts to show less.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_hands_over_before_its_lease_ends() -> Test {
+    for founders in [3, 5] {
+        let lab = Lab::founded(LabOptions { founders, ..LabOptions::default() }).await;
+        until("a handover within the lease", async || {
+            // A new leader refuses candidates as its followers do.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let leader = lab.leader().await;
+            lab.group(leader).propose_as_leader(Command::Barrier).await.ok()?;
+            let begun = Instant::now();
+            lab.group(leader).hand_over().await;
+            (begun.elapsed() < Duration::from_millis(400)).then_some(())
+        })
+        .await;
+        lab.group(0).propose(lab.numbered_write(1)).await?.into_result()?;
+    }
     Ok(())
 }

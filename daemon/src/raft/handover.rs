@@ -1,0 +1,77 @@
+//! Leadership transfer (Ongaro, "Consensus: Bridging Theory and Practice", section 3.10). The leader stops, and asks
+//! followers with its whole log to start an election. If that fails, their election timers do it.
+//!
+//! openraft 0.9 has no transfer, and a follower refuses every candidate during the leader's lease. A candidate has no
+//! lease, and votes for one with a higher id in its term. So the leader asks as many followers as make a majority with
+//! itself, the highest id last. No read depends on the lease.
+
+use muster_messages::node::RaftMessage;
+use muster_types::NodeId;
+use openraft::Vote;
+use openraft::raft::VoteRequest;
+use tokio::time::timeout;
+use tracing::info;
+
+use super::codec::encode;
+use super::group::Group;
+use super::retry::ATTEMPT_TIMEOUT;
+use super::timing::ELECTION_MAX;
+use super::types::Metrics;
+
+impl Group {
+    /// Hands the leadership over to another node, if one is elected in time.
+    pub async fn hand_over(&self) {
+        info!("handing over leadership before this node is removed or restarted");
+        let _handover = LeadershipHandover::begin(self);
+        timeout(ELECTION_MAX, self.send_timeout_now()).await.ok(); // then the lease is over
+        let mut metrics = self.raft.metrics();
+        let other = metrics.wait_for(|m| m.current_leader.is_some_and(|leader| leader != self.me));
+        timeout(ATTEMPT_TIMEOUT, other).await.ok(); // the caller looks for the leader either way
+    }
+
+    async fn send_timeout_now(&self) -> Option<()> {
+        let mut metrics = self.raft.metrics();
+        let metrics = metrics.wait_for(|metrics| candidates(metrics).is_some()).await.ok()?.clone();
+        let body = encode(&VoteRequest::new(metrics.vote, metrics.last_applied));
+        let message = RaftMessage { body, timeout_now: true, ..RaftMessage::default() };
+        for peer in candidates(&metrics)? {
+            self.client(peer).request_pre_vote(message.clone()).await.ok()?;
+        }
+        Some(())
+    }
+
+    /// Starts an election if this node follows the leader with this vote.
+    pub(super) async fn receive_timeout_now(&self, vote: Vote<NodeId>) -> bool {
+        let follows = vote.is_committed() && self.raft.metrics().borrow().vote == vote;
+        follows && self.is_voter() && self.raft.trigger().elect().await.is_ok()
+    }
+}
+
+/// Returns the followers to ask, by their ids. `None` while a command is under way, or too few have the whole log.
+fn candidates(metrics: &Metrics) -> Option<Vec<NodeId>> {
+    let last = metrics.last_applied.filter(|last| Some(last.index) == metrics.last_log_index)?;
+    let voters: Vec<_> = metrics.membership_config.membership().voter_ids().collect();
+    let is_ready =
+        |id: &NodeId, matched| *id != metrics.id && voters.contains(id) && matched == Some(last);
+    let ready =
+        metrics.replication.as_ref()?.iter().filter(|(id, matched)| is_ready(id, **matched));
+    let ready: Vec<_> = ready.map(|(id, _)| *id).collect();
+    ready.get(..voters.len() / 2).map(<[_]>::to_vec)
+}
+
+/// Guard of a handover. Until it is dropped, this leader sends no heartbeats (see
+/// [`super::quorum_watch`]) and accepts no commands, so that the others elect a leader.
+struct LeadershipHandover<'a>(&'a Group);
+
+impl<'a> LeadershipHandover<'a> {
+    fn begin(group: &'a Group) -> Self {
+        group.channels.stepping_down.send_replace(true);
+        Self(group)
+    }
+}
+
+impl Drop for LeadershipHandover<'_> {
+    fn drop(&mut self) {
+        self.0.channels.stepping_down.send_replace(false);
+    }
+}
