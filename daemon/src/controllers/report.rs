@@ -9,7 +9,7 @@ use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{Endpoint, Trust};
 use muster_types::{NodeId, VERSION};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -21,6 +21,9 @@ use muster_state::feature_level::SUPPORTED;
 
 /// Interval of a check without events, in case a report was lost.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Mean time between the reports of a new configuration by all workers. Each is an entry of the log.
+const VERSION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time limit for a control-plane node to accept a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +40,8 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
             addresses: addresses.borrow_and_update().clone(),
             version: VERSION.to_owned(),
             feature_level: Some(SUPPORTED),
-            config_version: state.config_version(),
+            config_version: state
+                .config_version_of(&group.me(), own.get(|node| node.config.version)),
             etcd,
             checkpoint: state.checkpoint(),
             releases,
@@ -63,8 +67,7 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
     }
 }
 
-/// Sends a worker's report to any control-plane node, after each change of its addresses or releases, until
-/// `stop`.
+/// Sends a worker's report to any control-plane node, after each change of its content, until `stop`.
 pub async fn run_on_worker(
     endpoint: Endpoint,
     trust: watch::Receiver<Arc<Trust>>,
@@ -73,14 +76,21 @@ pub async fn run_on_worker(
 ) {
     let mut addresses = own.addresses();
     let mut last_sent = None;
+    let (mut config_version, mut next_look) = (0, Instant::now());
     loop {
         let releases = own.get_and_update(|node| status::complete(&node.releases));
-        let now = (addresses.borrow_and_update().clone(), releases);
+        if Instant::now() >= next_look {
+            config_version = own.get(|node| node.config.version.0);
+            let members = u32::try_from(trust.borrow().directory.len()).unwrap_or(u32::MAX);
+            next_look = Instant::now() + RESYNC_INTERVAL.max(VERSION_INTERVAL * members);
+        }
+        let now = (addresses.borrow_and_update().clone(), releases, config_version.max(1));
         if !now.0.is_empty() && last_sent.as_ref() != Some(&now) {
             let request = ReportRequest {
                 addresses: now.0.iter().map(ToString::to_string).collect(),
                 version: VERSION.to_owned(),
                 releases: now.1.iter().map(|release| release.as_bytes().to_vec()).collect(),
+                config_version,
                 ..ReportRequest::default()
             };
             let peers = trust.borrow().control_plane().map(|(id, _)| *id).collect();

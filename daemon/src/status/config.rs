@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_config::RequiredDevices;
 use muster_types::kubernetes::Flags;
 use muster_types::{ConfigVersion, UnixMillis};
 
@@ -14,6 +15,8 @@ pub struct ConfigStatus {
     pub digest: String,
     /// The flags that it has for each unit.
     pub flags: BTreeMap<&'static str, Flags>,
+    /// The devices that it requires.
+    pub devices: RequiredDevices,
     /// Reason by the path of each setting that has no effect here.
     pub ineffective: BTreeMap<String, String>,
     /// Reason by the path of each setting that cannot be made. The empty path is for the whole version.

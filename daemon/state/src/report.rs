@@ -1,5 +1,7 @@
 //! Reports by members about themselves. Liveness is not in them: gossip has it.
 
+use muster_types::{ConfigVersion, NodeId};
+
 use super::members::{check_addresses, check_version};
 use super::releases::check_reported;
 use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, Report};
@@ -9,6 +11,13 @@ impl ClusterState {
     /// never proposed.
     pub fn would_change(&self, report: &Report) -> bool {
         self.check_report(report).is_ok() && self.differs(report)
+    }
+
+    /// Returns the version of the configuration for a member's report. A member that has just started has applied
+    /// none, and keeps that of its last report.
+    pub fn config_version_of(&self, node: &NodeId, applied: ConfigVersion) -> ConfigVersion {
+        let last = self.member(node).filter(|_| applied == ConfigVersion::NONE);
+        last.map_or(applied, |member| member.config_version).max(ConfigVersion::FIRST)
     }
 
     pub(super) fn report(&mut self, at: ApplyContext, report: &Report) -> Result<Outcome, Refusal> {
@@ -67,7 +76,7 @@ impl ClusterState {
     }
 }
 
-fn not_a_member(node: muster_types::NodeId) -> Refusal {
+fn not_a_member(node: NodeId) -> Refusal {
     Refusal::new(
         RefusalKind::NotAMember,
         format!("node {} is not a member; see `musterctl members`", node.short()),

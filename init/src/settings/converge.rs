@@ -43,6 +43,21 @@ impl SettingsStore {
         &self.record.desired
     }
 
+    /// Reads the settings of a version, and writes none. One that differs is a problem, with the reason `why`.
+    pub fn compare(
+        &self,
+        (version, settings): (ConfigVersion, &super::Settings),
+        why: &str,
+    ) -> Converged {
+        let problems = settings.iter().filter_map(|(resource, content)| {
+            match read(resource, &self.state_dir) {
+                Ok(Some(present)) if present == *content => None,
+                other => Some((resource.clone(), other.err().unwrap_or_else(|| why.to_owned()))),
+            }
+        });
+        Converged { version, problems: problems.collect(), drift: Vec::new() }
+    }
+
     /// Makes the settings that are in force.
     pub fn converge(
         &mut self,

@@ -293,7 +293,11 @@ impl Checker<'_> {
         let is_node_file = std::ptr::eq(self.schema, &raw const NODE_FILE);
         // Both have a section `cluster`, with other fields.
         let has_both = NODE_FILE.has(&path) && CLUSTER_CONFIG.has(&path);
-        if is_node_file && CLUSTER_CONFIG.has(&path) && !has_both {
+        if is_node_file
+            && CLUSTER_CONFIG.has(&path)
+            && !has_both
+            && managed_elsewhere(&path).is_none()
+        {
             return Some(
                 "is part of the configuration that all nodes agree on; once the cluster exists, set it \
                  with `musterctl config apply`",
@@ -332,9 +336,13 @@ fn in_patch(path: &str) -> Option<&str> {
     Some(within.trim_start_matches('.'))
 }
 
-/// Returns the place where a setting is made that Muster has no field for.
+/// Returns the place where a setting is made that Muster does not make.
 pub fn managed_elsewhere(path: &str) -> Option<&'static str> {
-    MANAGED_ELSEWHERE.iter().find(|(managed, _)| *managed == path).map(|(_, reason)| *reason)
+    let is_within = |section| {
+        path.strip_prefix(section)
+            .is_some_and(|below| below.is_empty() || below.starts_with(['.', '[']))
+    };
+    MANAGED_ELSEWHERE.iter().find(|(section, _)| is_within(*section)).map(|(_, reason)| *reason)
 }
 
 /// Fields of Talos, or of an earlier version, that Muster does not have, each with the place where the setting is made.

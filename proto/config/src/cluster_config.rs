@@ -11,7 +11,8 @@ use super::check;
 use super::fields::CLUSTER_CONFIG;
 use super::fields::patches::PATCHES;
 use super::fields::settings::{
-    FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, LABELS, RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
+    FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, INSTALL_DISK, INTERFACE_NAME, INTERFACES, LABELS,
+    RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
 };
 use super::kubernetes::{KubernetesSettings, check_bind_addresses};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
@@ -42,6 +43,14 @@ pub struct NodeSettings {
     pub files: BTreeMap<PathBuf, ManagedFile>,
     pub releases: ReleaseTrust,
     pub kubernetes: KubernetesSettings,
+    pub devices: RequiredDevices,
+}
+
+/// Devices that the host manages, and that the machine must have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RequiredDevices {
+    pub disk: Option<PathBuf>,
+    pub links: Vec<String>,
 }
 
 /// The keys that sign releases; the same for all nodes.
@@ -127,8 +136,11 @@ impl ClusterConfig {
                 ManagedFile { content: FILE_CONTENT.find(item)?, mode: FILE_MODE.find(item)? };
             Some((FILE_PATH.find(item)?, file))
         };
+        let links = tree.at(INTERFACES.path()).map_or(&[][..], YamlNode::items);
+        let links = links.iter().filter_map(|link| INTERFACE_NAME.find(link)).collect();
         NodeSettings {
             releases: self.releases(),
+            devices: RequiredDevices { disk: INSTALL_DISK.find(&tree).flatten(), links },
             kubernetes: KubernetesSettings::read(&tree),
             sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
             files: items.iter().filter_map(file).collect(),
@@ -196,7 +208,18 @@ impl NodeSettings {
             (RELEASE_THRESHOLD.path().to_owned(), threshold.to_string()),
         ];
         let releases = releases.into_iter().filter(|_| !keys.is_empty());
-        labels.chain(sysctls).chain(files).chain(releases).chain(self.kubernetes.values()).collect()
+        let RequiredDevices { disk, links } = &self.devices;
+        let disk =
+            disk.as_ref().map(|disk| (INSTALL_DISK.path().to_owned(), disk.display().to_string()));
+        let links = (!links.is_empty()).then(|| (INTERFACES.path().to_owned(), links.join(", ")));
+        labels
+            .chain(sysctls)
+            .chain(disk)
+            .chain(links)
+            .chain(files)
+            .chain(releases)
+            .chain(self.kubernetes.values())
+            .collect()
     }
 }
 

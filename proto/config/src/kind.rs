@@ -239,3 +239,21 @@ pub(super) static PEM: Kind<SecretText> = Kind {
     form: Form::Secret { is_token: false },
     parse: |text| Ok(SecretText::new(text.to_owned())),
 };
+
+pub(super) static DISK: Kind<PathBuf> =
+    Kind::text(["path below /dev", "paths below /dev"], "^/dev/", |text| {
+        let path = value::path(text)?;
+        text.starts_with("/dev/")
+            .then_some(path)
+            .ok_or_else(|| "must be a device, such as /dev/sda".to_owned())
+    });
+
+/// At most `IFNAMSIZ` - 1 bytes (netdevice(7)).
+pub(super) static LINK: Kind<String> =
+    Kind::text(["link", "links"], "^[A-Za-z0-9._-]{1,15}$", |text| {
+        let is_name = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+        let is_valid = (1..=15).contains(&text.len()) && text.bytes().all(is_name);
+        is_valid
+            .then(|| text.to_owned())
+            .ok_or_else(|| "must be the name of a link, such as eth0".to_owned())
+    });

@@ -37,3 +37,6 @@ pub(super) const MAX_FLAGS: usize = 64;
 
 /// Most additional names in the API server's certificate.
 pub(super) const MAX_CERT_SANS: usize = 32;
+
+/// Links in `machine.network.interfaces`.
+pub(super) const MAX_INTERFACES: usize = 64;

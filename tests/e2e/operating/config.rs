@@ -93,6 +93,7 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
         let bad = write(&cluster, "bad.yaml", "machine: {sysctls: {ttl: 1}, sysctl: 2}\n")?;
         let bad = cluster.ctl(&["config", "apply", "-f", &bad])?;
         ensure!(bad.code == Some(78) && bad.err.contains("nothing was changed"), "{bad:?}");
+        ensure!(bad.err.contains("/bad.yaml:1: "), "{bad:?}");
 
         let diff = cluster.ctl(&["config", "diff", "2"])?;
         ensure!(diff.code == Some(2) && diff.out.contains("+patches:"), "{diff:?}");
@@ -134,16 +135,20 @@ fn of_two_operators_one_wins_and_the_other_sees_the_difference(cluster: &Cluster
 }
 
 fn a_dry_run_asks_the_machines(cluster: &Cluster) -> Result<()> {
-    let patch =
-        "machine: {sysctls: {net.ipv4.conf.eth9.forwarding: 1}, kubelet: {extraArgs: {v: 2}}}";
+    let patch = "machine: {sysctls: {net.ipv4.conf.eth9.forwarding: 1}, kubelet: {extraArgs: {v: 2}}, \
+        install: {disk: /dev/none}, network: {interfaces: [{interface: eth0}, {interface: eth9}]}}";
     eventually("the problems of a machine", || {
         let dry = cluster.ctl(&["config", "patch", "--dry-run", "-p", patch])?;
         let parts = [
             "! worker-1: net/ipv4/conf/eth9/forwarding: the kernel has no",
             "runs no Kubernetes",
+            "! cp-2: /dev/none: the machine has no such disk",
+            "! cp-2: eth9: the machine has no such link",
+            "(managed by the host",
             "(live)",
         ];
         ensure!(dry.code == Some(1) && parts.iter().all(|part| dry.out.contains(part)), "{dry:?}");
+        ensure!(!dry.out.contains("eth0: the machine"), "{dry:?}");
         Ok(())
     })?;
     cluster
@@ -183,6 +188,8 @@ fn a_file_is_restored_compared_and_never_shown(cluster: &Cluster) -> Result<()> 
         ensure!(events.contains("/motd"), "{events}");
         let digest = |node| status_of(cluster, node).map(|status| status["digest"].clone());
         ensure!(digest("cp-1")? == digest("cp-2")? && digest("cp-1")? != digest("worker-1")?);
+        let members = cluster.run("members -o json")?.json()?;
+        ensure!((0..4).all(|at| members["members"][at]["configVersion"] == 6), "{members}");
         Ok(())
     })
 }
@@ -233,7 +240,11 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
             ensure!(trials == 1, "{name} has applied the version on trial {trials} times");
         }
         let audit = cluster.ctl(&["audit"])?.success()?;
-        ensure!(audit.contains("revert-config"), "{audit}");
+        ensure!(
+            audit.contains("revert-config")
+                && audit.contains("not confirmed within 20 s, back to version 2"),
+            "{audit}"
+        );
         a_change_that_isolates_a_node_ends_although_all_lose_power(&mut cluster)
     });
 }

@@ -36,6 +36,8 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         let refused = cluster.run(&format!("{import} {at}/wrong.talos"))?.failure(78)?;
         ensure!(refused.contains("does not match") && !directory.join("new").exists(), "{refused}");
 
+        let applied = cluster.run(&format!("validate -f {at}/cp.talos"))?.failure(78)?;
+        ensure!(applied.contains("musterctl config import"), "{applied}");
         let report = cluster.run(&format!("{import} {at}/cp.talos"))?.success()?;
         for (field, result) in [
             ("machine.install", "managed by the host"),
@@ -69,6 +71,7 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
             settings.contains("zone: b") && settings.contains("certSANs: 192.168.1.100"),
             "{settings}"
         );
+        ensure!(settings.contains("install.disk: /dev/sda"), "{settings}");
         cluster.run("pki rotate machine --settle 100ms --allow-outage --watch")?.success().map(drop)
     });
 }

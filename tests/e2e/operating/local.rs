@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::exclusive::MachineLock;
-use muster_tests::until;
+use muster_tests::{eventually, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -128,6 +128,7 @@ fn a_cluster_of_one_is_created_once_and_destroyed_with_nothing_else() -> Result<
     let shown = user.ask(&["cluster", "show", "solo"])?;
     ensure!(list(&shown, "nodes").iter().all(|n| n["running"] == true), "{shown}");
     ensure!(user.ctl(&["health"])?.code == Some(0), "the created cluster is not healthy");
+    both_nodes_apply_a_version(&user, &address(&created, "worker-1")?)?;
 
     let before = fs::read(directory.join("cluster.yaml"))?;
     let again = user.ctl(&["cluster", "create", "--name", "solo", "--workers", "0"])?;
@@ -360,4 +361,18 @@ fn about_one_node(user: &User) -> Result<()> {
         ensure!(worker.contains("says: worker-1 is a worker and runs no etcd"), "{worker}");
     }
     Ok(())
+}
+
+/// Only one `musterd` of a machine writes its settings.
+fn both_nodes_apply_a_version(user: &User, worker: &str) -> Result<()> {
+    user.ctl(&["patch", "mc", "-p", "machine: {nodeLabels: {zone: a}}"])?.success()?;
+    ensure!(
+        names(&user.ask(&["status", "--nodes", worker.trim_end_matches(":50000")])?, "nodes")
+            == ["worker-1"]
+    );
+    eventually("both nodes to apply it", || {
+        let status = user.ask(&["config", "status"])?;
+        ensure!((0..2).all(|at| status["nodes"][at]["state"] == "applied"), "{status}");
+        Ok(())
+    })
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::{ConfigFiles, redact};
+use muster_config::{ConfigFiles, managed_elsewhere, redact};
 use muster_messages::operator::{
     ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfigRevision,
     ConfirmConfigRequest, NodeConfigStatus,
@@ -285,9 +285,13 @@ impl ChangesView {
 impl ChangeView {
     fn text(&self) -> String {
         let Self { path, before, after, restarts } = self;
-        let effect = restarts
-            .as_ref()
-            .map_or("live".to_owned(), |unit| format!("needs a restart of {unit}"));
+        let effect = match restarts {
+            Some(unit) => format!("needs a restart of {unit}"),
+            None if managed_elsewhere(path).is_some() => {
+                "managed by the host; only checked".to_owned()
+            }
+            None => "live".to_owned(),
+        };
         match (before.as_deref().map(one_line), after.as_deref().map(one_line)) {
             (None, Some(after)) => format!("  + {path}: {after}  ({effect})"),
             (Some(before), None) => format!("  - {path}: {before}  ({effect})"),
@@ -299,12 +303,8 @@ impl ChangeView {
     }
 }
 
-/// The value, or the size of a text of several lines.
 fn one_line(value: &str) -> String {
-    match value.lines().count() {
-        0 | 1 => value.to_owned(),
-        lines => format!("{lines} lines"),
-    }
+    value.replace('\n', ", ")
 }
 
 impl Render for Applied {

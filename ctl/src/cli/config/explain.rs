@@ -220,8 +220,8 @@ mod tests {
         examples.dedup();
         assert_eq!(
             examples.len(),
-            10,
-            "labels, parameters, files, releases, Kubernetes: {examples:?}"
+            12,
+            "labels, parameters, files, devices, releases, Kubernetes: {examples:?}"
         );
         for text in examples {
             ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();

@@ -31,12 +31,17 @@ pub(crate) enum ConfigInputError {
     Input(#[source] io::Error),
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),
+    #[error(
+        "this describes one machine, not the cluster; nothing was changed\n{0}\n\
+         try: musterctl config import FILE, if it is a document of Talos"
+    )]
+    MachineDocument(ConfigFilesError),
 }
 
 impl CommandError for ConfigInputError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Invalid(_) => ExitCode::Config,
+            Self::Invalid(_) | Self::MachineDocument(_) => ExitCode::Config,
             _ => ExitCode::Failed,
         }
     }
@@ -45,8 +50,16 @@ impl CommandError for ConfigInputError {
 /// Reads and checks the configuration at `path`; `-` is the standard input.
 pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
     let files = read(path)?;
-    ClusterConfig::parse(&files).map_err(ConfigInputError::Invalid)?;
-    Ok(files)
+    let Err(mut error) = ClusterConfig::parse(&files) else { return Ok(files) };
+    for (name, _) in &mut error.0 {
+        *name =
+            if path.is_dir() { path.join(&name) } else { path.to_owned() }.display().to_string();
+    }
+    let mut problems = error.0.iter().flat_map(|(_, error)| &error.problems);
+    if problems.any(|problem| problem.path == "machine.type") {
+        return Err(ConfigInputError::MachineDocument(error));
+    }
+    Err(ConfigInputError::Invalid(error))
 }
 
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {

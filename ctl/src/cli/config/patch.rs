@@ -22,7 +22,7 @@ use crate::output::Output;
     musterctl config patch -f patch.yaml --try 5m")]
 #[group(id = "change", required = true, multiple = false, args = ["values", "file"])]
 pub(crate) struct Patch {
-    /// New values, as YAML or JSON (JSON merge patch: mappings are merged, lists are replaced, null removes)
+    /// New values, as YAML, JSON or @FILE (JSON merge patch: mappings are merged, lists are replaced, null removes)
     #[arg(short = 'p', long = "patch", value_name = "YAML", allow_hyphen_values = true)]
     values: Option<String>,
     /// File with them, or - for standard input
@@ -47,7 +47,10 @@ impl Patch {
     pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let Self { values, file, options } = self;
         let patch = match (values, file) {
-            (Some(values), _) => values,
+            (Some(values), _) => match values.strip_prefix('@') {
+                Some(file) => read_patch(Path::new(file))?,
+                None => values,
+            },
             (None, file) => read_patch(&file.unwrap_or_else(|| "-".into()))?,
         };
         let what = "read the configuration";
@@ -55,7 +58,10 @@ impl Patch {
         let options = options.based_on(&current)?;
         let patched = merge_patch(&files::from_messages(current.files), &patch);
         let patched = patched.map_err(PatchError)?;
-        ClusterConfig::parse(&patched).map_err(ConfigInputError::Invalid)?;
+        if let Err(mut error) = ClusterConfig::parse(&patched) {
+            error.0.iter_mut().for_each(|(name, _)| name.insert_str(0, "patched "));
+            return Err(ConfigInputError::Invalid(error).into());
+        }
         apply(api, patched, &options).await?.show(out)
     }
 }

@@ -22,6 +22,9 @@ use crate::{agreed_config, clock};
 /// Interval at which settings are read back.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The same while another `musterd` makes them, and some differ.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Restored settings that the status keeps.
 const MAX_DRIFT: usize = 16;
 
@@ -40,7 +43,7 @@ pub struct SettingsController {
 impl SettingsController {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
-        let Some(_claim) = stop.run_until_cancelled(self.claim()).await else { return };
+        let mut claim = None;
         let record = self.state_dir.join("settings.json");
         let mut store = match SettingsStore::open(record, &self.state_dir) {
             Ok(store) => store,
@@ -70,8 +73,12 @@ impl SettingsController {
             let is_connected =
                 status.version == desired.version && self.status.reader().get(is_connected);
             let wanted = desired.clone();
+            let unclaimed = acquire(&mut claim).err();
             let pass = tokio::task::spawn_blocking(move || {
-                let found = store.converge(&wanted, is_connected, now);
+                let found = match unclaimed {
+                    None => store.converge(&wanted, is_connected, now),
+                    Some(why) => store.compare(wanted.in_force(is_connected, now), &why),
+                };
                 (store, found)
             });
             let Ok((returned, found)) = pass.await else { return };
@@ -82,27 +89,25 @@ impl SettingsController {
             {
                 self.summarize(current, found.version, &mut status);
             }
-            update(&mut status, found, unreadable.clone());
+            // The other musterd may be writing them now.
+            let interval = if claim.is_none() && !found.problems.is_empty() {
+                COMPARE_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
+            let devices = status.devices.clone();
+            let missing =
+                tokio::task::spawn_blocking(move || agreed_config::missing_devices(&devices));
+            let mut others = missing.await.unwrap_or_default();
+            others.extend(unreadable.clone().map(|why| (String::new(), why)));
+            update(&mut status, found, others);
             self.status.set_config(status.clone());
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 Ok(()) = self.current.changed() => {}
-                () = sleep(CHECK_INTERVAL) => {}
+                () = sleep(interval) => {}
             }
-        }
-    }
-
-    /// Waits until no other `musterd` makes this machine's settings.
-    async fn claim(&self) -> MachineClaim {
-        loop {
-            let why = match MachineClaim::acquire() {
-                Ok(Some(claim)) => return claim,
-                Ok(None) => "another musterd on this machine makes its settings".to_owned(),
-                Err(error) => format!("cannot claim this machine's settings: {error}"),
-            };
-            self.report_problem(why);
-            sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -125,6 +130,7 @@ impl SettingsController {
         status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
         status.ineffective = agreed_config::ineffective(&settings, self.role, self.has_kubernetes);
         status.flags = settings.kubernetes.flags;
+        status.devices = settings.devices;
     }
 
     /// Publishes a problem that concerns every setting.
@@ -150,6 +156,18 @@ impl SettingsController {
     }
 }
 
+/// Claims this machine's settings, unless this node has. The error is the reason why it must not write them.
+fn acquire(claim: &mut Option<MachineClaim>) -> Result<(), String> {
+    if claim.is_none() {
+        *claim = MachineClaim::acquire()
+            .map_err(|error| format!("cannot claim this machine's settings: {error}"))?;
+    }
+    claim
+        .as_ref()
+        .map(drop)
+        .ok_or_else(|| "differs, and another musterd on this machine makes its settings".to_owned())
+}
+
 fn is_connected(node: &NodeStatus) -> bool {
     match &node.group {
         Some(group) => group.leaderless_for().is_zero(),
@@ -158,14 +176,14 @@ fn is_connected(node: &NodeStatus) -> bool {
 }
 
 /// Enters the result of a pass. Logs what is new.
-fn update(status: &mut ConfigStatus, found: Converged, unreadable: Option<String>) {
+fn update(status: &mut ConfigStatus, found: Converged, other_problems: BTreeMap<String, String>) {
     let Converged { version, problems, drift } = found;
     if status.version != version {
         info!(%version, "applied the configuration");
     }
     let mut all: BTreeMap<String, String> =
         problems.into_iter().map(|(resource, why)| (resource.to_string(), why)).collect();
-    all.extend(unreadable.map(|why| (String::new(), why)));
+    all.extend(other_problems);
     for (resource, why) in all.iter().filter(|(path, why)| status.problems.get(*path) != Some(*why))
     {
         warn!(resource, why, "a setting of the configuration cannot be made");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::super::field::Patchable::{Always, NotByLabel};
 use super::super::field::{Disturbs, Entry, Field, MappingList};
 use super::super::kind;
-use super::super::limits::{MAX_FILES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
+use super::super::limits::{MAX_FILES, MAX_INTERFACES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 
@@ -48,6 +48,23 @@ table! {
         .patchable(Always)
         .disturbs(Disturbs::Live)
         .doc("Permissions in octal. The owner is root.");
+
+    INSTALL_DISK: Option<PathBuf> = Field::optional("machine.install.disk", &kind::DISK, "none")
+        .patchable(Always)
+        .disturbs(Disturbs::Nothing)
+        .doc("Disk that the machine must have. Managed by the host: the node only checks it.")
+        .example("/dev/sda");
+
+    INTERFACES: MappingList = Field::items("machine.network.interfaces", MAX_INTERFACES)
+        .patchable(Always)
+        .disturbs(Disturbs::Nothing)
+        .doc("Links that the machine must have. Managed by the host: the node only checks them.")
+        .example("[{interface: eth0}]");
+
+    INTERFACE_NAME: String = Field::required("machine.network.interfaces[].interface", &kind::LINK)
+        .patchable(Always)
+        .disturbs(Disturbs::Nothing)
+        .doc("Name of the link.");
 
     RELEASE_KEYS: Vec<String> =
         Field::list("cluster.releases.keys", &kind::RELEASE_KEY, MAX_RELEASE_KEYS, "no release can be imported")

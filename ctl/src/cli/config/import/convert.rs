@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tonic::codegen::http::Uri;
 
+pub(super) const NOT_CONVERTED: &str = "NOT converted";
 pub(super) const CLUSTER_NAME: &str = "cluster.clusterName";
 pub(super) const CERT_SANS: &str = "cluster.apiServer.certSANs";
 
@@ -190,7 +191,14 @@ impl Machine {
         let is_setting = !path.starts_with("patches")
             && CLUSTER_CONFIG.fields().any(|entry| entry.path() == path);
         match (value, managed_elsewhere(path).filter(|_| path.starts_with("machine."))) {
-            (_, Some(place)) => self.note(path, "managed by the host", place),
+            (_, Some(place)) => {
+                let checked = if self.require_devices(path, value) {
+                    "; the node checks that the device exists"
+                } else {
+                    ""
+                };
+                self.note(path, "managed by the host", &format!("{place}{checked}"));
+            }
             (Value::Object(table), _) if is_setting => {
                 for (key, value) in table {
                     let result = if value.is_f64() {
@@ -224,6 +232,21 @@ impl Machine {
         Ok(())
     }
 
+    /// Keeps the disk and the links of a section that the host manages. Returns true if it has any.
+    fn require_devices(&mut self, path: &str, value: &Value) -> bool {
+        let links = value.as_array().into_iter().flatten().filter_map(|link| link.get("interface"));
+        let links: Vec<_> = links.map(|name| json!({"interface": name})).collect();
+        match (path, value.get("disk")) {
+            ("machine.install", Some(disk)) => {
+                self.set("machine.install.disk", disk.clone()).is_ok()
+            }
+            ("machine.network.interfaces", _) => {
+                !links.is_empty() && self.set(path, links.into()).is_ok()
+            }
+            _ => false,
+        }
+    }
+
     fn at_birth(&mut self, path: &str, value: Value) -> String {
         self.birth.insert(path.to_owned(), value);
         format!("{path} in node.yaml")
@@ -255,7 +278,7 @@ impl Machine {
         match (built_in(path), result) {
             (Some(how), _) => self.note(path, "not needed", how),
             (None, Ok(place)) => self.note(path, "converted", &place),
-            (None, Err(why)) => self.note(path, "NOT converted", &why),
+            (None, Err(why)) => self.note(path, NOT_CONVERTED, &why),
         }
     }
 

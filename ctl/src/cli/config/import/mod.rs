@@ -123,8 +123,13 @@ impl Render for Imported {
 
     fn prose(&self) -> String {
         let (directory, founders) = (self.cluster.directory.display(), self.founders);
+        let (all, lost) = (
+            self.fields.len(),
+            self.fields.iter().filter(|one| one.result == convert::NOT_CONVERTED).count(),
+        );
         format!(
-            "Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\nNext:\n  \
+            "{lost} of {all} fields could not be converted.\n\
+             Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\nNext:\n  \
              1. copy node.yaml to the control-plane machines and worker.yaml to the others, each as\n     \
              /etc/muster/node.yaml (mode 0600); give them their host names, and start musterd\n  \
              2. musterctl health --wait -e ADDRESS\n  \
