@@ -11,8 +11,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::failure::{CommandError, ExitCode, Failure, summary};
 use super::failure_tolerance::FailureToleranceView;
+use super::watch::Watch;
 use crate::client::{Api, CALL_TIMEOUT, CallError};
-use crate::output::{Output, Progress, Render, print_notice, table};
+use crate::output::{Output, Progress, Render, non_empty, print_notice, table};
 
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -28,13 +29,24 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
     musterctl health -o json | jq .failureTolerance")]
 pub(crate) struct Health {
     /// Wait until the cluster is healthy, at most for --timeout
-    #[arg(long)]
+    #[arg(long, conflicts_with = "interval")]
     wait: bool,
+    #[command(flatten)]
+    watch: Watch,
 }
 
 impl Health {
     pub(crate) async fn run(
         self,
+        api: &mut Api,
+        timeout: Option<Duration>,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        self.watch.run(out, async |out| self.check(api, timeout, out).await).await
+    }
+
+    async fn check(
+        &self,
         api: &mut Api,
         timeout: Option<Duration>,
         out: &mut Output<'_>,
@@ -152,6 +164,9 @@ struct CheckView {
     /// It has passed with findings.
     warning: bool,
     detail: String,
+    /// The command to try.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
 }
 
 impl From<HealthReply> for HealthView {
@@ -159,7 +174,8 @@ impl From<HealthReply> for HealthView {
         let checks: Vec<CheckView> = reply
             .checks
             .into_iter()
-            .map(|Check { name, passed, detail, unknown, warning }| CheckView {
+            .map(|Check { name, passed, detail, unknown, warning, next }| CheckView {
+                next: non_empty(next),
                 name,
                 passed,
                 unknown,
@@ -215,7 +231,9 @@ impl Render for HealthView {
                 (false, true) => "UNKNOWN",
                 (false, false) => "FAILED",
             };
-            [check.name.clone(), result.to_owned(), check.detail.clone()]
+            let next =
+                check.next.as_ref().map(|next| format!("; try `{next}`")).unwrap_or_default();
+            [check.name.clone(), result.to_owned(), format!("{}{next}", check.detail)]
         });
         let tolerance = self.failure_tolerance.iter().map(|tolerance| {
             let result = if tolerance.warning.is_some() { "WARNING" } else { "ok" };
@@ -235,6 +253,7 @@ mod tests {
 
     fn reply(passed: bool) -> HealthReply {
         let check = |name: &str, passed, detail: &str| Check {
+            next: String::new(),
             warning: false,
             name: name.to_owned(),
             passed,
@@ -270,6 +289,7 @@ mod tests {
     fn ill_health_is_reported_again_when_a_check_or_a_node_changes() {
         let change_key = |checks: &[(&str, &str)]| {
             let checks = checks.iter().map(|(name, detail)| Check {
+                next: String::new(),
                 warning: false,
                 name: (*name).to_owned(),
                 passed: detail.is_empty(),

@@ -14,6 +14,9 @@ use super::watch::Watch;
 use crate::client::{Api, Attempt, CallError, CallKind, NodeAnswers, UnformedNode};
 use crate::output::{Output, Render, non_empty, or_dash, table};
 
+/// Nodes for which the next command is shown.
+const MAX_NEXT_STEPS: usize = 3;
+
 /// Show what each node waits for, even before the cluster exists
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -100,6 +103,25 @@ pub(super) struct UnitView {
 }
 
 impl NodeView {
+    /// The command to try for a member that is not ready.
+    fn next_step(&self) -> Option<String> {
+        let name = self.name.as_ref().filter(|_| !self.ready)?;
+        if self.unreachable.is_some() {
+            return Some(format!(
+                "try: musterctl describe {name}; if it is gone for good, musterctl node remove {name}"
+            ));
+        }
+        Some(match self.units.iter().find(|unit| unit.phase != "running") {
+            Some(unit) if unit.phase == "stopped" => {
+                format!("try: musterctl service start {} -n {name}", unit.name)
+            }
+            Some(unit) if unit.last_exit.is_some() => {
+                format!("try: musterctl logs {} -n {name}", unit.name)
+            }
+            _ => format!("try: musterctl logs musterd -n {name}"),
+        })
+    }
+
     /// The condition that the node waits for, or the reason why it could not be asked.
     pub(super) fn waits_for(&self) -> String {
         match (self.ready, &self.unreachable, &self.waiting_for) {
@@ -206,7 +228,14 @@ impl Render for StatusView {
 
     fn prose(&self) -> String {
         match (&self.cluster_name, &self.cluster_id) {
-            (Some(name), Some(id)) => format!("Cluster {name} ({id})"),
+            (Some(name), Some(id)) => {
+                let next = self.nodes.iter().filter_map(NodeView::next_step).take(MAX_NEXT_STEPS);
+                [format!("Cluster {name} ({id})")]
+                    .into_iter()
+                    .chain(next)
+                    .collect::<Vec<_>>()
+                    .join("\n")
+            }
             _ => "There is no cluster yet.".to_owned(),
         }
     }

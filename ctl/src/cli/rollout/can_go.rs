@@ -41,7 +41,7 @@ impl CanGo {
 
 /// Error of nodes that must not be taken down now.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster needs {} now", .nodes.join(", "))]
+#[error("{} cannot be taken down now\ntry: musterctl health", .nodes.join(", "))]
 struct NeededError {
     nodes: Vec<String>,
 }

@@ -153,6 +153,7 @@ impl Operator for ScriptedOperator {
         let looks = self.0.received.lock().unwrap().calls.len();
         let moving = format!("worker-1: no answer for {looks} s");
         let check = |name: &str, passed, detail: &str| Check {
+            next: String::new(),
             warning: false,
             name: name.to_owned(),
             passed,

@@ -49,21 +49,38 @@ impl OperatorContext {
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
         let mut checks = vec![
-            check("raft has a leader and a majority", Ok(leaderless.clone())),
-            check("every control-plane node votes in raft", confirmed(self.without_vote(&state))),
-            check("every member is reachable", Ok(unreachable(&nodes))),
-            check("control-plane nodes reach each other's ports", Ok(blocked_ports(&ports))),
-            check("large packets reach every control-plane node", Ok(mtu_holes(&ports))),
-            check("every member is one machine", Ok(copied_identities(&state, &nodes))),
-            check("every member is ready", Ok(waiting(&nodes))),
-            check("every control-plane node votes in etcd", confirmed(outside_etcd(&state))),
-            check("etcd answers on every member", etcd.clone().map(etcd_unreachable)),
-            check("etcd has no alarm", alarms),
-            check("clocks agree", Ok(clocks(&nodes))),
-            check("the token has one cluster", Ok(other_clusters(&state, &nodes))),
-            check("the control plane agrees on its state", confirmed(diverged(&state))),
-            check("no reset of the operators is pending", Ok(resets(&state))),
+            check("raft has a leader and a majority", "status", Ok(leaderless.clone())),
+            check(
+                "every control-plane node votes in raft",
+                "members",
+                confirmed(self.without_vote(&state)),
+            ),
+            check("every member is reachable", "ping ADDRESS -n all", Ok(unreachable(&nodes))),
+            check(
+                "control-plane nodes reach each other's ports",
+                "probe ADDRESS:PORT -n NODE",
+                Ok(blocked_ports(&ports)),
+            ),
+            check(
+                "large packets reach every control-plane node",
+                "interfaces -n all",
+                Ok(mtu_holes(&ports)),
+            ),
+            check("every member is one machine", "members", Ok(copied_identities(&state, &nodes))),
+            check("every member is ready", "describe NODE", Ok(waiting(&nodes))),
+            check(
+                "every control-plane node votes in etcd",
+                "etcd members",
+                confirmed(outside_etcd(&state)),
+            ),
+            check(
+                "etcd answers on every member",
+                "logs etcd -n NODE",
+                etcd.clone().map(etcd_unreachable),
+            ),
+            check("etcd has no alarm", "etcd alarms", alarms),
         ];
+        checks.extend(consistency(&state, &nodes, confirmed(diverged(&state))));
         let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
         let (etcd, listed) =
             (etcd.ok().map(|reply| reply.members), listed.ok().map(|reply| reply.members));
@@ -91,6 +108,28 @@ impl OperatorContext {
     }
 }
 
+/// The checks that all nodes have one time, one cluster, one state and one set of operators.
+fn consistency(
+    state: &ClusterState,
+    nodes: &[wire::NodeStatusReply],
+    diverged: Result<Vec<String>, String>,
+) -> [wire::Check; 4] {
+    [
+        check("clocks agree", "time -n all", Ok(clocks(nodes))),
+        check(
+            "the token has one cluster",
+            "audit --action meet-cluster",
+            Ok(other_clusters(state, nodes)),
+        ),
+        check("the control plane agrees on its state", "debug bundle", diverged),
+        check(
+            "no reset of the operators is pending",
+            "audit --action consent-to-reset",
+            Ok(resets(state)),
+        ),
+    ]
+}
+
 /// Returns the reply of etcd, or the reason why there is none.
 async fn with_etcd_timeout<T>(asked: impl Future<Output = Result<T, Status>>) -> Result<T, String> {
     match timeout(ETCD_TIMEOUT, asked).await {
@@ -100,13 +139,18 @@ async fn with_etcd_timeout<T>(asked: impl Future<Output = Result<T, Status>>) ->
 }
 
 /// Creates a check that passes if there are no findings. The error is the reason why the condition
-/// could not be checked: then it is unknown.
-fn check(name: &str, findings: Result<Vec<String>, String>) -> wire::Check {
+/// could not be checked: then it is unknown. `next`: arguments of `musterctl`.
+fn check(name: &str, next: &str, findings: Result<Vec<String>, String>) -> wire::Check {
     let (passed, detail, unknown) = match findings {
         Ok(findings) => (findings.is_empty(), findings.join("; "), false),
         Err(why) => (false, format!("unknown: {why}"), true),
     };
-    wire::Check { name: name.to_owned(), passed, detail, unknown, warning: false }
+    let next = if passed {
+        String::new()
+    } else {
+        format!("musterctl {}", if unknown { "status" } else { next })
+    };
+    wire::Check { name: name.to_owned(), passed, detail, unknown, warning: false, next }
 }
 
 fn etcd_unreachable(status: wire::EtcdStatusReply) -> Vec<String> {
@@ -233,11 +277,12 @@ mod tests {
     /// Regression: an etcd that did not answer was an alarm, and "ok" was reported without a leader.
     #[test]
     fn a_condition_that_was_not_checked_is_unknown() {
-        let unknown = check("etcd has no alarm", Err("no answer".to_owned()));
+        let unknown = check("etcd has no alarm", "etcd alarms", Err("no answer".to_owned()));
         assert!(!unknown.passed && unknown.unknown);
         assert_eq!(unknown.detail, "unknown: no answer");
-        let failed = check("etcd has no alarm", Ok(vec!["cp-2: CORRUPT".to_owned()]));
+        let failed =
+            check("etcd has no alarm", "etcd alarms", Ok(vec!["cp-2: CORRUPT".to_owned()]));
         assert!(!failed.passed && !failed.unknown);
-        assert!(check("etcd has no alarm", Ok(Vec::new())).passed);
+        assert!(check("etcd has no alarm", "etcd alarms", Ok(Vec::new())).passed);
     }
 }

@@ -112,12 +112,15 @@ impl HealthInputs {
 fn warning(name: &str, next: &str, findings: impl IntoIterator<Item = String>) -> wire::Check {
     let findings: Vec<_> = findings.into_iter().take(MAX_FINDINGS).collect();
     let warning = !findings.is_empty();
-    let detail = if warning {
-        format!("{}; try `musterctl {next}`", findings.join("; "))
-    } else {
-        String::new()
-    };
-    wire::Check { name: name.to_owned(), passed: true, detail, unknown: false, warning }
+    let next = if warning { format!("musterctl {next}") } else { String::new() };
+    wire::Check {
+        name: name.to_owned(),
+        passed: true,
+        detail: findings.join("; "),
+        unknown: false,
+        warning,
+        next,
+    }
 }
 
 fn is_control_plane(state: &ClusterState, name: &str) -> bool {
@@ -178,11 +181,12 @@ fn unfinished(state: &ClusterState) -> Option<String> {
 }
 
 fn old_snapshot(state: &ClusterState, now: UnixMillis) -> Option<String> {
-    let last = state.audit().rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str());
+    let last = state
+        .audit()
+        .rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str() && entry.outcome == "ok");
     let age =
         now.saturating_duration_since(last.map_or(state.birth()?.founded_at, |entry| entry.time));
-    (age > MAX_SNAPSHOT_AGE)
-        .then(|| format!("none was requested for {} h", age.as_secs() / (60 * 60)))
+    (age > MAX_SNAPSHOT_AGE).then(|| format!("none was taken for {} h", age.as_secs() / (60 * 60)))
 }
 
 #[cfg(test)]
