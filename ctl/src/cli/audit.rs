@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use muster_messages::operator::{AuditEntry, ListAuditReply, ListAuditRequest};
-use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
+use muster_types::{AuditAction, UnixMillis};
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -35,11 +36,15 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "NAME")]
     actor: Option<String>,
     /// Only entries with this action, such as remove-node
-    #[arg(long, value_name = "ACTION")]
+    #[arg(long, value_name = "ACTION", value_parser = actions(), hide_possible_values = true)]
     action: Option<String>,
     /// Show each new entry, until it is interrupted. Continues at another node when one ends
     #[arg(short, long)]
     follow: bool,
+}
+
+fn actions() -> PossibleValuesParser {
+    AuditAction::ALL.iter().map(|action| action.as_str()).into()
 }
 
 fn limit(text: &str) -> Result<u32, String> {
@@ -128,7 +133,14 @@ impl From<AuditEntry> for EntryView {
 
 impl Render for AuditView {
     fn text(&self) -> String {
-        let rows = self.entries.iter().map(EntryView::columns);
+        // An action and its result have one row if nothing lies between them.
+        let is_result = |one: &EntryView, next: &EntryView| {
+            one.outcome == "begun"
+                && next.outcome != "begun"
+                && (&one.actor, &one.action, &one.subject)
+                    == (&next.actor, &next.action, &next.subject)
+        };
+        let rows = self.entries.chunk_by(is_result).filter_map(<[_]>::last).map(EntryView::columns);
         table(["TIME", "ACTOR", "FROM", "ACTION", "SUBJECT", "OUTCOME"], rows)
     }
 }

@@ -2,6 +2,7 @@
 //! evicts it. The last line says how far the file goes, so each entry is written once, also when nodes restart or the
 //! leader changes.
 
+use std::convert::Infallible;
 use std::fs::OpenOptions;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -10,16 +11,22 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use muster_init::logs::{Log, LogConfig, LogWriter};
+use muster_messages::node::FetchAuditRequest;
+use muster_services::node::node_client::NodeClient;
+use muster_transport::endpoint::{Endpoint, Trust};
 use muster_types::{LogIndex, UnixMillis};
+use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::raft::Group;
+use crate::raft::codec::decode;
 use crate::status::StatusWriter;
-use muster_state::{AuditAction, AuditEntry, ClusterState};
+use muster_state::{AuditAction, AuditEntry, AuditExport};
 
 /// Size in bytes at which the file is rotated, and the number of older files: 96 MiB in all.
 const MAX_BYTES: u64 = 16 << 20;
@@ -30,6 +37,10 @@ const TAIL: u64 = 16 << 10;
 
 /// Delay before the next attempt after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Interval at which a worker asks for entries, and the feature level from which it does.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const FETCH_LEVEL: u32 = 3;
 
 /// One line of the file: the fields of `musterctl audit -f -o json`.
 #[derive(Debug, Serialize)]
@@ -71,7 +82,7 @@ fn rfc3339(time: UnixMillis) -> String {
     Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |at| at.to_string())
 }
 
-/// The file, and the log index of its last entry.
+/// The file, and the log index up to which it is complete.
 #[derive(Debug)]
 struct AuditFile {
     file: LogWriter,
@@ -91,14 +102,15 @@ impl AuditFile {
     }
 
     /// Appends the entries that the file does not have.
-    fn append(&mut self, state: &ClusterState) -> io::Result<()> {
-        let evicted = state.evicted_audit_index();
-        if self.written > LogIndex::default() && evicted > self.written {
-            self.write(&missing(self.written, evicted, state.now()))?;
+    fn append(&mut self, export: &AuditExport) -> io::Result<()> {
+        let (written, evicted) = (self.written, export.evicted_index);
+        if written > LogIndex::default() && evicted > written {
+            self.write(&missing(written, evicted, export.time))?;
         }
-        for entry in state.audit_after(self.written) {
+        for entry in export.entries.iter().filter(|entry| entry.index > written) {
             self.write(entry)?;
         }
+        self.written = self.written.max(export.index);
         Ok(())
     }
 
@@ -154,40 +166,70 @@ fn last_entry(path: &Path) -> io::Result<Option<LogIndex>> {
     }
 }
 
-/// Writes the file until `stop`.
-pub async fn run(path: PathBuf, group: Group, status: StatusWriter, stop: CancellationToken) {
-    let mut changes = group.watch_state();
-    let mut file = None;
-    loop {
-        let state = Arc::clone(&changes.borrow_and_update());
-        let (path_of_task, open) = (path.clone(), file.take());
-        let written = spawn_blocking(move || -> io::Result<AuditFile> {
-            let mut file = open.map_or_else(|| AuditFile::open(&path_of_task), Ok)?;
-            file.append(&state)?;
-            Ok(file)
-        });
-        let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let problem = written
-            .as_ref()
-            .err()
-            .map(|error| format!("its audit file: cannot write {}: {error}", path.display()));
-        if status.set_audit_problem(problem.clone()) {
-            if let Some(problem) = problem {
-                warn!(problem, "the audit log is not written to its file");
-            } else {
-                info!(path = %path.display(), "the audit log is written to its file");
+/// The place where a node reads the audit log.
+#[derive(Debug)]
+pub enum AuditSource {
+    Replica(Box<Group>),
+    /// For a worker: any control-plane node of the directory.
+    ControlPlane(Endpoint, watch::Receiver<Arc<Trust>>),
+}
+
+impl AuditSource {
+    /// Waits for the part of the log after an index. `None` if it cannot be read now.
+    async fn read(&self, after: LogIndex, status: &StatusWriter) -> Option<AuditExport> {
+        match self {
+            Self::Replica(group) => {
+                group.watch_state().wait_for(|state| state.index() > after).await.ok()?;
+                Some(group.state().export_audit(after))
+            }
+            Self::ControlPlane(endpoint, trust) => {
+                sleep(POLL_INTERVAL).await;
+                // An older control-plane node would take the call for an attack.
+                status.reader().cluster_view().filter(|view| view.feature_level >= FETCH_LEVEL)?;
+                let peer = *trust.borrow().control_plane().choose(&mut rand::rng())?.0;
+                let mut client = NodeClient::new(endpoint.channel(peer));
+                let reply =
+                    timeout(RETRY_DELAY, client.fetch_audit(FetchAuditRequest { after: after.0 }));
+                decode(&reply.await.ok()?.ok()?.into_inner().export, "audit entries").ok()
             }
         }
-        file = written.ok();
-        let next = async {
-            if file.is_none() {
-                sleep(RETRY_DELAY).await;
-                return true;
-            }
-            changes.changed().await.is_ok()
-        };
-        if stop.run_until_cancelled(next).await != Some(true) {
-            return stop.cancelled().await;
+    }
+}
+
+/// Writes the file until `stop`.
+pub async fn run(
+    path: PathBuf,
+    source: AuditSource,
+    status: StatusWriter,
+    stop: CancellationToken,
+) {
+    while let Some(Err(error)) = stop.run_until_cancelled(copy(&path, &source, &status)).await {
+        let problem = format!("its audit file: cannot write {}: {error}", path.display());
+        if status.set_audit_problem(Some(problem.clone())) {
+            warn!(problem, "the audit log is not written to its file");
+        }
+        stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
+    }
+}
+
+/// Opens the file, and appends to it until that fails.
+async fn copy(path: &Path, source: &AuditSource, status: &StatusWriter) -> io::Result<Infallible> {
+    let owned = path.to_owned();
+    let mut file = spawn_blocking(move || AuditFile::open(&owned)).await??;
+    // The first part ends with the last line at least, so it comes without a change of the log.
+    let mut after = LogIndex(file.written.0.saturating_sub(1));
+    loop {
+        let export = source.read(after, status).await;
+        if export.is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+        file = spawn_blocking(move || {
+            export.iter().try_for_each(|export| file.append(export)).map(|()| file)
+        })
+        .await??;
+        after = file.written;
+        if status.set_audit_problem(None) {
+            info!(path = %path.display(), "the audit log is written to its file");
         }
     }
 }
@@ -227,7 +269,7 @@ mod tests {
         let path = directory.path().join("audit.jsonl");
         let mut replica = Replica::founded(1);
         act(&mut replica, "one");
-        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         for (subject, left) in
             [("two", &b""[..]), ("three", b"{\"index\":99,\"ti"), ("four", b"\0\0\0\0\n\0\0")]
         {
@@ -235,8 +277,8 @@ mod tests {
             let text = [&fs::read(&path).unwrap(), left].concat();
             fs::write(&path, text).unwrap();
             let mut file = AuditFile::open(&path).unwrap();
-            file.append(&replica.state).unwrap();
-            file.append(&replica.state).unwrap();
+            file.append(&replica.state.export_audit(LogIndex(0))).unwrap();
+            file.append(&replica.state.export_audit(LogIndex(0))).unwrap();
         }
         assert_eq!(subjects(&path), ["cluster demo", "one", "two", "three", "four"]);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -244,7 +286,7 @@ mod tests {
         // Empty after a rotation.
         fs::rename(&path, directory.path().join("audit.jsonl.1")).unwrap();
         act(&mut replica, "five");
-        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         assert_eq!(subjects(&path), ["five"]);
     }
 
@@ -254,11 +296,11 @@ mod tests {
         let path = directory.path().join("audit.jsonl");
         let mut replica = Replica::founded(1);
         act(&mut replica, "first");
-        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         for number in 0..=muster_state::limits::MAX_AUDIT_REJECTIONS + 1 {
             act(&mut replica, &number.to_string());
         }
-        AuditFile::open(&path).unwrap().append(&replica.state).unwrap();
+        AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         let subjects = subjects(&path);
         assert_eq!(subjects[..2], ["cluster demo", "first"]);
         assert!(subjects[2].starts_with("log entries 2 to "), "{}", subjects[2]);

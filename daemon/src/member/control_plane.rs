@@ -148,7 +148,8 @@ impl MachineFiles {
         let resets = operator_reset::answer(state_dir, self.identity, group.clone(), stop.clone());
         tasks.spawn("operator-reset", resets);
         if let Some(path) = self.audit {
-            let run = audit_file::run(path, group.clone(), status.clone(), stop.clone());
+            let source = audit_file::AuditSource::Replica(Box::new(group.clone()));
+            let run = audit_file::run(path, source, status.clone(), stop.clone());
             tasks.spawn("audit-file", run);
         }
     }

@@ -4,6 +4,7 @@ use muster_gossip::Gossip;
 
 use super::{MemberRuntime, MemberTasks};
 use crate::api::relay;
+use crate::controllers::audit_file::{self, AuditSource};
 use crate::controllers::cluster_view::ClusterViewWatcher;
 use crate::controllers::config::source::WorkerSource;
 use crate::controllers::report;
@@ -22,6 +23,13 @@ impl MemberRuntime {
             current: config.clone(),
         };
         tasks.spawn("config", source.run(stop.clone()));
+        if let Some(path) = self.prepared.config.audit.file {
+            let source = AuditSource::ControlPlane(self.endpoint.clone(), trust.clone());
+            tasks.spawn(
+                "audit-file",
+                audit_file::run(path, source, self.status.clone(), stop.clone()),
+            );
+        }
         let watcher = ClusterViewWatcher {
             me,
             endpoint: self.endpoint.clone(),

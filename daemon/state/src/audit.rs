@@ -3,14 +3,14 @@
 //! that none of them can evict the entries of another. A command adds one entry at most, so its log index
 //! identifies the entry.
 
-mod action;
 mod events;
+mod export;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use muster_types::text::sanitize_within;
-use muster_types::{ConfigVersion, LogIndex, UnixMillis};
+use muster_types::{ConfigVersion, FeatureLevel, LogIndex, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::codec::is_default;
@@ -21,7 +21,11 @@ use super::{
     Actor, ApplyContext, ClusterState, Command, Consent, OperatorOrigin, Outcome, Refusal,
     RefusalKind, limits, releases,
 };
-pub use action::AuditAction;
+pub use export::AuditExport;
+pub use muster_types::AuditAction;
+
+/// The level from which the entry of a revert has its reason.
+const REVERT_REASON: FeatureLevel = FeatureLevel(3);
 
 /// One audit entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +38,8 @@ pub struct AuditEntry {
     pub actor: String,
     pub action: String,
     pub subject: String,
-    /// "ok", "begun" (recorded before the action), or the message of the refusal.
+    /// "ok", the message of a refusal, or "begun" before an action outside of the state. A second entry has the
+    /// result of that: "ok", "failed: …" or "interrupted".
     pub outcome: String,
     /// The operator's key and address; `None` for other actors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -268,7 +273,17 @@ impl ClusterState {
                 (confirm.by, AuditAction::ConfirmConfig, config(confirm.version))
             }
             Command::EndTrial(end) => {
-                (Actor::Cluster, AuditAction::RevertConfig, config(end.version))
+                let subject =
+                    match self.config_trial().filter(|_| self.feature_level() >= REVERT_REASON) {
+                        Some(trial) => format!(
+                            "{}: not confirmed within {} s, back to version {}",
+                            config(end.version),
+                            trial.length.as_duration().as_secs(),
+                            trial.previous
+                        ),
+                        None => config(end.version),
+                    };
+                (Actor::Cluster, AuditAction::RevertConfig, subject)
             }
             Command::AddRelease(add) => {
                 (add.by, AuditAction::ImportRelease, releases::describe(&add.release))

@@ -52,7 +52,7 @@ use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use admit::AdmissionEffect;
-pub use audit::{AuditAction, AuditEntry};
+pub use audit::{AuditAction, AuditEntry, AuditExport};
 pub use authorities::Authorities;
 pub use command::{
     Actor, Checkpoint, Command, Consent, Operator, OperatorOrigin, Release, Report,

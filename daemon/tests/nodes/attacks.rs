@@ -12,9 +12,9 @@ use muster_messages::hello::{
 };
 use muster_messages::node::{
     CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
-    DisruptRequest, FetchConfigRequest, FetchReleaseChunkRequest, ForwardRequest,
-    JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest, RecordEventRequest,
-    ReportRequest, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    DisruptRequest, FetchAuditRequest, FetchConfigRequest, FetchReleaseChunkRequest,
+    ForwardRequest, JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
+    RecordEventRequest, ReportRequest, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -44,6 +44,7 @@ const NODE: &[(&str, bool)] = &[
     ("Watch", true),
     ("Forward", false),
     ("FetchConfig", true),
+    ("FetchAudit", true),
     ("CheckHealth", false),
     ("Disrupt", false),
     ("RequestSlot", true),
@@ -110,6 +111,9 @@ macro_rules! call_node {
             "Report" => client.report(within(ReportRequest::default())).await.map(drop),
             "Watch" => client.watch(within(WatchRequest {})).await.map(drop),
             "Forward" => client.forward(within(forward)).await.map(drop),
+            "FetchAudit" => {
+                client.fetch_audit(within(FetchAuditRequest::default())).await.map(drop)
+            }
             "FetchConfig" => client.fetch_config(within(FetchConfigRequest {})).await.map(drop),
             "CheckHealth" => {
                 client.check_health(within(CheckHealthRequest::default())).await.map(drop)

@@ -2,6 +2,7 @@
 //! of an etcd member, and the bounds of what crosses the network. Plain data: no I/O, no clock, no runtime.
 
 pub mod address;
+mod audit_action;
 pub mod error;
 pub mod etcd;
 pub mod format;
@@ -19,6 +20,7 @@ pub mod time;
 pub mod version;
 pub mod wire;
 
+pub use audit_action::AuditAction;
 pub use id::{ClusterId, NodeId, PublicKey};
 pub use name::NodeName;
 pub use node_selector::{NodeSelector, NodeSelectorError};

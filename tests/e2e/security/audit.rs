@@ -119,6 +119,27 @@ fn every_node_has_written_every_entry_once(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &Cluster) -> Result<()> {
+    cluster.until_healthy()?;
+    cluster.run("read /etc/passwd -n cp-1")?.success()?;
+    cluster.run("read /etc/passwd -n worker-1")?.success()?;
+    cluster.run("read /etc/missing -n worker-1")?.failure(1)?;
+    eventually("the audit file of the worker", || {
+        let text = fs::read_to_string(audit_file(cluster, "worker-1"))?;
+        for (file, outcome) in [("passwd", "begun"), ("passwd", "ok"), ("missing", "failed: ")] {
+            ensure!(
+                text.contains(&format!(r#"/{file} of worker-1","outcome":"{outcome}"#)),
+                "{text}"
+            );
+        }
+        ensure!(text.lines().all(|line| line.contains("worker-1")), "{text}");
+        Ok(())
+    })?;
+    let events = cluster.run("events")?.success()?;
+    ensure!(events.contains("/etc/passwd") && !events.contains("/etc/missing"), "{events}");
+    Ok(())
+}
+
 fn audit_file(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.node(name).host.dir().join("audit.jsonl")
 }
@@ -224,7 +245,7 @@ fn the_audit_log_is_complete_and_operators_can_be_reset() {
         let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
         let mut document = cluster.document()?;
         let patches = document["patches"].as_array_mut().context("no patches")?;
-        for (name, _) in cluster.nodes.iter().filter(|(name, _)| name.starts_with("cp-")) {
+        for name in cluster.nodes.keys() {
             let machine = json!({"audit": {"file": audit_file(&cluster, name)}});
             patches.push(json!({"match": {"name": name}, "patch": {"machine": machine}}));
         }
@@ -233,6 +254,7 @@ fn the_audit_log_is_complete_and_operators_can_be_reset() {
         cluster.until_complete()?;
         a_follower_misses_nothing_when_nodes_end(&mut cluster)?;
         an_open_stream_ends_with_the_access(&cluster)?;
+        a_worker_writes_what_was_done_to_it_with_the_results(&cluster)?;
         every_node_has_written_every_entry_once(&cluster)?;
         lost_keys_are_replaced_by_a_majority_only(&cluster)
     });

@@ -18,18 +18,18 @@ use muster_messages::hello::ProveReply;
 use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
-    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
-    ForwardReply, ForwardRequest, JoinKubernetesReply, JoinKubernetesRequest, NotLeader,
-    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
-    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
-    RequestSlotRequest, SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply,
-    read_index_reply,
+    FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest,
+    JoinKubernetesReply, JoinKubernetesRequest, NotLeader, PreVoteReply, ProposeReply,
+    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
+    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
+    SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::Caller;
 use muster_transport::limits::{ConcurrencyLimiter, RateLimiter};
-use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, Role};
+use muster_types::{ConfigVersion, FeatureLevel, LogIndex, NodeId, OperatorKey, Role};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
@@ -72,6 +72,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
 enum LimitedCall {
     Report,
     FetchConfig,
+    FetchAudit,
     RequestSlot,
     JoinKubernetes,
     RecordEvent,
@@ -102,7 +103,7 @@ impl NodeService {
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                5 * muster_state::limits::MAX_MEMBERS,
+                6 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -176,7 +177,7 @@ impl Node for NodeService {
         request: Request<RaftMessage>,
     ) -> Result<Response<PreVoteReply>, Status> {
         let group = self.raft(&request).await?;
-        let granted = group.receive_pre_vote_request(&request.into_inner().body).await?;
+        let granted = group.receive_pre_vote_request(request.get_ref()).await?;
         Ok(Response::new(PreVoteReply { granted }))
     }
 
@@ -251,8 +252,15 @@ impl Node for NodeService {
         let Caller { node_id: node, remote, .. } = *Caller::of(&request)?;
         self.limit_rate(node, LimitedCall::Report)?;
         let group = self.group().await?;
-        let ReportRequest { addresses, version, etcd, instance, received, releases } =
-            request.into_inner();
+        let ReportRequest {
+            addresses,
+            version,
+            etcd,
+            instance,
+            received,
+            releases,
+            config_version,
+        } = request.into_inner();
         if instance != 0 {
             let number = self.node_status.instances.record(
                 node,
@@ -265,7 +273,7 @@ impl Node for NodeService {
         let etcd: Option<EtcdReport> =
             if etcd.is_empty() { None } else { Some(decode(&etcd, "etcd report")?) };
         let addresses = muster_types::address::parse_addresses(&addresses);
-        let config_version = group.state().config_version();
+        let config_version = group.state().config_version_of(&node, ConfigVersion(config_version));
         // A control-plane node proposes its own reports.
         let (feature_level, checkpoint) = (None, None);
         let releases = releases.iter().filter_map(|release| Digest::from_slice(release)).collect();
@@ -338,6 +346,18 @@ impl Node for NodeService {
             return Err(Status::unavailable("the cluster's founding is not committed yet"));
         }
         Ok(Response::new(view::current_config(&state, clock::cluster_now(&state))))
+    }
+
+    async fn fetch_audit(
+        &self,
+        request: Request<FetchAuditRequest>,
+    ) -> Result<Response<FetchAuditReply>, Status> {
+        let node = Caller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::FetchAudit)?;
+        let state = self.group().await?.state();
+        let member = state.member(&node).ok_or_else(|| Status::unavailable("unknown member"))?;
+        let export = state.export_audit_about(&member.name, LogIndex(request.get_ref().after));
+        Ok(Response::new(FetchAuditReply { export: encode(&export) }))
     }
 
     async fn check_health(

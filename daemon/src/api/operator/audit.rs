@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
+use super::audit_outcome::BegunAction;
 use super::context::{CallContext, not_begun, refusal_status};
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
@@ -100,7 +101,7 @@ impl OperatorContext {
         caller: &CallContext,
         action: AuditAction,
         subject: &str,
-    ) -> Result<(), Status> {
+    ) -> Result<BegunAction, Status> {
         let has_address = caller.actor.origin().is_some();
         let record = RecordAudit {
             by: self.group.me(),
@@ -111,8 +112,9 @@ impl OperatorContext {
             address: has_address.then_some(caller.address),
             is_denial: false,
         };
-        let recorded = self.propose_audit(Command::RecordAudit(record)).await;
-        recorded.map_err(|error| not_begun(not_recorded(&error)))
+        let recorded = self.propose_audit(Command::RecordAudit(record.clone())).await;
+        recorded.map_err(|error| not_begun(not_recorded(&error)))?;
+        Ok(BegunAction { group: self.group.clone(), record: Some(record) })
     }
 
     /// Proposes an entry. Fails at once if this node has had no leader for longer than an election.

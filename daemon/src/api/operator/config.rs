@@ -71,7 +71,7 @@ impl OperatorContext {
             .state()
             .authorize_secret(&caller.key, wire::Scope::Cluster, "the secrets of the configuration")
             .map_err(|error| Status::permission_denied(error.to_string()))?;
-        self.record_audit(caller, AuditAction::ReadConfig, subject).await
+        self.record_audit(caller, AuditAction::ReadConfig, subject).await?.finish(Ok(())).await
     }
 
     pub(super) async fn apply_config(

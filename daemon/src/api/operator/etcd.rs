@@ -124,11 +124,12 @@ impl OperatorContext {
         let state = self.group.state();
         let member = self.etcd_of(&state, &node)?;
         let pieces = snapshot::stream(&member).await.map_err(|e| call_status(&e))?;
-        self.record_audit(caller, AuditAction::EtcdSnapshot, &self.name(&node)).await?;
-        Ok(Box::pin(pieces.map(|piece| match piece {
+        let action =
+            self.record_audit(caller, AuditAction::EtcdSnapshot, &self.name(&node)).await?;
+        Ok(action.finish_with(Box::pin(pieces.map(|piece| match piece {
             Ok(body) => Ok(wire::EtcdSnapshotChunk { body }),
             Err(error) => Err(call_status(&error)),
-        })))
+        }))))
     }
 
     pub(super) async fn etcd_alarms(
@@ -152,8 +153,8 @@ impl OperatorContext {
         for alarm in &selected {
             let subject =
                 format!("{} of {}", alarm.kind, alarms::member_name(&names, alarm.member));
-            self.record_audit(caller, AuditAction::EtcdDisarmAlarm, &subject).await?;
-            client.disarm(*alarm).await.map_err(|e| call_status(&e))?;
+            let action = self.record_audit(caller, AuditAction::EtcdDisarmAlarm, &subject).await?;
+            action.finish(client.disarm(*alarm).await.map_err(|e| call_status(&e))).await?;
         }
         Ok(alarms::reply(&names, &alarms, &selected))
     }
@@ -172,8 +173,10 @@ impl OperatorContext {
         _: wire::EtcdDefragRequest,
     ) -> Result<wire::EtcdDefragReply, Status> {
         let (node, member, before) = self.defrag_target(caller).await.map_err(not_begun)?;
-        self.record_audit(caller, AuditAction::EtcdDefragment, &self.name(&node)).await?;
-        member.defragment().await.map_err(|e| defrag_status(e.kind, call_status(&e)))?;
+        let action =
+            self.record_audit(caller, AuditAction::EtcdDefragment, &self.name(&node)).await?;
+        let result = member.defragment().await;
+        action.finish(result.map_err(|e| defrag_status(e.kind, call_status(&e)))).await?;
         let after = member.status().await.map_err(|e| call_status(&e))?.db_size;
         Ok(wire::EtcdDefragReply { size_before: before, size_after: after })
     }
@@ -204,24 +207,24 @@ impl OperatorContext {
             let leader = status.leader.and_then(|id| names.get(&id).cloned()).unwrap_or_default();
             return Ok(wire::EtcdForfeitLeadershipReply { leader, moved: false });
         }
-        let mut failure = Status::failed_precondition(
+        let mut result = Err(Status::failed_precondition(
             "no other voting member of etcd answers, so none can take over the leadership",
-        );
+        ));
         let followers = self.followers(&state, &listed, status.id).await;
-        if !followers.is_empty() {
-            let node = self.name(&node);
-            self.record_audit(caller, AuditAction::EtcdForfeitLeadership, &node).await?;
+        if followers.is_empty() {
+            return result;
         }
+        let action = self
+            .record_audit(caller, AuditAction::EtcdForfeitLeadership, &self.name(&node))
+            .await?;
         for to in followers {
-            match member.move_leader(to.id).await {
-                Ok(()) => {
-                    let leader = to.name.clone();
-                    return Ok(wire::EtcdForfeitLeadershipReply { leader, moved: true });
-                }
-                Err(error) => failure = call_status(&error),
+            let reply = wire::EtcdForfeitLeadershipReply { leader: to.name.clone(), moved: true };
+            result = member.move_leader(to.id).await.map(|()| reply).map_err(|e| call_status(&e));
+            if result.is_ok() {
+                break;
             }
         }
-        Err(failure)
+        action.finish(result).await
     }
 
     /// Returns the voters that answer now and follow this leader.
@@ -262,7 +265,9 @@ impl OperatorContext {
             .map_err(|error| Status::internal(chain(&error)))?;
         let endpoints = etcd_clients::members(&state).map(|(_, address)| url(address)).collect();
         let subject = format!("operator {name}");
-        self.record_audit(caller, AuditAction::EtcdClientCertificate, &subject).await?;
+        let action =
+            self.record_audit(caller, AuditAction::EtcdClientCertificate, &subject).await?;
+        action.finish(Ok(())).await?;
         Ok(wire::EtcdClientConfigReply {
             certificate_pem: leaf.to_pem(),
             authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),

@@ -66,12 +66,17 @@ impl OperatorContext {
         request: wire::ReadFileRequest,
     ) -> Result<BoxStream<wire::ReadFileReply>, Status> {
         let node = self.target(caller)?;
-        if !self.check_path(caller, &request.path)? {
-            let path = muster_types::text::sanitize(&request.path);
-            let subject = format!("{path} of {}", self.name(&node));
-            self.record_audit(caller, AuditAction::ReadFile, &subject).await?;
+        let replies = self.stream_from_target(caller, OperatorMethod::ReadFile, &request);
+        if self.check_path(caller, &request.path)? {
+            return replies.await;
         }
-        self.stream_from_target(caller, OperatorMethod::ReadFile, &request).await
+        let path = muster_types::text::sanitize(&request.path);
+        let subject = format!("{path} of {}", self.name(&node));
+        let action = self.record_audit(caller, AuditAction::ReadFile, &subject).await?;
+        match replies.await {
+            Ok(replies) => Ok(action.finish_with(replies)),
+            failed => action.finish(failed).await,
+        }
     }
 
     /// Rejects a path that the caller's role may not read. Returns true if every role may.

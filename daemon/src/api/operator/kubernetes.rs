@@ -53,7 +53,9 @@ impl OperatorContext {
         let profile = Profile::KubernetesClient { user, group: Some(group), lifetime };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
-        self.record_audit(caller, AuditAction::KubernetesCertificate, &subject).await?;
+        let action =
+            self.record_audit(caller, AuditAction::KubernetesCertificate, &subject).await?;
+        action.finish(Ok(())).await?;
         Ok(wire::KubeconfigReply {
             certificate_pem: leaf.to_pem(),
             authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),

@@ -4,6 +4,7 @@
 mod access;
 mod alarms;
 mod audit;
+mod audit_outcome;
 mod blocked_ports;
 mod config;
 mod context;

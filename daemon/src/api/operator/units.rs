@@ -49,8 +49,8 @@ impl OperatorContext {
             self.group.state().check_slot(&node).map_err(refusal_status)?;
         }
         let subject = format!("{} of {}", sanitize(&request.unit), self.name(&node));
-        self.record_audit(caller, action, &subject).await?;
+        let action = self.record_audit(caller, action, &subject).await?;
         let call = (OperatorMethod::ControlUnit, &request);
-        self.call_node_within(ACTION_TIMEOUT, &caller.key, node, call).await
+        action.finish(self.call_node_within(ACTION_TIMEOUT, &caller.key, node, call).await).await
     }
 }

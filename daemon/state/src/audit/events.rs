@@ -1,4 +1,4 @@
-//! The events of the cluster: observations about nodes, and the changes of the audit log that were not refused.
+//! The events of the cluster: observations about nodes, and the changes of the audit log that were made.
 //! The log index of an event is its cursor, so every replica has the same order.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -31,7 +31,7 @@ impl ClusterState {
     /// The kept events with a higher log index, oldest first.
     pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
         let mut events = self.audit_after(index);
-        events.retain(|entry| ["ok", "begun"].contains(&entry.outcome.as_str()));
+        events.retain(|entry| entry.outcome == "ok");
         let observed = &self.audit.observations.entries;
         let older = observed.partition_point(|entry| entry.index <= index);
         events.extend(observed.range(older..).map(Arc::as_ref));

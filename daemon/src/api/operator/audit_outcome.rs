@@ -1,0 +1,68 @@
+//! The second audit entry of an action that is no command of the group: its result.
+
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use muster_services::BoxStream;
+use muster_state::command::RecordAudit;
+use muster_state::{Command, Outcome};
+use tokio::time::timeout;
+use tonic::Status;
+use tracing::warn;
+
+use crate::raft::Group;
+
+/// Time for which a reply waits for the entry. The action is over, so the entry may also follow.
+const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// An action that is recorded as begun. Dropping it records that it was interrupted.
+#[must_use]
+pub(super) struct BegunAction {
+    pub(super) group: Group,
+    /// `None` once the result is proposed.
+    pub(super) record: Option<RecordAudit>,
+}
+
+impl BegunAction {
+    /// Records the result, and returns it.
+    pub(super) async fn finish<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
+        let outcome = match &result {
+            Ok(_) => "ok".to_owned(),
+            Err(status) => format!("failed: {}", status.message()),
+        };
+        if let Some(proposal) = self.propose(outcome) {
+            timeout(ENTRY_TIMEOUT, proposal).await.ok();
+        }
+        result
+    }
+
+    /// Records the result when the stream ends.
+    pub(super) fn finish_with<T: Send + 'static>(self, replies: BoxStream<T>) -> BoxStream<T> {
+        let replies = stream::try_unfold((self, replies), async |(action, mut replies)| {
+            match replies.next().await.transpose() {
+                Ok(Some(reply)) => Ok(Some((reply, (action, replies)))),
+                end => action.finish(end.map(|_| None)).await,
+            }
+        });
+        Box::pin(replies)
+    }
+
+    fn propose(&mut self, outcome: String) -> Option<tokio::task::JoinHandle<()>> {
+        let (group, record) = (self.group.clone(), RecordAudit { outcome, ..self.record.take()? });
+        Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
+            if !matches!(
+                group.propose(Command::RecordAudit(record.clone())).await,
+                Ok(Outcome::Done)
+            ) {
+                let RecordAudit { action, subject, outcome, .. } = record;
+                warn!(action, subject, outcome, "the audit log lacks the result of an action");
+            }
+        }))
+    }
+}
+
+impl Drop for BegunAction {
+    fn drop(&mut self) {
+        self.propose("interrupted".to_owned());
+    }
+}

@@ -1,0 +1,52 @@
+//! Entries of the audit log for the file of a node. A worker gets only those about itself: a join token must not
+//! be enough to read the log.
+
+use muster_types::{LogIndex, NodeName, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use super::AuditEntry;
+use crate::ClusterState;
+
+/// Entries that a worker gets at a time.
+const MAX_ENTRIES: usize = 512;
+
+/// A part of the audit log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditExport {
+    /// Oldest first.
+    pub entries: Vec<AuditEntry>,
+    /// The log index up to which the log was read.
+    pub index: LogIndex,
+    /// See [`ClusterState::evicted_audit_index`].
+    pub evicted_index: LogIndex,
+    #[serde(rename = "time_ms")]
+    pub time: UnixMillis,
+}
+
+impl ClusterState {
+    /// Returns all entries after a log index.
+    pub fn export_audit(&self, after: LogIndex) -> AuditExport {
+        self.export(self.audit_after(after), self.index())
+    }
+
+    /// Returns the next entries about a node.
+    pub fn export_audit_about(&self, node: &NodeName, after: LogIndex) -> AuditExport {
+        let (named, in_rollout) = (format!("node {node}"), format!("node {node} in "));
+        let ends = [format!(" of {node}"), format!(" about {node}")];
+        let mut entries = self.audit_after(after);
+        entries.retain(|AuditEntry { actor, subject, .. }| {
+            *actor == named
+                || *subject == named
+                || subject.starts_with(&in_rollout)
+                || ends.iter().any(|end| subject.ends_with(end))
+        });
+        entries.truncate(MAX_ENTRIES);
+        let index = entries.get(MAX_ENTRIES - 1).map_or(self.index(), |last| last.index);
+        self.export(entries, index)
+    }
+
+    fn export(&self, entries: Vec<&AuditEntry>, index: LogIndex) -> AuditExport {
+        let entries = entries.into_iter().cloned().collect();
+        AuditExport { entries, index, evicted_index: self.evicted_audit_index(), time: self.now() }
+    }
+}
