@@ -15,7 +15,6 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use muster_types::error::chain;
 use muster_types::text::sanitize_lines;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -28,9 +27,13 @@ fn main() -> ExitCode {
     if cli::answer_shell(&mut io::stdout().lock()) {
         return ExitCode::SUCCESS;
     }
-    let arguments = arguments();
+    let arguments: Vec<_> = std::env::args_os().collect();
     let is_json = asks_for_json(&arguments);
-    let cli = match Cli::try_parse_from(arguments) {
+    let arguments = match cli::translate(arguments) {
+        Ok(arguments) => arguments,
+        Err(advice) => return fail(advice, cli::ExitCode::Usage, is_json),
+    };
+    let cli = match Cli::read(arguments) {
         Ok(cli) => cli,
         Err(error) if is_json && error.use_stderr() => {
             return fail(error.to_string().trim_end(), cli::ExitCode::Usage, true);
@@ -42,22 +45,6 @@ fn main() -> ExitCode {
         Err(failure) if failure.is_closed_pipe() => ExitCode::SUCCESS,
         Err(failure) => fail(&chain(&failure), failure.exit_code(), is_json),
     }
-}
-
-/// Returns the command line. talosctl's `service UNIT ACTION` becomes `service ACTION UNIT`.
-fn arguments() -> Vec<OsString> {
-    let mut words: Vec<_> = std::env::args_os().collect();
-    let is_action = |word: &OsString| {
-        ["start", "stop", "restart", "status"].iter().any(|action| word == action)
-    };
-    let is_unit = |word: &OsString| word != "help" && !word.as_encoded_bytes().starts_with(b"-");
-    if let Some(at) = words
-        .windows(3)
-        .position(|three| three[0] == "service" && is_unit(&three[1]) && is_action(&three[2]))
-    {
-        words.swap(at + 1, at + 2);
-    }
-    words
 }
 
 /// Reads the output format without the parser, whose own errors need it.

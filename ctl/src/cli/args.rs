@@ -25,7 +25,7 @@ pub(crate) struct Global {
     #[arg(short, long = "endpoint", alias = "endpoints", global = true, value_name = "ADDRESS[:PORT]",
         value_parser = parse_endpoint, help_heading = "Global")]
     pub(crate) endpoints: Vec<String>,
-    /// Nodes that the command applies to: names or ids, separated by commas, `all` or `role=worker`; for
+    /// Nodes that the command applies to: names, ids or addresses, separated by commas, `all` or `role=worker`; for
     /// commands about nodes
     #[arg(
         short,

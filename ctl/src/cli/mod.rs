@@ -1,6 +1,7 @@
 //! Command line: the list of commands, one file per command, failures and exit codes. Commands do not
 //! know the arguments of the program, only their own.
 
+mod aliases;
 mod answers;
 mod args;
 mod audit;
@@ -40,11 +41,13 @@ mod upgrade;
 mod version;
 mod watch;
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 
+pub(crate) use self::aliases::translate;
 use self::args::Global;
 use self::audit::Audit;
 use self::cluster::ClusterCommand;
@@ -89,6 +92,28 @@ pub(crate) struct Cli {
     global: Global,
     #[command(subcommand)]
     command: Command,
+}
+
+impl Cli {
+    /// Parses a command line.
+    pub(crate) fn read(line: Vec<OsString>) -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&with_examples(Self::command()).try_get_matches_from(line)?)
+    }
+}
+
+/// Gives each group of commands without examples the first one of its first commands.
+fn with_examples(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(with_examples);
+    let first = |below: &clap::Command| {
+        let help = below.get_after_help()?.to_string();
+        let line = help.lines().find_map(|line| line.strip_prefix("  musterctl "))?;
+        Some(format!("\n  musterctl {}", line.split("  ").next()?))
+    };
+    let examples: String = command.get_subcommands().filter_map(first).take(5).collect();
+    if command.get_after_help().is_some() || examples.is_empty() {
+        return command;
+    }
+    command.after_help(format!("Examples:{examples}"))
 }
 
 /// Top-level commands.
@@ -356,14 +381,11 @@ mod tests {
 
     #[test]
     fn every_help_has_examples_that_are_right() {
-        let mut commands = vec![Cli::command()];
+        let mut commands = vec![with_examples(Cli::command())];
         while let Some(command) = commands.pop() {
             commands.extend(command.get_subcommands().cloned());
             let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            assert!(
-                command.has_subcommands() || examples.contains("musterctl "),
-                "{command} has no example"
-            );
+            assert!(examples.contains("musterctl "), "{command} has no example");
             for line in examples.lines().filter_map(|line| line.split_once("musterctl ")) {
                 // Without the remark, and the rest of a shell's line.
                 let line = line.1.split("  ").next().unwrap();

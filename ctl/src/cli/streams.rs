@@ -40,6 +40,7 @@ pub(crate) async fn show_streams<T>(
             Err(status) => {
                 let error = CallError::of_stream(what, &node, &status);
                 // The others go on, perhaps for hours.
+                streams.remove(&node);
                 if !streams.is_empty() {
                     print_notice(&format!("{node}: {error}"));
                 }

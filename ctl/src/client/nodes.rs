@@ -95,9 +95,9 @@ impl Api {
 }
 
 impl Api {
-    /// Returns true if `--node` is the name or id of one node.
+    /// Returns true if `--node` is the name, id or address of one node.
     pub(crate) fn names_one_node(&self) -> bool {
-        matches!(self.selectors.as_slice(), [NodeArgument::Node(_)])
+        matches!(self.selectors.as_slice(), [NodeArgument::Node(_) | NodeArgument::Address(_)])
     }
 
     /// Like [`Self::on_each_node`], for calls whose replies stay open: all at a time.

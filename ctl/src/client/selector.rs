@@ -1,5 +1,6 @@
 //! The nodes that `--node` selects. Makes no calls.
 
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use muster_messages::hello::NodeRole;
@@ -17,6 +18,8 @@ pub(crate) enum NodeArgument {
     Role(Role),
     /// The name or the id of a node.
     Node(String),
+    /// The address of a node, as `members` shows it.
+    Address(IpAddr),
 }
 
 impl FromStr for NodeArgument {
@@ -27,8 +30,11 @@ impl FromStr for NodeArgument {
             return Ok(Self::All);
         }
         if let Some(role) = text.strip_prefix("role=") {
-            let role: Result<Role, _> = role.parse();
+            let role: Result<Role, _> = role.replace("controlplane", "control-plane").parse();
             return role.map(Self::Role).map_err(|error| format!("role: {error}"));
+        }
+        if let Ok(address) = text.parse() {
+            return Ok(Self::Address(address));
         }
         if text.parse::<NodeId>().is_ok() {
             return Ok(Self::Node(text.to_owned()));
@@ -45,6 +51,7 @@ impl NodeArgument {
             Self::All => true,
             Self::Role(role) => NodeRole::role_of(member.role) == Some(*role),
             Self::Node(node) => member.name == *node || member.id == *node,
+            Self::Address(ip) => member.address.parse().is_ok_and(|at: SocketAddr| at.ip() == *ip),
         }
     }
 
@@ -54,6 +61,7 @@ impl NodeArgument {
             Self::All => "the cluster has no member".to_owned(),
             Self::Role(role) => format!("no member has the role {role}"),
             Self::Node(node) => format!("no member has the name or node id {node}"),
+            Self::Address(ip) => format!("no member has the address {ip}"),
         }
     }
 }

@@ -43,6 +43,7 @@ fn print_prose(text: &str) {
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
+    #[value(alias = "wide")]
     Table,
     Json,
     Yaml,

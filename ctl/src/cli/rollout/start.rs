@@ -117,6 +117,8 @@ impl Start {
         }
         let is_privileged = matches!(&kind, Kind::Rotate(_))
             || matches!(&kind, Kind::Reboot(reboot) if !reboot.os.is_empty());
+        // Trust, reissue, drop.
+        let phases = if matches!(kind, Kind::Rotate(_)) { 3 } else { 1 };
         let drain_policy = match self.drain_policy {
             DrainPolicy::Pause => WirePolicy::Unspecified,
             DrainPolicy::Skip => WirePolicy::Skip,
@@ -162,6 +164,7 @@ impl Start {
                 &api.list_members().await?.members,
                 self.settle,
                 self.max_unavailable,
+                phases,
             ));
         }
         Ok(())
@@ -169,14 +172,20 @@ impl Start {
 }
 
 /// Describes the duration of a plan, and the outage of a small control plane.
-fn estimate(nodes: &[Node], members: &[Member], settle: Duration, max_unavailable: u32) -> String {
+fn estimate(
+    nodes: &[Node],
+    members: &[Member],
+    settle: Duration,
+    max_unavailable: u32,
+    phases: u64,
+) -> String {
     let control_plane: Vec<_> = members
         .iter()
         .filter(|member| member.role() == NodeRole::ControlPlane)
         .map(|member| &member.name)
         .collect();
     let single = nodes.iter().filter(|node| control_plane.contains(&&node.name)).count() as u64;
-    let steps = single + (nodes.len() as u64 - single).div_ceil(max_unavailable.into());
+    let steps = phases * (single + (nodes.len() as u64 - single).div_ceil(max_unavailable.into()));
     let time = format_span(steps * parse::milliseconds(settle));
     let outage = "\nWhile a control-plane node is away, neither Muster nor etcd nor the API of Kubernetes answers; \
         pods on other nodes keep running. That needs --allow-outage.";

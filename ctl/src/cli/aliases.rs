@@ -1,0 +1,104 @@
+//! Command lines of talosctl and kubectl that differ from ours by more than one word.
+
+use std::ffi::OsString;
+
+/// Global options whose value may be the next word.
+const WITH_VALUE: [&str; 10] = [
+    "-n",
+    "--node",
+    "--nodes",
+    "-e",
+    "--endpoint",
+    "--endpoints",
+    "-o",
+    "--output",
+    "--context",
+    "--timeout",
+];
+
+/// Returns the command line in this program's words. The error is advice about a command that has no equivalent.
+pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'static str> {
+    let texts: Vec<_> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let is_command =
+        |at: &usize| !texts[*at].starts_with('-') && !WITH_VALUE.contains(&texts[at - 1].as_str());
+    let places: Vec<_> = (1..texts.len()).filter(is_command).collect();
+    let words: Vec<_> = places.iter().map(|at| texts[*at].as_str()).collect();
+    // `operator` has an option of that name.
+    if words.first() != Some(&"operator") {
+        for (word, text) in line.iter_mut().zip(&texts) {
+            if text == "--nodes" || text.starts_with("--nodes=") {
+                *word = text.replacen("--nodes", "--node", 1).into();
+            }
+        }
+    }
+    let wants_help = texts.iter().any(|text| text == "-h" || text == "--help");
+    if let Some((count, ours)) = equivalent(&words, wants_help)? {
+        for at in places[..count].iter().rev() {
+            line.remove(*at);
+        }
+        line.splice(places[0]..places[0], ours.into_iter().map(OsString::from));
+    }
+    Ok(line)
+}
+
+/// Returns the number of leading words to replace, and their replacement.
+fn equivalent<'a>(
+    words: &[&'a str],
+    wants_help: bool,
+) -> Result<Option<(usize, Vec<&'a str>)>, &'static str> {
+    let is_action =
+        |word: &str| ["start", "stop", "restart", "status", "list", "help"].contains(&word);
+    Ok(Some(match *words {
+        ["service"] if !wants_help => (1, vec!["services"]),
+        ["service", unit] if !is_action(unit) => (1, vec!["service", "status"]),
+        ["service", unit, action, ..] if !is_action(unit) && is_action(action) => {
+            (3, vec!["service", action, unit])
+        }
+        ["describe", "node" | "nodes", _] => (2, vec!["describe"]),
+        [verb @ ("patch" | "edit"), "machineconfig" | "mc", ..] => (2, vec!["config", verb]),
+        ["validate", ..] => (1, vec!["config", "validate"]),
+        ["get", "links" | "addresses"] => (2, vec!["interfaces"]),
+        ["get", list @ ("routes" | "disks" | "mounts" | "events"), ..] => (2, vec![list]),
+        ["config", "info" | "current-context"] => (2, vec!["context", "current"]),
+        ["config", "contexts" | "get-contexts"] => (2, vec!["context", "list"]),
+        ["config", "context" | "use-context", ..] => (2, vec!["context", "use"]),
+        ["support", ..] => (1, vec!["debug", "bundle"]),
+        ["bootstrap", ..] => {
+            return Err("nodes found their cluster by themselves\ntry: musterctl status --watch");
+        }
+        ["gen", ..] => {
+            return Err("one command writes all files of a new cluster\ntry: musterctl init NAME");
+        }
+        ["dashboard", ..] => return Err("there is no dashboard\ntry: musterctl health --watch"),
+        _ => return Ok(None),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn habits_are_translated_and_our_own_lines_are_kept() {
+        let words =
+            |line: &str| format!("musterctl {line}").split(' ').map(OsString::from).collect();
+        for (habit, ours) in [
+            ("--nodes service service etcd restart", "--node service service restart etcd"),
+            ("service -n a etcd", "service status -n a etcd"),
+            ("describe node a -o json", "describe a -o json"),
+            ("patch mc -p @a", "config patch -p @a"),
+            ("get links --nodes=a", "interfaces --node=a"),
+        ] {
+            assert_eq!(translate(words(habit)), Ok(words(ours)));
+        }
+        for own in [
+            "describe node",
+            "service --help",
+            "service restrat etcd",
+            "operator add a --nodes b",
+            "logs support",
+        ] {
+            assert_eq!(translate(words(own)), Ok(words(own)));
+        }
+    }
+}
