@@ -85,6 +85,7 @@ impl MembershipCheck {
             if silent < DISCONNECT_TIMEOUT && !self.needs_certificate() {
                 continue;
             }
+            let before = Arc::clone(&self.trust_store.trust().borrow());
             let mut pause = RETRY_DELAY;
             match stop.run_until_cancelled(self.query_members()).await {
                 None => return,
@@ -103,18 +104,23 @@ impl MembershipCheck {
                         }
                         self.status.set_clock_problem(problem);
                     }
-                    if silent >= DISCONNECT_TIMEOUT {
+                    // A directory that has arrived meanwhile is newer than the one that the answer builds on.
+                    if silent >= DISCONNECT_TIMEOUT && !self.has_new_members(&before) {
                         self.trust_store.set_directory(membership.directory()).await;
                     }
                 }
-                Some(MembershipAnswer::Moved(directory)) => {
+                Some(MembershipAnswer::Moved(directory)) if !self.has_new_members(&before) => {
                     info!("a member answers at another address");
                     self.trust_store.set_directory(directory).await;
                 }
-                Some(MembershipAnswer::Unknown) => {}
+                Some(MembershipAnswer::Moved(_) | MembershipAnswer::Unknown) => {}
             }
             stop.run_until_cancelled(sleep(pause)).await;
         }
+    }
+
+    fn has_new_members(&self, before: &Trust) -> bool {
+        self.trust_store.trust().borrow().directory.keys().ne(before.directory.keys())
     }
 
     fn is_connected(&self) -> bool {
