@@ -41,7 +41,8 @@ impl Group {
     }
 
     async fn campaign(&self, state: &ElectionState, election_timeout: Duration) {
-        if timeout(ELECTION_MAX, self.wins_pre_vote(state)).await != Ok(true) {
+        let hands_over = *self.channels.stepping_down.borrow();
+        if hands_over || timeout(ELECTION_MAX, self.wins_pre_vote(state)).await != Ok(true) {
             return;
         }
         // A leader or another candidate may have called meanwhile.
