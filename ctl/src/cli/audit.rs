@@ -133,14 +133,7 @@ impl From<AuditEntry> for EntryView {
 
 impl Render for AuditView {
     fn text(&self) -> String {
-        // An action and its result have one row if nothing lies between them.
-        let is_result = |one: &EntryView, next: &EntryView| {
-            one.outcome == "begun"
-                && next.outcome != "begun"
-                && (&one.actor, &one.action, &one.subject)
-                    == (&next.actor, &next.action, &next.subject)
-        };
-        let rows = self.entries.chunk_by(is_result).filter_map(<[_]>::last).map(EntryView::columns);
+        let rows = self.entries.iter().map(EntryView::columns);
         table(["TIME", "ACTOR", "FROM", "ACTION", "SUBJECT", "OUTCOME"], rows)
     }
 }

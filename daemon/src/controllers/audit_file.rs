@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::raft::Group;
 use crate::raft::codec::decode;
@@ -87,18 +87,27 @@ fn rfc3339(time: UnixMillis) -> String {
 struct AuditFile {
     file: LogWriter,
     written: LogIndex,
+    /// File that keeps that index while the last line is far older, as on a worker.
+    cursor: PathBuf,
+    /// The index that a restart would continue at.
+    saved: LogIndex,
 }
 
 impl AuditFile {
     /// Opens the file. Removes the rest of a line that a power cut or a full disk left behind.
     fn open(path: &Path) -> io::Result<Self> {
+        path.parent().map(std::fs::create_dir_all).transpose()?;
         let config = LogConfig { path: path.to_owned(), max_bytes: MAX_BYTES, keep: KEEP };
         let last = match last_entry(path)? {
             Some(index) => Some(index),
             // The file is empty after a rotation.
             None => last_entry(&PathBuf::from(format!("{}.1", path.display())))?,
         };
-        Ok(Self { file: Log::new(config).writer()?, written: last.unwrap_or_default() })
+        let cursor = PathBuf::from(format!("{}.cursor", path.display()));
+        let saved =
+            std::fs::read_to_string(&cursor).ok().and_then(|text| text.parse().ok()).map(LogIndex);
+        let written = last.map(|last| last.max(saved.unwrap_or_default())).unwrap_or_default();
+        Ok(Self { file: Log::new(config).writer()?, written, cursor, saved: written })
     }
 
     /// Appends the entries that the file does not have.
@@ -111,6 +120,11 @@ impl AuditFile {
             self.write(entry)?;
         }
         self.written = self.written.max(export.index);
+        if evicted > self.saved {
+            muster_files::replace(&self.cursor, self.written.0.to_string().as_bytes(), 0o600)
+                .map_err(io::Error::other)?;
+            self.saved = self.written;
+        }
         Ok(())
     }
 
@@ -119,6 +133,7 @@ impl AuditFile {
         line.push(b'\n');
         self.file.write(&line)?;
         self.written = entry.index;
+        self.saved = entry.index;
         Ok(())
     }
 }
@@ -221,6 +236,7 @@ async fn copy(path: &Path, source: &AuditSource, status: &StatusWriter) -> io::R
     loop {
         let export = source.read(after, status).await;
         if export.is_none() {
+            debug!("the audit log cannot be read now");
             sleep(POLL_INTERVAL).await;
         }
         file = spawn_blocking(move || {

@@ -39,7 +39,7 @@ pub struct AuditEntry {
     pub action: String,
     pub subject: String,
     /// "ok", the message of a refusal, or "begun" before an action outside of the state. A second entry has the
-    /// result of that: "ok", "failed: …" or "interrupted".
+    /// result of that: "ok", "failed: …" or "interrupted: …".
     pub outcome: String,
     /// The operator's key and address; `None` for other actors.
     #[serde(default, skip_serializing_if = "Option::is_none")]

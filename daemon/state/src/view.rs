@@ -325,7 +325,7 @@ pub fn audit_entry(entry: &AuditEntry) -> wire::AuditEntry {
     let outcome_kind = match outcome.as_str() {
         "ok" => OutcomeKind::Ok,
         "begun" => OutcomeKind::Begun,
-        "interrupted" => OutcomeKind::Interrupted,
+        text if text.starts_with("interrupted: ") => OutcomeKind::Interrupted,
         text if text.starts_with("failed: ") => OutcomeKind::Failed,
         _ => OutcomeKind::Refused,
     };

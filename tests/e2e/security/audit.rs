@@ -123,7 +123,7 @@ fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &Cluster) -> Re
     cluster.until_healthy()?;
     cluster.run("read /etc/passwd -n cp-1")?.success()?;
     cluster.run("read /etc/passwd -n worker-1")?.success()?;
-    cluster.run("read /etc/missing -n worker-1")?.failure(1)?;
+    cluster.run(&format!("read /{}/etc/missing -n worker-1", "long".repeat(40)))?.failure(1)?;
     eventually("the audit file of the worker", || {
         let text = fs::read_to_string(audit_file(cluster, "worker-1"))?;
         for (file, outcome) in [("passwd", "begun"), ("passwd", "ok"), ("missing", "failed: ")] {
@@ -133,11 +133,10 @@ fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &Cluster) -> Re
             );
         }
         ensure!(text.lines().all(|line| line.contains("worker-1")), "{text}");
+        let events = cluster.run("events")?.success()?;
+        ensure!(events.contains("/etc/passwd") && !events.contains("/etc/missing"), "{events}");
         Ok(())
-    })?;
-    let events = cluster.run("events")?.success()?;
-    ensure!(events.contains("/etc/passwd") && !events.contains("/etc/missing"), "{events}");
-    Ok(())
+    })
 }
 
 fn audit_file(cluster: &Cluster, name: &str) -> PathBuf {

@@ -356,7 +356,7 @@ impl Node for NodeService {
         self.limit_rate(node, LimitedCall::FetchAudit)?;
         let state = self.group().await?.state();
         let member = state.member(&node).ok_or_else(|| Status::unavailable("unknown member"))?;
-        let export = state.export_audit_about(&member.name, LogIndex(request.get_ref().after));
+        let export = state.export_audit_about(member, LogIndex(request.get_ref().after));
         Ok(Response::new(FetchAuditReply { export: encode(&export) }))
     }
 

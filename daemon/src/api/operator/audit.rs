@@ -19,6 +19,7 @@ use crate::api::status::unavailable;
 use crate::clock::cluster_now;
 use crate::raft::{Group, GroupError};
 use muster_state::command::RecordAudit;
+use muster_state::limits::MAX_AUDIT_TEXT;
 use muster_state::{AuditAction, ClusterState, Command, view};
 
 /// Time limit for an audit entry to be committed: longer than an election, shorter than an operator
@@ -168,4 +169,15 @@ fn not_recorded(error: &Status) -> Status {
     let why = error.message();
     let text = format!("nothing was done, because the audit log cannot record it: {why}");
     Status::new(error.code(), text)
+}
+
+/// Returns the subject for a thing of a node. A long one loses its middle, because the log would cut off the node.
+pub(super) fn subject_on(thing: &str, node: &str) -> String {
+    let room = MAX_AUDIT_TEXT - format!("… of {node}").len();
+    if thing.len() <= room {
+        return format!("{thing} of {node}");
+    }
+    let (head, tail) =
+        (thing.floor_char_boundary(room / 2), thing.ceil_char_boundary(thing.len() - room / 2));
+    format!("{}…{} of {node}", &thing[..head], &thing[tail..])
 }

@@ -7,7 +7,7 @@ use muster_services::BoxStream;
 use muster_state::command::RecordAudit;
 use muster_state::{Command, Outcome};
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::warn;
 
 use crate::raft::Group;
@@ -28,6 +28,10 @@ impl BegunAction {
     pub(super) async fn finish<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
         let outcome = match &result {
             Ok(_) => "ok".to_owned(),
+            // The action may have taken place.
+            Err(status) if matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable) => {
+                format!("interrupted: {}", status.message())
+            }
             Err(status) => format!("failed: {}", status.message()),
         };
         if let Some(proposal) = self.propose(outcome) {
@@ -63,6 +67,6 @@ impl BegunAction {
 
 impl Drop for BegunAction {
     fn drop(&mut self) {
-        self.propose("interrupted".to_owned());
+        self.propose("interrupted: the call has ended".to_owned());
     }
 }

@@ -8,6 +8,7 @@ use muster_state::AuditAction;
 use tonic::Status;
 
 use super::OperatorContext;
+use super::audit::subject_on;
 use super::context::CallContext;
 
 /// Files that every role with these calls may read, and directories of them, with a final slash. None of
@@ -70,8 +71,7 @@ impl OperatorContext {
         if self.check_path(caller, &request.path)? {
             return replies.await;
         }
-        let path = muster_types::text::sanitize(&request.path);
-        let subject = format!("{path} of {}", self.name(&node));
+        let subject = subject_on(&request.path, &self.name(&node));
         let action = self.record_audit(caller, AuditAction::ReadFile, &subject).await?;
         match replies.await {
             Ok(replies) => Ok(action.finish_with(replies)),

@@ -6,10 +6,11 @@ use muster_messages::operator::control_unit_request::Action;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_services::BoxStream;
 use muster_state::AuditAction;
-use muster_types::text::sanitize;
+
 use tonic::Status;
 
 use super::OperatorContext;
+use super::audit::subject_on;
 use super::context::{CallContext, refusal_status};
 
 /// Time limit for a node to do what was ordered: longer than it waits itself.
@@ -48,7 +49,7 @@ impl OperatorContext {
         if action != AuditAction::StartUnit {
             self.group.state().check_slot(&node).map_err(refusal_status)?;
         }
-        let subject = format!("{} of {}", sanitize(&request.unit), self.name(&node));
+        let subject = subject_on(&request.unit, &self.name(&node));
         let action = self.record_audit(caller, action, &subject).await?;
         let call = (OperatorMethod::ControlUnit, &request);
         action.finish(self.call_node_within(ACTION_TIMEOUT, &caller.key, node, call).await).await

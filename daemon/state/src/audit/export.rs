@@ -1,11 +1,11 @@
 //! Entries of the audit log for the file of a node. A worker gets only those about itself: a join token must not
 //! be enough to read the log.
 
-use muster_types::{LogIndex, NodeName, UnixMillis};
+use muster_types::{LogIndex, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::AuditEntry;
-use crate::ClusterState;
+use crate::{ClusterState, Member};
 
 /// Entries that a worker gets at a time.
 const MAX_ENTRIES: usize = 512;
@@ -30,7 +30,10 @@ impl ClusterState {
     }
 
     /// Returns the next entries about a node.
-    pub fn export_audit_about(&self, node: &NodeName, after: LogIndex) -> AuditExport {
+    pub fn export_audit_about(&self, member: &Member, after: LogIndex) -> AuditExport {
+        // An earlier node may have had its name.
+        let (node, after) =
+            (&member.name, after.max(LogIndex(member.admitted_index.0.saturating_sub(1))));
         let (named, in_rollout) = (format!("node {node}"), format!("node {node} in "));
         let ends = [format!(" of {node}"), format!(" about {node}")];
         let mut entries = self.audit_after(after);

@@ -98,7 +98,7 @@ table! {
         .patchable(Always)
         .disturbs(Disturbs::Restart(Musterd))
         .doc("File to which the node appends the audit log as lines of JSON; a worker, the entries about itself.")
-        .note("The cluster itself keeps a bounded number of entries. The directory must exist. The file has \
+        .note("The cluster itself keeps a bounded number of entries. Its directory is created. The file has \
                mode 0600; at 16 MiB it is rotated, and five older ones are kept (`.1` to `.5`).")
         .example("/var/log/muster/audit.jsonl");
 
