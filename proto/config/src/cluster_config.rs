@@ -21,7 +21,7 @@ use super::problem::{ConfigError, Problems};
 use super::rules;
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
-use muster_types::{NodeName, Role};
+use muster_types::{FeatureLevel, NodeName, Role};
 
 /// Text of each file by its name.
 pub type ConfigFiles = BTreeMap<String, String>;
@@ -156,6 +156,17 @@ impl ClusterConfig {
             keys: RELEASE_KEYS.find(&self.base).unwrap_or_default(),
             threshold: RELEASE_THRESHOLD.find(&self.base).unwrap_or(1).into(),
         }
+    }
+
+    /// Returns the feature level that a node must support to read the files.
+    pub fn feature_level(&self) -> FeatureLevel {
+        let patches =
+            self.patches.iter().flat_map(|(_, patches)| patches.all().map(|patch| &patch.change));
+        // By the keys: an older reader rejects them also without a value.
+        let is_newer = |machine: &YamlNode| matches!(&machine.value, Value::Map(pairs) if pairs.iter().any(|pair| pair.key == "install" || pair.key == "network"));
+        let has_devices =
+            patches.chain([&self.base]).filter_map(|tree| tree.at("machine")).any(is_newer);
+        FeatureLevel(if has_devices { 3 } else { 2 })
     }
 
     /// Returns the additional names of the API servers. No patch changes them.

@@ -79,6 +79,13 @@ pub(super) fn check_bind_addresses(root: &YamlNode, problems: &mut Problems) {
 }
 
 impl KubernetesSettings {
+    /// Returns true if the setting with this path is one of Kubernetes.
+    pub fn has(path: &str) -> bool {
+        Self::unit_of(path).is_some()
+            || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
+                .contains(&path)
+    }
+
     pub(super) fn read(tree: &YamlNode) -> Self {
         let flags = FLAG_FIELDS.iter().filter_map(|(unit, field)| Some((*unit, field.find(tree)?)));
         Self {

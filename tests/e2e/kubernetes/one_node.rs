@@ -138,9 +138,13 @@ fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> R
     let viewer = Kubectl::new(cluster, &["--role=view"])?;
     viewer.until("get service web -o name", "service/web")?;
     let certificates = || {
-        anyhow::Ok(
-            cluster.ctl(&["audit", "-o", "json"])?.success()?.matches("muster:viewers").count(),
-        )
+        let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
+        let begun = audit["entries"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|entry| entry["outcome"] == "begun");
+        anyhow::Ok(begun.filter(|entry| entry.to_string().contains("muster:viewers")).count())
     };
     let before = certificates()?;
     for line in ["get secret other", "delete service web"] {
@@ -164,11 +168,13 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
             "patch",
             "--dry-run",
             "-p",
-            &format!("machine: {{kubelet: {{extraArgs: {{{flag}: 77}}}}}}"),
+            &format!("machine: {{kubelet: {{extraArgs: {{{flag}}}}}}}"),
         ])
     };
-    until_shown("unknown flag: --max-pots", || dry_run("max-pots"))?;
-    let accepted = eventually("a dry run", || dry_run("max-pods")?.success())?;
+    until_shown("unknown flag: --max-pots", || dry_run("max-pots: 77"))?;
+    until_shown("TCP port 2379 is in use", || dry_run("read-only-port: 2379"))?;
+    let accepted =
+        eventually("a dry run", || dry_run("max-pods: 77, read-only-port: 10255")?.success())?;
     ensure!(accepted.contains("needs a restart of kubelet"), "{accepted}");
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pots: 77}}}")?;
     until_shown("musterctl config rollout", || cluster.ctl(&["config", "status"]))?;

@@ -239,6 +239,8 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
             let trials = log.matches("applied the configuration version=3").count();
             ensure!(trials == 1, "{name} has applied the version on trial {trials} times");
         }
+        let late = cluster.run("config confirm")?.failure(1)?;
+        ensure!(late.contains("has reverted it"), "{late}");
         let audit = cluster.ctl(&["audit"])?.success()?;
         ensure!(
             audit.contains("revert-config")

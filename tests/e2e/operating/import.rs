@@ -65,7 +65,8 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
             );
         }
         cluster.etcd_put("imported", "yes")?;
-        cluster.run(&format!("apply-config -f {at}/new/cluster.yaml"))?.success()?;
+        let applied = cluster.run(&format!("apply-config -f {at}/new/cluster.yaml"))?.success()?;
+        ensure!(applied.contains("certSANs: has no effect"), "{applied}");
         let settings = cluster.run("get machineconfig -n worker-1")?.success()?;
         ensure!(
             settings.contains("zone: b") && settings.contains("certSANs: 192.168.1.100"),

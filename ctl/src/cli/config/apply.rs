@@ -91,7 +91,13 @@ impl Confirm {
         let what = "confirm the configuration";
         let version = match self.version {
             Some(version) => version,
-            None => fetch(api, what, 0, Secrets::Redacted).await?.version,
+            None => match fetch(api, what, 0, Secrets::Redacted).await? {
+                // Only a revert is made by the cluster itself.
+                revert if revert.created_by == "cluster" => {
+                    return Err(ApplyError::Reverted(revert.version).into());
+                }
+                current => current.version,
+            },
         };
         let message = ConfirmConfigRequest { version };
         api.call(CallKind::Idempotent, what, message, async |client, request| {
@@ -168,6 +174,8 @@ pub(super) enum ApplyError {
          try: musterctl config confirm, or repeat this with --try"
     )]
     OnTrial(u64),
+    #[error("the trial is over, and version {0} has reverted it\ntry: musterctl config history")]
+    Reverted(u64),
     #[error("not every node could make these settings")]
     Problems,
 }
@@ -176,7 +184,9 @@ impl CommandError for ApplyError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Call(error) => error.exit_code(),
-            Self::Conflict { .. } | Self::OnTrial(_) | Self::Problems => ExitCode::Failed,
+            Self::Conflict { .. } | Self::OnTrial(_) | Self::Reverted(_) | Self::Problems => {
+                ExitCode::Failed
+            }
         }
     }
 }
@@ -222,7 +232,11 @@ impl Applied {
     /// Shows it. Fails if a dry run has found problems.
     pub(super) fn show(&self, out: &mut Output<'_>) -> Result<(), Failure> {
         out.show(self)?;
-        if self.problems.is_empty() { Ok(()) } else { Err(ApplyError::Problems.into()) }
+        if self.problems.is_empty() || !self.dry_run {
+            Ok(())
+        } else {
+            Err(ApplyError::Problems.into())
+        }
     }
 }
 
@@ -332,7 +346,11 @@ impl Render for Applied {
                 format!("Version {version} is current; see `musterctl config status`.")
             }
         });
-        if changes.iter().flat_map(|group| &group.settings).any(|change| change.restarts.is_some())
+        if self.problems.is_empty()
+            && changes
+                .iter()
+                .flat_map(|group| &group.settings)
+                .any(|change| change.restarts.is_some())
         {
             lines.push("No unit restarts before you run `musterctl config rollout`.".to_owned());
         }

@@ -33,7 +33,7 @@ pub(crate) enum ConfigInputError {
     Invalid(ConfigFilesError),
     #[error(
         "this describes one machine, not the cluster; nothing was changed\n{0}\n\
-         try: musterctl config import FILE, if it is a document of Talos"
+         try: musterctl config import FILE for a document of Talos, musterd --check for node.yaml"
     )]
     MachineDocument(ConfigFilesError),
 }

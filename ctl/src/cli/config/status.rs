@@ -95,7 +95,7 @@ impl Render for StatusView {
             let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };
             [
                 node.node.clone(),
-                node.version.to_string(),
+                if node.version == 0 { "-".to_owned() } else { node.version.to_string() },
                 or_dash(&node.digest),
                 node.state.to_owned(),
                 remarks,

@@ -34,9 +34,20 @@ impl NodeCalls {
         if let (Some(programs), Some(network)) = (&paths.kubernetes, network) {
             let host = Host::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
             for unit in units::of_node(self.status.role, &network) {
-                if let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str())
-                    && let Err(error) = unit.check_flags(&host, flags).await
-                {
+                let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str()) else {
+                    continue;
+                };
+                let present = self
+                    .status
+                    .status
+                    .get(|node| node.config.flags.get(unit.name.as_str()).cloned());
+                for (flag, port) in unit.busy_ports(flags, &present.unwrap_or_default()) {
+                    problems.insert(
+                        format!("{} --{flag}", unit.name),
+                        format!("TCP port {port} is in use; see `musterctl netstat --listening`"),
+                    );
+                }
+                if let Err(error) = unit.check_flags(&host, flags).await {
                     problems.insert(unit.name.to_string(), error.to_string());
                 }
             }

@@ -83,6 +83,7 @@ impl OperatorContext {
         let state = self.current().await?;
         let before = find(&state, ConfigVersion::NONE)?;
         let after = parse(&apply.files)?;
+        state.check_feature_level(after.feature_level()).map_err(refusal_status)?;
         let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
@@ -102,6 +103,9 @@ impl OperatorContext {
             let names = reply.changes.iter().flat_map(|changes| changes.nodes.clone()).collect();
             reply.problems = self.ask_machines(caller, names, &request).await;
             return Ok(reply);
+        }
+        if state.kubernetes().is_none() {
+            reply.problems = without_kubernetes(&reply.changes);
         }
         let files = apply.files.clone();
         reply.changed = self.propose(Command::ApplyConfig(Box::new(apply))).await? == Outcome::Done;
@@ -189,6 +193,26 @@ impl OperatorContext {
             nodes: nodes.into_iter().map(of_node).collect(),
         })
     }
+}
+
+/// Reports new settings of Kubernetes in a cluster that has none, once for each group of nodes.
+fn without_kubernetes(groups: &[wire::ConfigChanges]) -> Vec<wire::NodeConfigStatus> {
+    let of_group = |group: &wire::ConfigChanges| {
+        let new = group
+            .changes
+            .iter()
+            .filter(|change| change.after.is_some() && KubernetesSettings::has(&change.path));
+        let message = "has no effect: the cluster runs no Kubernetes";
+        let problems: Vec<_> = new
+            .map(|change| wire::ConfigProblem {
+                path: change.path.clone(),
+                message: message.to_owned(),
+            })
+            .collect();
+        let node = group.nodes.first().filter(|_| !problems.is_empty())?.clone();
+        Some(wire::NodeConfigStatus { node, problems, ..Default::default() })
+    };
+    groups.iter().filter_map(of_group).collect()
 }
 
 /// Finds a version; [`ConfigVersion::NONE`] for the current one.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
@@ -71,6 +72,20 @@ pub(super) enum UnitProbe {
     ApiServer,
 }
 
+/// Returns the addresses that flags make a component listen on. Other flags with a port name that of a peer.
+fn listeners(flags: &Flags) -> impl Iterator<Item = (&str, SocketAddr)> {
+    flags.iter().filter_map(|(flag, value)| {
+        let address = match flag.as_str() {
+            "port" | "read-only-port" | "metrics-port" | "insecure-port" => {
+                (Ipv4Addr::UNSPECIFIED, value.parse().ok()?).into()
+            }
+            flag if flag.ends_with("-bind-address") => value.parse().ok()?,
+            _ => return None,
+        };
+        Some((flag.as_str(), address))
+    })
+}
+
 impl Definition {
     /// Directory of its files.
     pub(crate) fn directory(&self) -> String {
@@ -92,6 +107,21 @@ impl Definition {
         )
         .await
         .map(drop)
+    }
+
+    /// Returns each flag that would make the unit listen on a TCP port in use, with the port. The unit itself may have
+    /// its usual ports, and those of the `present` flags.
+    pub fn busy_ports<'a>(&self, flags: &'a Flags, present: &Flags) -> Vec<(&'a str, u16)> {
+        let is_own = |port: u16| {
+            self.ports.contains(&port) || listeners(present).any(|(_, own)| own.port() == port)
+        };
+        let is_busy = |at: SocketAddr| {
+            TcpListener::bind(at).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+        };
+        listeners(flags)
+            .filter(|(_, at)| !is_own(at.port()) && is_busy(*at))
+            .map(|(flag, at)| (flag, at.port()))
+            .collect()
     }
 
     /// Asks the installed program for its version, as the unit's user.

@@ -78,7 +78,7 @@ fn all_mistakes_of_all_files_are_told_at_once() {
   type: worker
   sysctl: {a.b: 1}
   sysctls: {ip_forward: 1, a.b: 1, a/b: 2, vm.x: [1]}
-  install: {disk: /dev/sda}
+  install: {disk: sda, image: a}
   files:
     - {path: etc/x, content: a, permissions: 644}
     - {path: /etc/x, content: a}
