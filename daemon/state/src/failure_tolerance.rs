@@ -21,7 +21,10 @@ pub fn failure_tolerance(
         etcd.map(|(node, has_data)| (node, has_data && evidence.etcd_answers(&node))).collect();
     let tolerance =
         if etcd.is_empty() { raft.tolerance() } else { raft.tolerance().min(etcd.tolerance()) };
-    let silent = raft.silent().map(|node| state.name_or_id(node)).collect::<Vec<_>>();
+    let only_etcd = etcd.silent().filter(|node| evidence.answers(node));
+    let only_etcd = only_etcd.map(|node| format!("the etcd of {}", state.name_or_id(node)));
+    let silent: Vec<_> =
+        raft.silent().map(|node| state.name_or_id(node)).chain(only_etcd).collect();
     let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     wire::FailureTolerance {
         control_planes: number(raft.len()),

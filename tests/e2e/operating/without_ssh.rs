@@ -99,6 +99,15 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<(
     ensure!(phase(&stopped) == "stopped", "{stopped}");
     let status = ask(cluster, &["status", "-n", "cp-3"])?;
     ensure!(status.to_string().contains("an operator has stopped it"), "{status}");
+    muster_tests::eventually("the failure tolerance", || {
+        let health = cluster.run("health")?.out;
+        ensure!(
+            health.contains("the etcd of cp-3: if one more fails")
+                && health.contains("try `musterctl logs etcd"),
+            "{health}"
+        );
+        Ok(())
+    })?;
     let started = ask(cluster, &["service", "etcd", "start", "-n", "cp-3"])?;
     ensure!(phase(&started) == "running", "{started}");
     cluster.until_healthy()?;
@@ -107,7 +116,7 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<(
         ensure!(audit.contains(action), "{action}: {audit}");
     }
     let musterd = cluster.ctl(&["service", "stop", "musterd", "-n", "cp-3"])?.failure(1)?;
-    ensure!(musterd.contains("service manager"), "{musterd}");
+    ensure!(musterd.contains("musterctl restart"), "{musterd}");
     Ok(())
 }
 

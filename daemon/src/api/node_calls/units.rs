@@ -87,8 +87,7 @@ impl NodeCalls {
         }
         if name == MUSTERD {
             return Err(Status::failed_precondition(
-                "musterd supervises the units and cannot stop itself; restart it with the machine's \
-                 service manager",
+                "musterd supervises the units and cannot stop itself; try `musterctl restart -n NODE`",
             ));
         }
         let known: Vec<_> = units.keys().map(|unit| unit.as_str()).collect();

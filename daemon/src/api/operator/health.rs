@@ -14,7 +14,7 @@ use super::warnings::HealthInputs;
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
-use muster_state::{ClusterState, PendingReset, failure_tolerance};
+use muster_state::{ClusterState, PendingReset, QuorumEvidence, failure_tolerance};
 
 /// Maximum clock offset between two nodes, in milliseconds. Certificates are backdated by more;
 /// beyond this offset, logs and leases become confusing.
@@ -55,7 +55,7 @@ impl OperatorContext {
                 "members",
                 confirmed(self.without_vote(&state)),
             ),
-            check("every member is reachable", "ping ADDRESS -n all", Ok(unreachable(&nodes))),
+            check("every member is reachable", "status", Ok(unreachable(&nodes))),
             check(
                 "control-plane nodes reach each other's ports",
                 "probe ADDRESS:PORT -n NODE",
@@ -82,6 +82,14 @@ impl OperatorContext {
         ];
         checks.extend(consistency(&state, &nodes, confirmed(diverged(&state))));
         let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
+        let answers = |name: String| {
+            etcd.iter()
+                .flat_map(|reply| &reply.members)
+                .any(|member| member.node == name && member.unreachable.is_empty())
+        };
+        let etcd_silent =
+            state.control_plane_ids().into_iter().filter(|id| !answers(self.name(id))).collect();
+        let evidence = evidence.map(|evidence| QuorumEvidence { etcd_silent, ..evidence });
         let (etcd, listed) =
             (etcd.ok().map(|reply| reply.members), listed.ok().map(|reply| reply.members));
         checks.extend(
