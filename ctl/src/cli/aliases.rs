@@ -55,6 +55,10 @@ fn equivalent<'a>(
             (3, vec!["service", action, unit])
         }
         ["describe", "node" | "nodes", _] => (2, vec!["describe"]),
+        ["get", "node" | "nodes", name] if name.starts_with(char::is_alphabetic) => {
+            (2, vec!["describe"])
+        }
+        ["etcd", "alarm", "list"] => (3, vec!["etcd", "alarms"]),
         [verb @ ("patch" | "edit"), "machineconfig" | "mc", ..] => (2, vec!["config", verb]),
         ["validate", ..] => (1, vec!["config", "validate"]),
         ["get", "links" | "addresses"] => (2, vec!["interfaces"]),

@@ -23,7 +23,7 @@ pub(crate) struct Global {
     pub(crate) context: Option<String>,
     /// Ask this node instead of those of the context; may be repeated
     #[arg(short, long = "endpoint", alias = "endpoints", global = true, value_name = "ADDRESS[:PORT]",
-        value_parser = parse_endpoint, help_heading = "Global")]
+        value_parser = parse_endpoint, value_delimiter = ',', help_heading = "Global")]
     pub(crate) endpoints: Vec<String>,
     /// Nodes that the command applies to: names, ids or addresses, separated by commas, `all` or `role=worker`; for
     /// commands about nodes

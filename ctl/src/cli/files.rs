@@ -20,7 +20,7 @@ use crate::output::{Output, Render, format_size, is_terminal, non_empty, table};
     musterctl ls /sys/devices/system/cpu -n all")]
 pub(crate) struct Ls {
     /// Absolute path on the node; links are shown, not followed
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", default_value = "/")]
     path: String,
 }
 

@@ -55,6 +55,18 @@ impl NodeArgument {
         }
     }
 
+    /// Completes an id as tables show it, if no other member has it as its id or name.
+    fn with_full_id(&self, members: &[Member]) -> Self {
+        let Self::Node(text) = self else { return self.clone() };
+        let mut found = members.iter().filter(|member| {
+            member.name == *text || member.id.parse().is_ok_and(|id: NodeId| id.short() == *text)
+        });
+        found
+            .next()
+            .filter(|_| found.next().is_none())
+            .map_or_else(|| self.clone(), |member| Self::Node(member.name.clone()))
+    }
+
     /// Returns the reason why it selects nothing.
     fn unmatched(&self) -> String {
         match self {
@@ -71,6 +83,7 @@ pub(super) fn select(
     selectors: &[NodeArgument],
     members: &[Member],
 ) -> Result<Vec<String>, CallError> {
+    let selectors: Vec<_> = selectors.iter().map(|one| one.with_full_id(members)).collect();
     let is_unmatched = |selector: &&NodeArgument| !members.iter().any(|m| selector.selects(m));
     let unmatched: Vec<_> =
         selectors.iter().filter(is_unmatched).map(NodeArgument::unmatched).collect();

@@ -47,7 +47,7 @@ fn bash_completes_what_the_cluster_and_the_user_have() {
         (&["context", "use", "d"], "d", &["demo"]),
         (&["token", "create", "--role", "w"], "w", &["worker"]),
         (&["etcd", "forf"], "forf", &["forfeit-leadership"]),
-        (&["health", "--wai"], "--wa", &["--wait"]),
+        (&["health", "--wa"], "--wa", &["--wait", "--watch"]),
         (&["config", "apply", "-f", "dem"], "dem", &["demo/"]),
     ] {
         let mut found = names(words, current);

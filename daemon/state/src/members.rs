@@ -149,7 +149,11 @@ impl ClusterState {
     pub fn find(&self, text: &str) -> Result<&Member, Refusal> {
         let by_name = text.parse().ok().and_then(|name| self.members.by_name(&name));
         let by_id = || text.parse().ok().and_then(|id| self.members.get(&id));
-        by_name.or_else(by_id).ok_or_else(|| self.unknown(text))
+        let by_short_id = || {
+            let mut found = self.members().filter(|member| member.id.short() == text);
+            found.next().filter(|_| found.next().is_none())
+        };
+        by_name.or_else(by_id).or_else(by_short_id).ok_or_else(|| self.unknown(text))
     }
 
     fn unknown(&self, text: &str) -> Refusal {

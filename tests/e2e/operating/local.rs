@@ -370,6 +370,10 @@ fn both_nodes_apply_a_version(user: &User, worker: &str) -> Result<()> {
         names(&user.ask(&["status", "--nodes", worker.trim_end_matches(":50000")])?, "nodes")
             == ["worker-1"]
     );
+    let members = user.ask(&["members"])?;
+    let id = &text(&members["members"][1], "id")[..10];
+    user.ctl(&["describe", "node", id])?.success()?;
+    user.ctl(&["node", "can-go", id])?.success()?;
     eventually("both nodes to apply it", || {
         let status = user.ask(&["config", "status"])?;
         ensure!((0..2).all(|at| status["nodes"][at]["state"] == "applied"), "{status}");
