@@ -355,7 +355,8 @@ impl Node for NodeService {
         let node = Caller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::FetchAudit)?;
         let state = self.group().await?.state();
-        let member = state.member(&node).ok_or_else(|| Status::unavailable("unknown member"))?;
+        let member =
+            state.member(&node).ok_or_else(|| Status::failed_precondition("unknown member"))?;
         let export = state.export_audit_about(member, LogIndex(request.get_ref().after));
         Ok(Response::new(FetchAuditReply { export: encode(&export) }))
     }
