@@ -339,4 +339,35 @@ mod tests {
         let newer = muster_compat::with_new_fields_json(&sample, &[]);
         assert_eq!(serde_json::from_slice::<Written>(&newer).unwrap().index, entry.index);
     }
+
+    /// One entry at index 5, from a log that was read up to 90 and is evicted up to 40.
+    fn of_worker() -> AuditExport {
+        let [actor, action, subject, outcome] =
+            ["node cp-1", "admit", "node worker-1", "ok"].map(str::to_owned);
+        let time = UnixMillis::default();
+        let entry =
+            AuditEntry { index: LogIndex(5), time, actor, action, subject, outcome, origin: None };
+        AuditExport { entries: vec![entry], index: LogIndex(90), evicted_index: LogIndex(40), time }
+    }
+
+    #[test]
+    fn a_restarted_worker_reports_no_gap_in_what_it_has_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.jsonl");
+        for _ in 0..2 {
+            AuditFile::open(&path).unwrap().append(&of_worker()).unwrap();
+        }
+        assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 1);
+    }
+
+    #[test]
+    fn an_export_of_this_or_a_later_version_is_read() {
+        let sample = muster_compat::check(
+            "state/audit-export.hex",
+            &crate::raft::codec::encode(&of_worker()),
+        );
+        for bytes in [muster_compat::with_new_fields_msgpack(&sample, &[]), sample] {
+            assert_eq!(decode::<AuditExport>(&bytes, "export").unwrap(), of_worker());
+        }
+    }
 }
