@@ -78,14 +78,19 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
             Ok(())
         })?;
         until_shown("budget both", || cluster.ctl(&["rollout", "status"]))?;
+        let conditions =
+            r#"get nodes -o jsonpath={..conditions[?(@.reason=="MusterRollout")].type}"#;
+        kubectl.until(conditions, "MaintenanceInProgress DrainInProgress")?;
         kubectl.run("delete poddisruptionbudget both")?.success()?;
         until_allowed(&cluster, "worker-1", "pre-reboot")?;
         let left =
             kubectl.run("get pods --field-selector=spec.nodeName=worker-1 -o name")?.success()?;
         ensure!(left.is_empty(), "{left}");
+        kubectl.until(conditions, "MaintenanceInProgress Drained")?;
         cluster.kill("worker-1")?;
         cluster.start("worker-1")?;
         until_allowed(&cluster, "worker-1", "steady-state")?;
+        kubectl.until(conditions, "")?;
         // The second pod fits on no other node.
         kubectl.deploy::<2>()?;
 

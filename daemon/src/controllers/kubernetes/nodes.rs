@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_config::ClusterConfig;
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
 use muster_kubernetes::api::watch::Cache;
-use muster_kubernetes::api::{ApiError, Client, Verb, drain, rbac};
+use muster_kubernetes::api::{ApiError, Client, Verb, conditions, drain, rbac};
 use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
 use muster_state::rollout::Disruption;
 use muster_state::rotation::RotatedKey;
@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::agreed_config;
 use crate::raft::Group;
 use crate::status::{Drains, StatusWriter};
+use crate::{agreed_config, clock};
 
 /// Interval of a pass without events.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
@@ -69,7 +69,7 @@ pub(super) async fn run(
         {
             warn!(%error, "cannot update the Nodes of Kubernetes; retrying");
         }
-        let is_done = (result.is_ok() || failures >= FAST_RETRIES)
+        let is_done = (matches!(result, Ok(true)) || failures >= FAST_RETRIES)
             && drains.len() == seen.2.len()
             && drains.values().all(Option::is_none);
         status.set_drains(drains);
@@ -108,16 +108,17 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
     }
 }
 
-/// Makes one pass.
+/// Makes one pass. Returns false if the conditions of a Node may need another one.
 async fn reconcile(
     group: &Group,
     client: &mut Client,
     status: &StatusWriter,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
     let mut nodes = Vec::new();
     let keep = |node: &Value| {
         let mut kept = json!({"metadata": node["metadata"], "spec": node["spec"]});
         kept["metadata"]["managedFields"].take();
+        kept["status"]["conditions"] = node["status"]["conditions"].clone();
         nodes.push(kept);
     };
     client.list(PATH, keep).await?;
@@ -134,6 +135,9 @@ async fn reconcile(
             .any(|revision| revision.files.values().any(|text| text.contains(label)))
     };
     let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
+    let (holders, drains) =
+        (restarting(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
+    let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));
     for node in nodes {
         let Some(name) =
             node["metadata"]["name"].as_str().and_then(|name| name.parse::<NodeName>().ok())
@@ -147,13 +151,24 @@ async fn reconcile(
                 (Verb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
             }),
         };
-        let Some((verb, body)) = change else { continue };
+        let is_drained = holders.get(&name).map(|holder| drains.get(holder) == Some(&None));
+        let patch = conditions::patch(&node, is_drained, clock::now_millis());
+        let Some((verb, body)) = change else {
+            if let Some(patch) = patch {
+                result = result.and(
+                    client.change(Verb::Merge, &format!("{PATH}/{name}/status"), &patch).await,
+                );
+            }
+            continue;
+        };
+        is_final &= patch.is_none() || matches!(verb, Verb::Delete);
         match client.change(verb, &format!("{PATH}/{name}"), &body).await {
             Ok(()) => info!(node = %name, ?verb, %body, "Node changed"),
             Err(error) => result = Err(error),
         }
     }
-    Ok(result?)
+    result?;
+    Ok(is_final)
 }
 
 /// Removes replaced authorities from those that extension API servers trust. The API server only adds to them.

@@ -1,6 +1,7 @@
 //! The calls that `musterd` makes to the API of Kubernetes.
 
 mod client;
+pub mod conditions;
 pub mod drain;
 pub mod nodes;
 pub mod rbac;
