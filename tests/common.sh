@@ -55,11 +55,30 @@ in_memory() {
   return "$status"
 }
 
+# Starts a command with the lowest priority, and writes its output to a file. It ends with the script.
+in_background() {
+  # Job control gives it a process group.
+  set -m
+  nice -n 19 "${@:2}" </dev/null &>"$1" &
+  background=$!
+  set +m
+  trap 'kill -- "-$background" 2>/dev/null || true' EXIT
+}
+
+# Waits for that command, and prints its file.
+finish_background() {
+  local status=0
+  wait "$background" || status=$?
+  trap - EXIT
+  cat "$1"
+  return "$status"
+}
+
 # Installs everything that the whole suite needs.
 prerequisites() {
   step 'prerequisites' deploy/prerequisites.sh \
     age etcd-server etcd-client minisign openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-    e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv zsh fish
+    e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv zsh fish jq socat
   step 'etcd 3.5' tests/newer-etcd.sh
   step 'Kubernetes' deploy/kubernetes/prepare.sh
   step 'Python client' tests/python-client.sh

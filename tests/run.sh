@@ -17,17 +17,30 @@ export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 # Nothing here is built twice with a small change. Compiling for that takes a tenth longer, and
 # other-versions.sh could not use the result.
 export CARGO_INCREMENTAL=0
-# The whole workspace at once: see check.sh.
-step 'build and clippy' cargo build --locked --workspace --all-targets
-step 'other versions' tests/other-versions.sh
-step 'defects of the past: two quick ones' tests/defects.sh future-certificate-kept text-reverses-terminal
+# A failure names its condition. Backtraces would push that out of a shortened log. Without them, line tables only
+# make the build longer.
+export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
 # Property tests draw the same cases each time, so that a commit passes or fails by its content.
 # soak.sh, and a test run by hand, draw others.
 export PROPTEST_RNG_SEED=2026
-# A failure names its condition. Backtraces would push that out of a shortened log.
-export RUST_BACKTRACE=0
+export MUSTER_BIN=$PWD/target/debug
+# The whole workspace at once: see check.sh.
+step 'build and clippy' cargo build --locked --workspace --all-targets
+# With these two lists nextest needs no Cargo, and so does not wait for another build.
+cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
+cargo nextest list --locked --workspace --list-type binaries-only --message-format json >target/tests.json
 # Each test in a process of its own, with a time limit. Every failure is shown, not only the first.
-step 'unit, model, store and lab tests' in_memory cargo nextest run --locked --workspace --profile ci
-step 'demo' in_memory env MUSTER_BIN="$PWD/target/debug" deploy/demo.sh --upgrade --check
-step 'demo with Kubernetes' in_memory env MUSTER_BIN="$PWD/target/debug" deploy/demo.sh --kubernetes --check
+run_tests() {
+  in_memory cargo nextest run --cargo-metadata target/packages.json --binaries-metadata target/tests.json \
+    --profile ci -E "$1"
+}
+
+# Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
+in_background target/background.log sh -ec \
+  'tests/other-versions.sh; tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh'
+step 'tests of Kubernetes' run_tests 'binary(kubernetes)'
+step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
+step 'demo' in_memory deploy/demo.sh --upgrade --check
+step 'other versions, two defects of the past, drivers' finish_background target/background.log
+step 'unit, model, store and lab tests' run_tests 'not binary(kubernetes)'
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
