@@ -2,6 +2,10 @@
 
 use std::ffi::OsString;
 
+use clap::ValueEnum as _;
+
+use crate::output::Format;
+
 /// Global options whose value may be the next word.
 const WITH_VALUE: [&str; 10] = [
     "-n",
@@ -30,6 +34,15 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
                 *word = text.replacen("--nodes", "--node", 1).into();
             }
         }
+    }
+    // `-o FILE`, as for a compiler.
+    if let ["release", "build", _] = *words
+        && let Some(at) = texts.iter().rposition(|text| text == "-o" || text == "--output")
+        && texts.get(at + 1).is_some_and(|file| Format::from_str(file, true).is_err())
+    {
+        let file = line.drain(at..=at + 1).next_back();
+        line.extend(file);
+        return Ok(line);
     }
     let wants_help = texts.iter().any(|text| text == "-h" || text == "--help");
     if let Some((count, ours)) = equivalent(&words, wants_help)? {
@@ -92,6 +105,7 @@ mod tests {
             ("describe node a -o json", "describe a -o json"),
             ("patch mc -p @a", "config patch -p @a"),
             ("get links --nodes=a", "interfaces --node=a"),
+            ("release build -o a.release dist", "release build dist a.release"),
         ] {
             assert_eq!(translate(words(habit)), Ok(words(ours)));
         }
@@ -101,6 +115,7 @@ mod tests {
             "service restrat etcd",
             "operator add a --nodes b",
             "logs support",
+            "release build dist -o json",
         ] {
             assert_eq!(translate(words(own)), Ok(words(own)));
         }

@@ -36,7 +36,7 @@ pub(crate) struct Build {
     /// Directory with the programs
     #[arg(value_name = "DIR", value_parser = parse::path)]
     directory: PathBuf,
-    /// Path of the new release
+    /// Path of the new release; also as -o FILE
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: PathBuf,
     /// Version of the release [default: that of musterd]
