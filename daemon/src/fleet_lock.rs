@@ -28,6 +28,7 @@ use tracing::{debug, info, warn};
 
 use crate::api::node_calls::NodeCalls;
 use crate::api::slot_request::request_slot;
+use crate::disruptions::updater;
 use crate::status::StatusReader;
 
 /// Interval at which a port in use is tried again.
@@ -109,7 +110,11 @@ impl FleetLock {
 
     async fn handle(&self, request: Request<Incoming>) -> Result<(), Refusal> {
         let is_done = parse(request).await?;
-        self.node_calls.disruptions.set_updater_done(is_done);
+        let state_dir = &self.node_calls.disruptions.paths.state_dir;
+        updater::set_pending(state_dir, !is_done).await.map_err(|error| {
+            let why = format!("cannot record the request in {}: {error}", state_dir.display());
+            (StatusCode::INTERNAL_SERVER_ERROR, "disk_failed", why)
+        })?;
         let RequestSlotReply { is_held, reason } = self.request(is_done).await?;
         if is_held == is_done {
             return Err((StatusCode::CONFLICT, "slot_not_ready", reason));

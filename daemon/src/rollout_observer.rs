@@ -115,17 +115,53 @@ impl RolloutObserver {
             .iter()
             .filter_map(|(node, answer)| Some((*node, unprepared(&answer.health)?)))
             .collect();
+        let denied = answers.iter().filter(|(_, answer)| !answer.health.denial.is_empty());
+        let denied =
+            denied.map(|(node, answer)| (*node, sanitize(&answer.health.denial))).collect();
         let nodes = self.note(answers, Instant::now());
-        Ok(RolloutObservation { evidence, nodes, alarms, unprepared })
+        Ok(RolloutObservation { evidence, nodes, alarms, unprepared, denied })
     }
 
-    /// Notifies a node that the cluster accepts it as it is now. Returns false if it does not confirm that: an
-    /// upgraded node would return to the release before.
-    pub async fn accept(&self, state: &ClusterState, node: NodeId) -> bool {
+    /// Notifies a node that the cluster accepts it as it is now, or rejects its release for a reason. Returns true if
+    /// the node stays as it is.
+    pub async fn send_verdict(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        rejection: Option<String>,
+    ) -> bool {
         let Some((order, _)) = self.order_for(state, node) else { return false };
-        let order = DisruptRequest { accepted: true, ..order };
-        let reply = timeout(NODE_TIMEOUT, self.order(node, order)).await;
-        matches!(reply, Ok(Ok(reply)) if reply.result() == Outcome::Done)
+        let order = DisruptRequest {
+            accepted: rejection.is_none(),
+            rejection: rejection.unwrap_or_default(),
+            ..order
+        };
+        let is_accepted = order.accepted;
+        let stays = async {
+            let is_done = self.order(node, order).await?.result() == Outcome::Done;
+            // An older release ignores a rejection, and is not healthy until its trial has ended.
+            Ok::<_, Status>(
+                is_done
+                    && (is_accepted
+                        || self
+                            .check_health(node, CheckHealthRequest::default())
+                            .await?
+                            .waiting_for
+                            .is_empty()),
+            )
+        };
+        matches!(timeout(NODE_TIMEOUT, stays).await, Ok(Ok(true)))
+    }
+
+    async fn check_health(
+        &self,
+        node: NodeId,
+        request: CheckHealthRequest,
+    ) -> Result<CheckHealthReply, Status> {
+        if node == self.group.me() {
+            return Ok(self.own.stable_health(&request).await);
+        }
+        Ok(NodeClient::new(self.endpoint.channel(node)).check_health(request).await?.into_inner())
     }
 
     async fn order(&self, node: NodeId, order: DisruptRequest) -> Result<DisruptReply, Status> {
@@ -142,7 +178,12 @@ impl RolloutObserver {
         node: NodeId,
     ) -> Option<(DisruptRequest, Option<String>)> {
         let drains = self.own.status.status.get(|own| own.kubernetes.drains.clone());
-        rollout_orders::for_holder(state, node, &drains, clock::cluster_now(state))
+        let (order, undrained) =
+            rollout_orders::for_holder(state, node, &drains, clock::cluster_now(state))?;
+        let mut others = state.control_plane_ids();
+        let is_ready = |other| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
+        let defers_restart = others.remove(&node) && !others.iter().all(is_ready);
+        Some((DisruptRequest { defers_restart, ..order }, undrained))
     }
 
     async fn ask(
@@ -159,12 +200,7 @@ impl RolloutObserver {
             planned: running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node)),
         };
         let has_action = request.planned.as_ref().is_some_and(|order| order.action.is_some());
-        let mut health = if node == self.group.me() {
-            self.own.stable_health(&request).await
-        } else {
-            let mut client = NodeClient::new(self.endpoint.channel(node));
-            client.check_health(request).await?.into_inner()
-        };
+        let mut health = self.check_health(node, request).await?;
         if has_action && !health.is_prepared && unprepared(&health).is_none() {
             "its musterd is too old for this rollout".clone_into(&mut health.refusal);
         }

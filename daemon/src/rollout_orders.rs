@@ -75,7 +75,12 @@ fn order(
         Disruption::RestartMachine => return DisruptRequest { by_updater: true, ..order },
         Disruption::RestartUnit { unit } => return DisruptRequest { unit: unit.clone(), ..order },
         Disruption::Upgrade { release } => {
-            return DisruptRequest { release: release.as_bytes().to_vec(), ..order };
+            let role = |node: &RolloutNode| state.member(&node.node).map(|member| member.role);
+            let is_proven = |other: &RolloutNode| {
+                other.progress == NodeProgress::Done && role(other) == role(node)
+            };
+            let starts_twice = !rollout.nodes.iter().any(is_proven);
+            return DisruptRequest { release: release.as_bytes().to_vec(), starts_twice, ..order };
         }
         Disruption::Reboot { os } => {
             Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })

@@ -2,8 +2,9 @@
 
 use clap::Args;
 use muster_messages::operator::{
-    AuditEntry, MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
+    AuditEntry, BootStatus, MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
 };
+use muster_types::text::sanitize;
 use serde::Serialize;
 
 use super::answers::show_answers;
@@ -90,6 +91,33 @@ pub(super) struct NodeView {
     clock_ms: Option<i64>,
     pub(super) clock_offset_ms: Option<i64>,
     pub(super) leaves: Vec<LeafView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    boot: Option<BootView>,
+}
+
+/// The slots of a node under `muster-init`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BootView {
+    slot: String,
+    release: String,
+    attempts_left: Option<u32>,
+    next_release: Option<String>,
+    failed_release: Option<String>,
+    failure: Option<String>,
+}
+
+impl From<BootStatus> for BootView {
+    fn from(boot: BootStatus) -> Self {
+        Self {
+            slot: boot.slot,
+            release: boot.release,
+            attempts_left: boot.attempts_left,
+            next_release: non_empty(boot.next_release),
+            failed_release: non_empty(boot.failed_release),
+            failure: non_empty(boot.failure),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -103,6 +131,23 @@ pub(super) struct UnitView {
 }
 
 impl NodeView {
+    /// Describes a switch of releases that is not over, or has failed.
+    fn switch(&self) -> Option<String> {
+        let boot = self.boot.as_ref()?;
+        let state = match (boot.attempts_left, &boot.next_release) {
+            (Some(left), _) => format!("on trial; starts left: {left}"),
+            (None, Some(next)) => format!("and waits for a restart into {next}"),
+            (None, None) => format!(
+                "after a fallback from {}: {}",
+                boot.failed_release.as_ref()?,
+                boot.failure.as_ref()?
+            ),
+        };
+        let name = self.name.as_ref()?;
+        // The texts are the node's own.
+        Some(sanitize(&format!("{name} runs {} (slot {}) {state}", boot.release, boot.slot)))
+    }
+
     /// The command to try for a member that is not ready.
     fn next_step(&self) -> Option<String> {
         let name = self.name.as_ref().filter(|_| !self.ready)?;
@@ -146,6 +191,7 @@ impl From<NodeStatusReply> for NodeView {
             clock_ms: answered.then_some(reply.clock_ms),
             clock_offset_ms: answered.then_some(reply.clock_offset_ms),
             leaves: reply.leaves.into_iter().map(LeafView::from).collect(),
+            boot: reply.boot.map(BootView::from),
         }
     }
 }
@@ -184,6 +230,7 @@ impl StatusView {
             clock_ms: None,
             clock_offset_ms: None,
             leaves: Vec::new(),
+            boot: None,
         };
         let mut all: Vec<NodeView> = nodes
             .into_iter()
@@ -232,6 +279,7 @@ impl Render for StatusView {
                 let next = self.nodes.iter().filter_map(NodeView::next_step).take(MAX_NEXT_STEPS);
                 [format!("Cluster {name} ({id})")]
                     .into_iter()
+                    .chain(self.nodes.iter().filter_map(NodeView::switch))
                     .chain(next)
                     .collect::<Vec<_>>()
                     .join("\n")

@@ -17,6 +17,8 @@ use crate::output::{Output, Render};
 #[command(
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
+    // A release that fails later is kept, so it needs a longer proof than a restart.
+    mut_arg("settle", |settle| settle.default_value("1m")),
     after_help = "Examples:\n  \
     musterctl upgrade --release 0.2.0 --dry-run            the order, and what it would wait for\n  \
     musterctl upgrade --release 0.2.0 --canary 1 --watch   the first node, until `rollout resume`\n  \
@@ -28,6 +30,12 @@ pub(crate) struct Upgrade {
     /// Version of a release that the cluster keeps, as `musterctl release list` shows it
     #[arg(long, value_name = "VERSION", required_unless_present = "os")]
     release: Option<String>,
+    /// Architecture of the release and of the selected nodes [default: that of the control plane]
+    #[arg(long, value_name = "NAME", conflicts_with = "os", value_parser = ["x86_64", "aarch64"])]
+    architecture: Option<String>,
+    /// Also try the release on nodes where it has failed before
+    #[arg(long, conflicts_with = "os")]
+    retry_failed: bool,
     /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
     #[arg(long, value_name = "TARGET", conflicts_with = "release", value_parser = NonEmptyStringValueParser::new())]
     os: Option<String>,
@@ -68,7 +76,12 @@ impl Upgrade {
             None => {
                 // clap requires it.
                 let version = self.release.unwrap_or_default();
-                self.start.run(Kind::Upgrade(ToRelease { version }), api, out).await
+                let release = ToRelease {
+                    version,
+                    architecture: self.architecture.unwrap_or_default(),
+                    retries_failed: self.retry_failed,
+                };
+                self.start.run(Kind::Upgrade(release), api, out).await
             }
         }
     }

@@ -96,6 +96,7 @@ impl NodeStatusProvider {
         wire::NodeStatusReply {
             applied_index: group.map_or(0, |group| group.state().index().0),
             resources: None,
+            boot: None,
             name: self.name.to_string(),
             ready: waiting_for.is_none(),
             waiting_for: waiting_for.unwrap_or_default(),
@@ -134,7 +135,7 @@ fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedI
 }
 
 fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRelease {
-    let ReleaseStatus { held, problem, is_complete: _ } = status;
+    let ReleaseStatus { held, problem, .. } = status;
     wire::NodeRelease { release: release.as_bytes().to_vec(), held, problem }
 }
 

@@ -6,7 +6,7 @@ use muster_kubernetes::api::{Client, drain};
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::node::RequestSlotReply;
 use muster_state::command::StartRollout;
-use muster_state::rollout::{Disruption, DrainPolicy, Rollout, RolloutOptions};
+use muster_state::rollout::{Disruption, Rollout, RolloutOptions};
 use muster_state::{Actor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
 use tokio::time::timeout;
@@ -52,26 +52,14 @@ pub async fn request_slot(
         return Ok(RequestSlotReply { is_held, reason: reason.to_owned() });
     }
     if own_rollout(&state, &node).is_none() {
-        let options = RolloutOptions {
-            settle: SETTLE,
-            deadline: DEADLINE,
-            max_unavailable: 1,
-            canaries: None,
-            allow_outage: false,
-            windows: Vec::new(),
-            checks: Vec::new(),
-            drain_policy: DrainPolicy::Pause,
-        };
-        let (disruption, by) = (Disruption::RestartMachine, Actor::Node(node));
-        let start = StartRollout {
-            nonce: rand::random(),
-            disruption,
+        let options = RolloutOptions::new(SETTLE, DEADLINE);
+        let start = StartRollout::new(
+            rand::random(),
+            Disruption::RestartMachine,
             options,
-            nodes: vec![node],
-            by,
-            domains: Vec::new(),
-            replacement: None,
-        };
+            vec![node],
+            Actor::Node(node),
+        );
         let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
         if let Err(refusal) = proposed.map_err(|error| unavailable(&error))?.into_result() {
             return Ok(RequestSlotReply { is_held: false, reason: refusal.message });

@@ -2,9 +2,10 @@
 
 mod job;
 mod reboot;
+pub mod updater;
 pub mod upgrade;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,14 +14,15 @@ use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::disrupt_request::Action;
 use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
+use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_types::LogIndex;
-use muster_types::text::sanitize;
+use muster_types::text::{sanitize, sanitize_within};
 use tokio::sync::watch;
 use tracing::info;
 
 use self::job::Job;
 pub use self::job::Progress;
-use self::upgrade::{UpgradeOrder, Upgrades};
+use self::upgrade::{Readiness, TrialVerdict, UpgradeOrder, Upgrades};
 use crate::node_paths::NodePaths;
 use crate::releases::Releases;
 use crate::status::{NodeStatus, StatusReader};
@@ -37,8 +39,6 @@ pub struct Disruptions {
     /// True once `musterd` is to be restarted.
     restart: watch::Sender<bool>,
     unit: Mutex<Option<UnitRestart>>,
-    /// The machine's updater has said that it needs no restart, or no other one.
-    updater_is_done: AtomicBool,
     pub upgrades: Upgrades,
     pub paths: Arc<NodePaths>,
     preparation: Job,
@@ -75,19 +75,9 @@ impl Disruptions {
         let (preparation, reboot) = (Job::default(), reboot::RebootJobs::default());
         let upgrades = Upgrades::new(Arc::clone(&paths), releases, restart.clone());
         let instance = rand::random::<u64>() | 1;
-        let (unit, updater_is_done) = (Mutex::default(), AtomicBool::new(false));
+        let unit = Mutex::default();
         (
-            Self {
-                instance,
-                restart,
-                unit,
-                updater_is_done,
-                upgrades,
-                paths,
-                preparation,
-                reboot,
-                first_index,
-            },
+            Self { instance, restart, unit, upgrades, paths, preparation, reboot, first_index },
             ordered,
         )
     }
@@ -98,17 +88,16 @@ impl Disruptions {
         request: &DisruptRequest,
         status: &StatusReader,
         orders: &UnitOrders,
+        is_ready: bool,
     ) -> DisruptReply {
-        if request.by_updater {
-            let is_done =
-                request.instance != self.instance || self.updater_is_done.load(Ordering::SeqCst);
-            let result = if is_done { Outcome::Done } else { Outcome::Unspecified };
-            return DisruptReply { result: result.into(), ..DisruptReply::default() };
-        }
         let progress = match &request.action {
+            _ if request.by_updater && updater::is_pending(&self.paths.state_dir).await => {
+                Progress::Working
+            }
+            _ if request.by_updater => Progress::Done,
             None if request.release.is_empty() => return self.restart(request, status, orders),
-            None => self.switch(request, &request.release).await,
-            Some(Action::Rollback(release)) => self.switch(request, release).await,
+            None => self.switch(request, &request.release, is_ready).await,
+            Some(Action::Rollback(release)) => self.switch(request, release, is_ready).await,
             Some(Action::Reboot(order)) => {
                 reboot::proceed(
                     &self.paths,
@@ -128,13 +117,11 @@ impl Disruptions {
         DisruptReply { result: result.into(), failure, health: None }
     }
 
-    /// Prepares for an order that comes later. For one that is only planned, checks what takes no time.
+    /// Prepares for an order that comes later. For one that is only planned, only checks it.
     pub async fn prepare(&self, order: &DisruptRequest, status: &StatusReader) -> Progress {
         self.preparation.forget_failure(PREPARATION_RETRY);
         let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
         let (upgrades, config_dir) = (self.upgrades.clone(), self.paths.config_dir.clone());
-        let holds =
-            |release| status.get(|node| crate::status::complete(&node.releases).contains(&release));
         match (order.action.clone(), Digest::from_slice(&order.release)) {
             (Some(Action::Reboot(order)), _) => match reboot::driver(&config_dir) {
                 Ok(_) if is_started => self.preparation.poll(attempt, async move {
@@ -153,13 +140,22 @@ impl Disruptions {
                     .await
                     .into()
             }
-            (None, Some(release)) => match upgrades.slots() {
-                Ok(_) if is_started && holds(release) => self
-                    .preparation
-                    .poll(attempt, async move { upgrades.check_upgrade(release).await.into() }),
-                Ok(_) if is_started => Progress::Working,
-                found => found.map(drop).into(),
-            },
+            (None, Some(release)) => {
+                let staged =
+                    status.get(|node| node.releases.get(&release).cloned()).unwrap_or_default();
+                // A plan has no id. Its release tells it from another one.
+                let planned =
+                    release.as_bytes().iter().fold(0, |id, byte| id << 8 | i64::from(*byte));
+                let attempt = if is_started { attempt } else { (0, planned) };
+                match upgrades.slots() {
+                    Err(why) => Progress::Failed(why),
+                    Ok(_) if staged.is_complete => self
+                        .preparation
+                        .poll(attempt, async move { upgrades.check_upgrade(release).await.into() }),
+                    Ok(_) if staged.is_disk_full => Progress::Failed(staged.problem),
+                    Ok(_) => Progress::Working,
+                }
+            }
             _ => Progress::Done,
         }
     }
@@ -187,7 +183,7 @@ impl Disruptions {
         Progress::Working
     }
 
-    async fn switch(&self, request: &DisruptRequest, release: &[u8]) -> Progress {
+    async fn switch(&self, request: &DisruptRequest, release: &[u8], is_ready: bool) -> Progress {
         let Some(release) = Digest::from_slice(release) else {
             return Progress::Failed("the digest of the release is malformed".to_owned());
         };
@@ -196,15 +192,20 @@ impl Disruptions {
             release,
             is_rollback: request.action.is_some(),
             is_new: request.instance == self.instance,
-            is_accepted: request.accepted,
+            verdict: match request.rejection.as_str() {
+                "" if request.accepted => TrialVerdict::Accepted,
+                "" => TrialVerdict::Open,
+                reason => TrialVerdict::Rejected(sanitize_within(reason, MAX_ROLLOUT_REASON)),
+            },
+            starts_twice: request.starts_twice,
             deadline: Duration::from_millis(request.trial_ms),
         };
-        self.upgrades.proceed(order).await
-    }
-
-    /// Notes if the machine's updater still wants to restart it.
-    pub fn set_updater_done(&self, is_done: bool) {
-        self.updater_is_done.store(is_done, Ordering::SeqCst);
+        let readiness = match (request.defers_restart, is_ready) {
+            (true, _) => Readiness::OtherNodeWaits,
+            (false, false) => Readiness::ThisNodeWaits,
+            (false, true) => Readiness::Ready,
+        };
+        self.upgrades.proceed(order, readiness).await
     }
 
     fn restart(

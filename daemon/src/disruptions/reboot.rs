@@ -21,7 +21,7 @@ const DRIVER_TIMEOUT: Duration = Duration::from_hours(1);
 /// File in the state directory with the last order and the boot in which it came. Further words are ignored.
 const RECORD: &str = "reboot";
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The two steps. The second needs an order of its own: the node may lose the slot during the first.
 #[derive(Debug, Default)]

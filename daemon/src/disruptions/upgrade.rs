@@ -1,6 +1,7 @@
 //! Upgrade of this node to a release that the cluster keeps. The release is copied into the idle slot, and
 //! `muster-init` starts it after a restart. `next` decides; `muster_boot` has the slots.
 
+use std::env::consts::ARCH;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_boot::{BootPhase, InstalledRelease, Program, Slot, Slots, Status, TrialLimits};
+use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, Tool};
 use muster_release::{Architecture, Digest};
@@ -30,8 +32,28 @@ const MUSTERD: &str = "musterd";
 /// Name of the program that takes the place of the installed etcd, if a release has it.
 const ETCD: &str = "etcd";
 
+/// File in the state directory with the last attempt whose release was started twice. Later lines are ignored.
+const SECOND_START: &str = "second-start";
+
+/// The cluster's judgement of a release on trial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TrialVerdict {
+    Open,
+    Accepted,
+    Rejected(String),
+}
+
+/// The readiness of the nodes that a restart of a release on trial depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Readiness {
+    Ready,
+    ThisNodeWaits,
+    /// Another control-plane node may be away.
+    OtherNodeWaits,
+}
+
 /// An order to run a release.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct UpgradeOrder {
     /// The rollout, and the time at which the node got the slot. Identifies the attempt.
     pub attempt: (u64, i64),
@@ -41,8 +63,10 @@ pub struct UpgradeOrder {
     pub is_rollback: bool,
     /// True if this `musterd` runs since before the order was given.
     pub is_new: bool,
-    /// The cluster has found the node healthy: the release stays.
-    pub is_accepted: bool,
+    pub verdict: TrialVerdict,
+    /// The release gets one more attempt, and spends it on a restart as soon as it is ready. Files that it has
+    /// damaged show only at a start.
+    pub starts_twice: bool,
     /// Running time after which the node returns to the last good release by itself.
     pub deadline: Duration,
 }
@@ -63,21 +87,42 @@ enum Action {
     /// Install the release and switch to it.
     Install,
     Restart,
+    /// Start the running release a second time.
+    StartAgain,
     /// Keep the running release.
     Confirm,
+    /// Give it up, for this reason.
+    Reject(String),
     /// None: this is the result.
     Report(Progress),
 }
 
+/// The state of a release on trial, apart from its slot.
+#[derive(Debug, Clone, Copy)]
+struct TrialState {
+    readiness: Readiness,
+    /// It was restarted after it had been ready. A start after a crash does not count.
+    has_started_twice: bool,
+}
+
 /// Decides the next action. `status`: the slots, as they are now.
-fn next(order: &UpgradeOrder, status: &Status) -> Action {
+fn next(order: &UpgradeOrder, status: &Status, trial: TrialState) -> Action {
     let is_target = |digest: Option<Digest>| (digest == Some(order.release)) != order.is_rollback;
     if is_target(status.digest) {
-        return match status.phase {
-            BootPhase::OnTrial { .. } if order.is_accepted => Action::Confirm,
-            BootPhase::OnTrial { .. } | BootPhase::Good | BootPhase::WaitsForRestart { .. } => {
-                Action::Report(Progress::Done)
-            }
+        let BootPhase::OnTrial { attempts_left } = status.phase else {
+            return Action::Report(Progress::Done);
+        };
+        let is_deferred = trial.readiness == Readiness::OtherNodeWaits;
+        // To wait for another node would let the trial expire, and that is a restart too.
+        let starts_again =
+            order.starts_twice && !trial.has_started_twice && !is_deferred && attempts_left > 0;
+        return match &order.verdict {
+            TrialVerdict::Rejected(_) if is_deferred => Action::Report(Progress::Working),
+            TrialVerdict::Rejected(reason) => Action::Reject(reason.clone()),
+            _ if starts_again && trial.readiness == Readiness::Ready => Action::StartAgain,
+            _ if starts_again => Action::Report(Progress::Working),
+            TrialVerdict::Accepted => Action::Confirm,
+            TrialVerdict::Open => Action::Report(Progress::Done),
         };
     }
     if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
@@ -101,22 +146,16 @@ impl Upgrades {
     }
 
     /// Carries out an order as far as it is not yet, without waiting for long.
-    pub async fn proceed(&self, order: UpgradeOrder) -> Progress {
-        let this = self.clone();
-        let looked = spawn_blocking(move || {
-            let slots = this.slots()?;
-            let status = slots.status().map_err(|error| chain(&error))?;
-            let action = next(&order, &status);
-            if action == Action::Confirm {
-                slots.confirm().map_err(|error| chain(&error))?;
-                info!(version = VERSION, "the cluster accepts this node with the new release");
-            }
-            Ok::<_, String>(action)
-        });
+    pub async fn proceed(&self, order: UpgradeOrder, readiness: Readiness) -> Progress {
+        if *self.restart.borrow() {
+            return Progress::Working;
+        }
+        let (this, copy) = (self.clone(), order.clone());
+        let looked = spawn_blocking(move || this.decide_and_record(&copy, readiness));
         match looked.await {
             Ok(Ok(Action::Report(progress))) => progress,
             Ok(Ok(Action::Confirm)) => Progress::Done,
-            Ok(Ok(Action::Restart)) => {
+            Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) => {
                 self.restart.send_replace(true);
                 Progress::Working
             }
@@ -126,14 +165,42 @@ impl Upgrades {
         }
     }
 
-    /// Returns true if the running release is not accepted yet: without that, the node returns to another one.
-    pub async fn is_on_trial(&self) -> bool {
+    /// Decides the next action, and writes its part on disk. Blocks.
+    fn decide_and_record(
+        &self,
+        order: &UpgradeOrder,
+        readiness: Readiness,
+    ) -> Result<Action, String> {
+        let slots = self.slots()?;
+        let status = slots.status().map_err(|error| chain(&error))?;
+        let path = self.paths.state_dir.join(SECOND_START);
+        let attempt = format!("{} {}\n", order.attempt.0, order.attempt.1);
+        let has_started_twice =
+            std::fs::read_to_string(&path).is_ok_and(|last| last.starts_with(&attempt));
+        let action = next(order, &status, TrialState { readiness, has_started_twice });
+        match &action {
+            Action::StartAgain => {
+                muster_files::replace(&path, attempt.as_bytes(), muster_files::PRIVATE_MODE)
+                    .map_err(|error| chain(&error))?;
+                info!("the new release starts a second time, to read what it has written");
+            }
+            Action::Reject(reason) => {
+                slots.reject(reason.clone()).map_err(|error| chain(&error))?;
+                warn!(reason, "the cluster rejects the new release");
+            }
+            Action::Confirm => {
+                slots.confirm().map_err(|error| chain(&error))?;
+                info!(version = VERSION, "the cluster accepts this node with the new release");
+            }
+            Action::Install | Action::Restart | Action::Report(_) => {}
+        }
+        Ok(action)
+    }
+
+    /// Returns the state of the slots; `None` if there are none, or they cannot be read.
+    pub async fn status(&self) -> Option<Status> {
         let this = self.clone();
-        let looked = spawn_blocking(move || {
-            let status = this.slots().ok()?.status().ok()?;
-            Some(matches!(status.phase, BootPhase::OnTrial { .. }))
-        });
-        looked.await.ok().flatten().unwrap_or_default()
+        spawn_blocking(move || this.slots().ok()?.status().ok()).await.ok().flatten()
     }
 
     pub(super) fn slots(&self) -> Result<Slots, String> {
@@ -167,10 +234,23 @@ impl Upgrades {
     /// Refuses a release whose etcd must not run on this node's data, or that this machine cannot run.
     pub(super) async fn check_upgrade(&self, release: Digest) -> Result<(), String> {
         let stored = self.releases.store().get(&release).ok_or("the release was removed")?;
-        if Architecture::of_this_build() != Some(stored.signed().manifest().architecture) {
-            return Err("the release is for another processor architecture".to_owned());
+        let manifest = stored.signed().manifest();
+        if Architecture::of_this_build() != Some(manifest.architecture) {
+            return Err(format!(
+                "the release is for {}, and the node is {ARCH}; select nodes with -n, and their release with --architecture",
+                manifest.architecture
+            ));
         }
-        if stored.signed().manifest().component(ETCD).is_none() {
+        let needed: u64 =
+            [MUSTERD, ETCD].iter().filter_map(|name| Some(manifest.component(name)?.size)).sum();
+        let directory = self.paths.state_dir.clone();
+        if let Ok(disk) = rustix::fs::statvfs(&directory)
+            && let free = disk.f_bavail.saturating_mul(disk.f_frsize)
+            && free < needed
+        {
+            return Err(ReleaseError::DiskFull { directory, free, needed }.to_string());
+        }
+        if manifest.component(ETCD).is_none() {
             return self.check_etcd(None).await;
         }
         let source = self.releases.program(&release, ETCD).await.map_err(|error| chain(&error))?;
@@ -229,7 +309,7 @@ impl Upgrades {
         let slots = self.slots()?;
         let switched = spawn_blocking(move || {
             let (_, release) = previous(slots.status().map_err(|error| chain(&error))?)?;
-            request_switch(&slots, release, order.deadline)
+            request_switch(&slots, release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
@@ -247,16 +327,14 @@ impl Upgrades {
         let this = self.clone();
         let switched = spawn_blocking(move || {
             let manifest = stored.signed().manifest();
-
             let release = InstalledRelease {
                 version: manifest.version.to_string(),
                 digest: order.release,
                 feature_level: manifest.feature_level,
             };
-
             let slots = this.slots()?;
             slots.install(&release, &programs).map_err(|error| chain(&error))?;
-            request_switch(&slots, release, order.deadline)
+            request_switch(&slots, release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
@@ -269,12 +347,13 @@ fn previous(status: Status) -> Result<(Slot, InstalledRelease), &'static str> {
 fn request_switch(
     slots: &Slots,
     release: InstalledRelease,
-    deadline: Duration,
+    order: &UpgradeOrder,
 ) -> Result<String, String> {
     // An operator has ordered this attempt.
     slots.clear_denied().map_err(|error| chain(&error))?;
+    let attempts = TrialLimits::default().attempts + u32::from(order.starts_twice);
     slots
-        .switch(&release.digest, TrialLimits { deadline, ..TrialLimits::default() })
+        .switch(&release.digest, TrialLimits { attempts, deadline: order.deadline })
         .map_err(|error| chain(&error))?;
     Ok(release.version)
 }
@@ -326,13 +405,41 @@ mod tests {
             release: release(2).digest,
             is_rollback: false,
             is_new,
-            is_accepted,
+            verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
+            starts_twice: false,
             deadline,
         }
     }
 
+    const READY: TrialState = TrialState { readiness: Readiness::Ready, has_started_twice: false };
+
+    #[test]
+    fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
+        let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
+        let next = |attempts_left, trial| {
+            next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
+        };
+        let working = Action::Report(Progress::Working);
+        assert_eq!(next(3, TrialState { readiness: Readiness::ThisNodeWaits, ..READY }), working);
+        assert_eq!([next(3, READY), next(2, READY)], [Action::StartAgain, Action::StartAgain]);
+        assert_eq!(next(2, TrialState { has_started_twice: true, ..READY }), Action::Confirm);
+        assert_eq!(next(0, READY), Action::Confirm, "a restart would be a fallback");
+    }
+
+    #[test]
+    fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
+        let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
+        let deferred = TrialState { readiness: Readiness::OtherNodeWaits, ..READY };
+        let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
+        assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
+        let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
+        assert_eq!(next(&rejected, &trial, deferred), Action::Report(Progress::Working));
+        assert_eq!(next(&rejected, &trial, READY), Action::Reject("no".into()));
+    }
+
     #[test]
     fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
+        let next = |order, status: &Status| next(order, status, READY);
         let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
         assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
         let waits = BootPhase::WaitsForRestart { to: release(2) };

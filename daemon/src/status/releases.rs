@@ -13,6 +13,8 @@ pub struct ReleaseStatus {
     pub is_complete: bool,
     /// The reason why the rest does not come. Empty if there is none.
     pub problem: String,
+    /// The problem is a lack of space, which waiting does not resolve.
+    pub is_disk_full: bool,
 }
 
 /// Releases by the digest of their manifest.

@@ -106,6 +106,12 @@ impl ClusterState {
         agrees.then_some(one.index)
     }
 
+    /// Compares a member's state with this replica's at the last checkpoint. `None` until it has reported that one.
+    pub fn agrees_with(&self, node: &NodeId) -> Option<bool> {
+        let (own, other) = (self.checkpoints.own?, self.checkpoints.reported.get(node)?);
+        (own.index == other.index).then_some(own.digest == other.digest)
+    }
+
     pub(super) fn take_checkpoint(&mut self, at: ApplyContext) -> Outcome {
         self.checkpoints.own = Some(Checkpoint { index: at.index, digest: self.digest() });
         Outcome::Done

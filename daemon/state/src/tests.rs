@@ -17,6 +17,7 @@ mod reset;
 mod rollout;
 mod rotation;
 mod token;
+mod upgrade;
 mod view;
 
 use super::fixtures::*;

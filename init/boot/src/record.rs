@@ -258,6 +258,13 @@ impl BootRecord {
         }
     }
 
+    /// Lets the next start fall back, if the running slot is on trial.
+    pub(crate) fn reject(&mut self, running: Slot, reason: String) {
+        if let Some(trial) = self.trial.as_mut().filter(|trial| trial.slot == running) {
+            (trial.attempts_left, trial.last_failure) = (0, Some(reason));
+        }
+    }
+
     /// Withdraws a switch that waits for its restart.
     pub(crate) fn cancel_switch(&mut self, running: Slot) {
         if !self.is_on_trial(running) {

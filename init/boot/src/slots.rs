@@ -129,10 +129,11 @@ impl Slots {
         };
         let others = record.content.iter().filter(|(slot, _)| **slot != running);
         let previous = record.previous.and_then(|digest| record.find(&digest));
+        let content = record.content.get(&running);
         Ok(Status {
             slot: running,
-            version: self.version.clone(),
-            digest: record.content.get(&running).map(|content| content.release.digest),
+            version: content.map_or(&self.version, |content| &content.release.version).clone(),
+            digest: content.map(|content| content.release.digest),
             phase,
             others: others.map(|(_, content)| content.release.clone()).collect(),
             previous: previous.map(|slot| (slot, record.content[&slot].release.clone())),
@@ -170,6 +171,11 @@ impl Slots {
     /// from now on.
     pub fn confirm(&self) -> Result<(), SlotError> {
         self.directory.update(|record| record.confirm(self.environment.slot))
+    }
+
+    /// Gives up the running release at the next start, unless it is confirmed.
+    pub fn reject(&self, reason: String) -> Result<(), SlotError> {
+        self.directory.update(|record| record.reject(self.environment.slot, reason))
     }
 
     /// Withdraws a switch that waits for its restart.

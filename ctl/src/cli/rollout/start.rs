@@ -192,3 +192,26 @@ fn estimate(
     let outage = if single > 0 && control_plane.len() < 3 { outage } else { "" };
     format!("It takes {time} to settle, plus {steps} times the time that a node is away.{outage}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_estimate_counts_workers_in_batches_and_names_the_outage() {
+        let nodes =
+            ["cp-1", "a", "b", "c"].map(|name| Node { name: name.into(), ..Node::default() });
+        let only = Member {
+            name: "cp-1".into(),
+            role: NodeRole::ControlPlane.into(),
+            ..Member::default()
+        };
+        let text = estimate(&nodes, &[only], Duration::from_secs(10), 2, 1);
+        assert!(
+            text.starts_with("It takes 30")
+                && text.contains("plus 3 times")
+                && text.ends_with("--allow-outage."),
+            "{text}"
+        );
+    }
+}

@@ -8,6 +8,15 @@ use serde::Serialize;
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Render, non_empty, or_dash, table};
 
+const WORST_FIRST: [Progress; 6] = [
+    Progress::Failed,
+    Progress::Abandoned,
+    Progress::Disrupted,
+    Progress::Waiting,
+    Progress::Skipped,
+    Progress::Done,
+];
+
 /// One rollout; `None` if there was none.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,6 +37,8 @@ struct RolloutData {
     action: String,
     phase: String,
     reason: Option<String>,
+    /// The progress of its worst node.
+    status: Option<String>,
     started_by: String,
     started_at: Option<String>,
     nodes: Vec<NodeData>,
@@ -72,7 +83,11 @@ impl From<Rollout> for RolloutData {
             }
             None => "unknown to this musterctl".to_owned(),
         };
+        let worst = WORST_FIRST
+            .into_iter()
+            .find(|progress| nodes.iter().any(|node| node.progress() == *progress));
         Self {
+            status: worst.map(Progress::word),
             id: (id != 0).then_some(id),
             action,
             phase: Phase::word_of(phase),
@@ -81,6 +96,37 @@ impl From<Rollout> for RolloutData {
             started_at: rfc3339(created_ms),
             nodes: nodes.into_iter().map(NodeData::from).collect(),
         }
+    }
+}
+
+impl RolloutData {
+    /// Names the worst node and the next command, if a person may have to act.
+    fn advice(&self, waiting_for: &[String]) -> Option<String> {
+        self.id?;
+        let NodeData { name, progress, .. } =
+            self.nodes.iter().find(|node| Some(&node.progress) == self.status.as_ref())?;
+        let is_silent =
+            |node: &&NodeData| waiting_for.contains(&format!("{} does not answer", node.name));
+        let next = match (self.phase.as_str(), progress.as_str()) {
+            ("paused", "failed") => format!(
+                "logs musterd -n {name}; then musterctl rollout retry, or abort; resume goes on with the other nodes"
+            ),
+            ("paused", "disrupted") => format!(
+                "describe {name}; then musterctl rollout resume, or abort; if it is gone for good, musterctl node remove {name}"
+            ),
+            ("paused", _) => {
+                return Some("\ntry: musterctl rollout resume, skip NAME or abort".to_owned());
+            }
+            ("running", "waiting") => {
+                let silent = &self.nodes.iter().find(is_silent)?.name;
+                return Some(format!(
+                    "\ntry: musterctl describe {silent}, or musterctl rollout skip {silent}"
+                ));
+            }
+            (_, "failed" | "abandoned") | ("aborted", "disrupted") => format!("status -n {name}"),
+            _ => return None,
+        };
+        Some(format!("\nIts worst node is {name}: {progress}.\ntry: musterctl {next}"))
     }
 }
 
@@ -121,6 +167,7 @@ impl Render for RolloutView {
             text.push_str("\nIt waits: ");
             text.push_str(&self.waiting_for.join("; "));
         }
+        text.extend(rollout.advice(&self.waiting_for));
         text
     }
 }

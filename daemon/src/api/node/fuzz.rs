@@ -109,8 +109,8 @@ fn disrupted(disrupt: DisruptRequest) {
     let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
     let (disruptions, restart) = Disruptions::new(NodePaths::default(), Releases::new(path));
     // An upgrade or a reboot needs a runtime.
-    let order = DisruptRequest { release: Vec::new(), action: None, ..disrupt };
+    let order = DisruptRequest { release: Vec::new(), action: None, by_updater: false, ..disrupt };
     let is_own = order.instance == disruptions.instance;
-    disruptions.disrupt(&order, &status, &UnitOrders::default()).now_or_never();
+    disruptions.disrupt(&order, &status, &UnitOrders::default(), true).now_or_never();
     assert!(!*restart.borrow() || is_own, "another instance was restarted");
 }

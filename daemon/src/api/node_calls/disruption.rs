@@ -1,11 +1,19 @@
 //! This node's part in a rollout: its health, and the disruptions that are ordered.
 
+use std::time::Duration;
+
+use muster_boot::BootPhase;
+use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::disrupt_request::Action;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
+use muster_messages::operator::BootStatus;
 
 use super::NodeCalls;
 use crate::clock;
 use crate::disruptions::Progress;
+
+/// Time limit for a voter to apply all committed entries. The leader waits a little longer for the answer.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 impl NodeCalls {
     /// Returns this node's health.
@@ -33,22 +41,70 @@ impl NodeCalls {
                 Progress::Done => health.is_prepared = true,
             }
         }
-        if health.waiting_for.is_empty() && self.disruptions.upgrades.is_on_trial().await {
-            let waiting_for = "the cluster to accept its new release".to_owned();
-            return CheckHealthReply { waiting_for, ..health };
+        let slots = self.disruptions.upgrades.status().await;
+        if let Some(planned) = request.planned.as_ref().filter(|planned| planned.rollout == 0)
+            && let Some(failed) = slots.as_ref().and_then(|slots| slots.fallback.as_ref())
+            && failed.is_denied
+            && planned.release == failed.release.digest.as_bytes()
+        {
+            health.denial.clone_from(&failed.reason);
+        }
+        if !health.waiting_for.is_empty() {
+            return health;
+        }
+        if slots.is_some_and(|slots| matches!(slots.phase, BootPhase::OnTrial { .. })) {
+            "the cluster to accept its new release".clone_into(&mut health.waiting_for);
+        }
+        self.unless_behind(health).await
+    }
+
+    /// Keeps a control-plane node from being ready until it has applied all committed entries.
+    async fn unless_behind(&self, mut health: CheckHealthReply) -> CheckHealthReply {
+        if health.waiting_for.is_empty()
+            && let Some(group) = self.status.status.group()
+            && group.catch_up_within(CATCH_UP_TIMEOUT).await.is_err()
+        {
+            "its Raft log to catch up with the leader's".clone_into(&mut health.waiting_for);
         }
         health
     }
 
+    /// Returns the state of this node's slots, if it has any.
+    pub(super) async fn boot_status(&self) -> Option<BootStatus> {
+        let slots = self.disruptions.upgrades.status().await?;
+        let (failed_release, failure) = slots
+            .fallback
+            .map(|failed| (failed.release.version, failed.reason))
+            .unwrap_or_default();
+        let (attempts_left, next_release) = match slots.phase {
+            BootPhase::Good => (None, String::new()),
+            BootPhase::OnTrial { attempts_left } => (Some(attempts_left), String::new()),
+            BootPhase::WaitsForRestart { to } => (None, to.version),
+        };
+        Some(BootStatus {
+            slot: slots.slot.to_string(),
+            release: slots.version,
+            attempts_left,
+            next_release,
+            failed_release,
+            failure,
+        })
+    }
+
     /// Makes a disruption, unless that was done before.
     pub async fn disrupt(&self, request: &DisruptRequest) -> DisruptReply {
-        let reply = self.disruptions.disrupt(request, &self.status.status, &self.orders).await;
+        let is_ready = self.status.waiting_for().is_none();
+        let reply =
+            self.disruptions.disrupt(request, &self.status.status, &self.orders, is_ready).await;
         let mut health = self.health();
         if let Some(Action::Rotate(order)) = &request.action
             && health.waiting_for.is_empty()
             && !self.has_authorities(&order.machine_authorities)
         {
             "the certificates of the rotation".clone_into(&mut health.waiting_for);
+        }
+        if reply.result() != Outcome::Unspecified {
+            health = self.unless_behind(health).await;
         }
         DisruptReply { health: Some(health), ..reply }
     }

@@ -91,7 +91,11 @@ impl NodeCalls {
                 disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
             }
         });
-        wire::NodeStatusReply { resources, ..self.status.answer(request).await }
+        wire::NodeStatusReply {
+            resources,
+            boot: self.boot_status().await,
+            ..self.status.answer(request).await
+        }
     }
 
     /// Returns a permit for one more stream.

@@ -37,6 +37,13 @@ impl OperatorContext {
         let state = self.current().await?;
         let level = state.newest_feature_level();
         if level > state.feature_level() {
+            if let Some(rollout) = state.rollout().filter(|rollout| rollout.disruption.is_switch())
+            {
+                return Err(Status::failed_precondition(format!(
+                    "rollout {} is not over, and its nodes must be able to fall back; see `musterctl rollout status`",
+                    rollout.id
+                )));
+            }
             let raise = RaiseFeatureLevel { level, by: caller.actor };
             self.propose(Command::RaiseFeatureLevel(raise)).await?;
         }

@@ -96,8 +96,8 @@ fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disrupti
         Some(Kind::Rotate(rotate)) => parse_rotation(state, &rotate)?,
         Some(Kind::RestartNode(_)) => Disruption::RestartNode,
         Some(Kind::RestartUnit(RestartUnit { unit })) => Disruption::RestartUnit { unit },
-        Some(Kind::Upgrade(Upgrade { version })) => {
-            Disruption::Upgrade { release: find_release(state, &version)? }
+        Some(Kind::Upgrade(Upgrade { version, architecture, .. })) => {
+            Disruption::Upgrade { release: find_release(state, &version, &architecture)? }
         }
         Some(Kind::RestartMachine(_)) => {
             let message = "only the updater of a machine announces its restart, through FleetLock";
@@ -211,17 +211,23 @@ fn domains(state: &ClusterState, nodes: &[NodeId], label: &str) -> Result<Vec<u1
     }
     if numbers.keys().all(Option::is_none) {
         return Err(invalid(format!(
-            "no node has the label {:?} in machine.nodeLabels",
+            "no node has the label {:?} in machine.nodeLabels; set it with `musterctl config edit`",
             sanitize(label)
         )));
     }
     Ok(domains)
 }
 
-/// Returns the digest of a release for this node's architecture.
-fn find_release(state: &ClusterState, version: &str) -> Result<Digest, Refusal> {
-    let own = Architecture::of_this_build();
-    let mut releases = state.releases().iter().filter(|release| Some(release.architecture) == own);
+/// Returns the digest of a release for an architecture, by default this node's.
+fn find_release(
+    state: &ClusterState,
+    version: &str,
+    architecture: &str,
+) -> Result<Digest, Refusal> {
+    let name = if architecture.is_empty() { std::env::consts::ARCH } else { architecture };
+    let architecture = name.parse::<Architecture>().map_err(|error| invalid(error.to_string()))?;
+    let mut releases =
+        state.releases().iter().filter(|release| release.architecture == architecture);
     let found = releases.clone().find(|release| release.version.to_string() == version);
     found.map(|release| release.digest).ok_or_else(|| {
         let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
@@ -229,8 +235,8 @@ fn find_release(state: &ClusterState, version: &str) -> Result<Digest, Refusal> 
         Refusal::new(
             RefusalKind::Invalid,
             format!(
-                "the cluster keeps no release {:?}; it has {known}; add one with `musterctl release import \
-                 FILE`",
+                "the cluster keeps no release {:?} for {architecture}; it has {known}; add one with \
+                 `musterctl release import FILE`",
                 sanitize(version)
             ),
         )

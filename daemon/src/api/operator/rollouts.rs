@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use muster_messages::operator as wire;
 use muster_messages::operator::control_rollout_request::Action;
-use muster_state::command::{ControlRollout, RolloutAction};
+use muster_messages::operator::disruption::Kind;
+use muster_state::command::{ControlRollout, RolloutAction, RolloutStep};
 use muster_state::rollout::{
-    Rollout, RolloutDecision, RolloutObservation, RolloutPhase, SettleTime, next_step, obstacles,
-    view,
+    Disruption, NodeProgress, Rollout, RolloutDecision, RolloutObservation, RolloutPhase,
+    SettleTime, next_step, obstacles, view,
 };
 use muster_state::{Actor, ClusterState, Command, Refusal, RefusalKind};
 use muster_types::{LogIndex, NodeId};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::OperatorContext;
@@ -21,6 +23,12 @@ use crate::clock::cluster_now;
 use crate::rollout_observer::{RolloutObserver, relevant};
 use crate::user_check;
 
+/// Time for which the start of a rollout waits for nodes that still check its plan.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval between two observations of one call.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 impl OperatorContext {
     pub(super) async fn start_rollout(
         &self,
@@ -29,6 +37,8 @@ impl OperatorContext {
     ) -> Result<wire::StartRolloutReply, Status> {
         let state = self.current().await?;
         let dry_run = request.dry_run;
+        let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+        let retries_failed = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.retries_failed);
         let start = parse_start(&state, caller.actor, request).map_err(refusal_status)?;
         state
             .authorize(&caller.key, start.disruption.required_method(), None, cluster_now(&state))
@@ -44,7 +54,7 @@ impl OperatorContext {
         if let Some(reply) = started(&state) {
             return Ok(reply);
         }
-        let planned = state.planned_rollout(&start).map_err(refusal_status)?;
+        let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
         state
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
             .map_err(refusal_status)?;
@@ -52,11 +62,12 @@ impl OperatorContext {
             user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
-        let observed = self.observe(&state, Some(&planned), relevant(&state, &planned)).await?;
-        if let Some(refusal) = observed.refusal(&state) {
-            return Err(Status::failed_precondition(refusal));
-        }
+        let observed = self.check_plan(&state, &planned, retries_failed).await?;
         if dry_run {
+            let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);
+            planned
+                .nodes
+                .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
             let waiting_for = reasons(&state, &planned, &observed);
             let rollout = Some(view::rollout(&state, &planned));
             return Ok(wire::StartRolloutReply { rollout, waiting_for });
@@ -64,6 +75,50 @@ impl OperatorContext {
         self.propose(Command::StartRollout(Box::new(start))).await?;
         let state = self.current().await?;
         started(&state).ok_or_else(|| Status::internal("the rollout is no longer known"))
+    }
+
+    /// Refuses a plan that a node cannot carry out. A node that needs longer to find out pauses the rollout instead.
+    async fn check_plan(
+        &self,
+        state: &ClusterState,
+        plan: &Rollout,
+        retries_failed: bool,
+    ) -> Result<RolloutObservation, Status> {
+        let earlier = state.rollouts().filter(|earlier| {
+            matches!(plan.disruption, Disruption::Upgrade { .. })
+                && earlier.disruption == plan.disruption
+        });
+        let failed = earlier.flat_map(|earlier| &earlier.nodes).filter(|node| {
+            matches!(node.progress, NodeProgress::Failed { .. } | NodeProgress::Skipped)
+        });
+        let mut nodes = relevant(state, plan);
+        let failed: Vec<_> = failed
+            .filter(|node| plan.nodes.iter().any(|planned| planned.node == node.node))
+            .collect();
+        nodes.extend(failed.iter().map(|node| node.node));
+        let begun = Instant::now();
+        loop {
+            let mut observed = self.observe(state, Some(plan), nodes.clone()).await?;
+            for silent in failed.iter().filter(|node| !observed.nodes.contains_key(&node.node)) {
+                if let NodeProgress::Failed { reason } = &silent.progress {
+                    observed.denied.insert(silent.node, reason.clone());
+                }
+            }
+            if let Some(refusal) = observed.refusal(state) {
+                return Err(Status::failed_precondition(refusal));
+            }
+            if let Some((node, why)) = observed.denied.first_key_value().filter(|_| !retries_failed)
+            {
+                return Err(Status::failed_precondition(format!(
+                    "this release has failed on {}: {why}; to try it again, add --retry-failed",
+                    state.name_or_id(node)
+                )));
+            }
+            if observed.unprepared.is_empty() || begun.elapsed() > PLAN_TIMEOUT {
+                return Ok(observed);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(super) async fn start_privileged_rollout(
@@ -136,7 +191,7 @@ impl OperatorContext {
         Ok(reasons(state, rollout, &observed))
     }
 
-    async fn observe(
+    pub(super) async fn observe(
         &self,
         state: &ClusterState,
         rollout: Option<&Rollout>,
@@ -150,6 +205,16 @@ impl OperatorContext {
 fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservation) -> Vec<String> {
     match next_step(state, rollout, observed, cluster_now(state)) {
         RolloutDecision::Wait(reasons) => reasons,
+        // Only the leader's controller knows since when the node is ready.
+        RolloutDecision::Propose(RolloutStep::FreeSlot { node, .. }) => {
+            let checks =
+                if rollout.options.checks.is_empty() { "" } else { " and pass the checks" };
+            vec![format!(
+                "{} is back, and must stay ready for {:?}{checks}",
+                state.name_or_id(&node),
+                rollout.options.settle.as_duration()
+            )]
+        }
         RolloutDecision::Propose(_) | RolloutDecision::HandOver => Vec::new(),
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct Fetch {
     sources: Sources,
     /// Position of the member that was asked last for the manifest.
     next_member: usize,
+    /// The disk had no space for the release at the last attempt.
+    pub(super) is_disk_full: bool,
 }
 
 impl Fetch {
@@ -89,6 +91,7 @@ impl Fetch {
             let store = node.releases.store().clone();
             let created = tokio::task::spawn_blocking(move || store.create(&signed)).await;
             let created = created.map_err(|error| error.to_string())?;
+            self.is_disk_full = matches!(created, Err(ReleaseError::DiskFull { .. }));
             return created.map_err(|error| chain(&error));
         }
         Err("no member that answers has it".to_owned())
@@ -135,7 +138,7 @@ impl Fetch {
                 return Err("no member that answers has the rest".to_owned());
             }
             if published.elapsed() >= PUBLISH_INTERVAL {
-                node.publish(release, None);
+                node.publish(release, None, false);
                 published = Instant::now();
             }
         }

@@ -26,12 +26,13 @@ pub struct ReleaseController {
 
 impl ReleaseController {
     /// Publishes the state of a release, and logs a new problem.
-    pub(super) fn publish(&self, release: Digest, problem: Option<String>) {
+    pub(super) fn publish(&self, release: Digest, problem: Option<String>, is_disk_full: bool) {
         let stored = self.releases.store().get(&release);
         let status = ReleaseStatus {
             held: stored.as_ref().map_or(0, |stored| stored.held_bytes()),
             is_complete: stored.is_some_and(|stored| stored.is_complete()),
             problem: problem.unwrap_or_default(),
+            is_disk_full,
         };
         let why = status.problem.clone();
         if self.status.set_release(release, status) && !why.is_empty() {

@@ -51,7 +51,7 @@ impl ReleaseController {
                     let fetch = fetches.entry(*release).or_default();
                     match stop.run_until_cancelled(fetch.run(&self, release)).await {
                         None => return,
-                        Some(outcome) => self.publish(*release, outcome.err()),
+                        Some(outcome) => self.publish(*release, outcome.err(), fetch.is_disk_full),
                     }
                 }
                 self.status.retain_releases(&catalogue);

@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_state::command::{RolloutStep, StepRollout};
-use muster_state::rollout::{Rollout, RolloutDecision, RolloutPhase, next_step};
-use muster_state::{ClusterState, Command};
+use muster_state::rollout::{
+    Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
+};
+use muster_state::{ClusterState, Command, Outcome};
+use muster_types::NodeId;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -23,7 +26,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Runs until `stop`.
 pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToken) {
     let mut observer = observer.with_history();
-    let mut safeguards = Safeguards::new(observer.paths(), group.me());
+    let mut safeguards = Safeguards::new(observer.paths(), group.clone());
     let mut states = group.watch_state();
     loop {
         // A paused rollout needs nothing until an operator acts, or a node returns.
@@ -46,8 +49,9 @@ pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToke
                 .await
             {
                 None => return,
-                Some(Ok(())) => {}
-                Some(Err(why)) => debug!(why, "cannot continue the rollout"),
+                Some(Ok(true)) => continue,
+                Some(Ok(false)) => {}
+                Some(Err(error)) => debug!(%error, "cannot continue the rollout"),
             }
         } else {
             observer.forget();
@@ -62,7 +66,29 @@ pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToke
 struct Plan {
     state: Arc<ClusterState>,
     rollout: Arc<Rollout>,
+    observed: RolloutObservation,
     decision: RolloutDecision,
+}
+
+impl Plan {
+    /// The worker that gets the slot, or returns it.
+    fn worker(&self) -> Option<NodeId> {
+        let RolloutDecision::Propose(
+            RolloutStep::Grant { node, .. } | RolloutStep::FreeSlot { node, .. },
+        ) = self.decision
+        else {
+            return None;
+        };
+        self.state.member(&node).filter(|member| !member.is_control_plane()).map(|_| node)
+    }
+
+    /// Decides again without a new observation, if both steps are about workers. Those need no quorum.
+    fn for_next_worker(mut self, state: Arc<ClusterState>) -> Option<Self> {
+        self.observed.nodes.remove(&self.worker()?);
+        let rollout = state.rollout().filter(|rollout| rollout.id == self.rollout.id).cloned()?;
+        let decision = next_step(&state, &rollout, &self.observed, clock::cluster_now(&state));
+        Some(Self { state, rollout, decision, ..self }).filter(|next| next.worker().is_some())
+    }
 }
 
 /// Observes the nodes and decides. `None` without a rollout.
@@ -76,52 +102,70 @@ async fn decide(
     let mut nodes = observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await?;
     safeguards.hold_refused(&rollout, &mut nodes);
     let decision = next_step(&state, &rollout, &nodes, clock::cluster_now(&state));
-    Ok(Some(Plan { state, rollout, decision }))
+    Ok(Some(Plan { state, rollout, observed: nodes, decision }))
 }
 
-/// Makes the next step.
+/// Makes the steps that one observation allows. Returns true if there was one.
 async fn proceed(
     group: &Group,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
-) -> Result<(), String> {
-    let chain = |error| muster_types::error::chain(&error);
-    let plan = decide(group, observer, safeguards).await.map_err(chain)?;
-    let Some(Plan { state, rollout, decision }) = plan else { return Ok(()) };
-    let planned = match decision {
-        RolloutDecision::Propose(step) => step,
-        RolloutDecision::HandOver => {
-            group.hand_over().await;
-            return Ok(());
+) -> Result<bool, GroupError> {
+    let Some(mut plan) = decide(group, observer, safeguards).await? else { return Ok(false) };
+    let observed_at = Instant::now();
+    loop {
+        let step = match plan.decision.clone() {
+            RolloutDecision::Propose(step) => step,
+            RolloutDecision::HandOver => {
+                group.hand_over().await;
+                return Ok(false);
+            }
+            RolloutDecision::Wait(reasons) => {
+                debug!(?reasons, "the rollout waits");
+                return Ok(false);
+            }
+        };
+        if !commit(group, observer, safeguards, &plan, step).await? {
+            return Ok(false);
         }
-        RolloutDecision::Wait(reasons) => {
-            debug!(?reasons, "the rollout waits");
-            return Ok(());
+        match plan.for_next_worker(group.state()).filter(|_| observed_at.elapsed() < INTERVAL) {
+            Some(next) => plan = next,
+            None => return Ok(true),
         }
-    };
+    }
+}
+
+/// Commits a step, or the one that the safeguards put in its place. Returns true if the rollout has changed.
+async fn commit(
+    group: &Group,
+    observer: &mut RolloutObserver,
+    safeguards: &mut Safeguards,
+    Plan { state, rollout, .. }: &Plan,
+    planned: RolloutStep,
+) -> Result<bool, GroupError> {
     let begun = Instant::now();
     let confirmed = {
-        let mut confirmation = Box::pin(safeguards.confirm(&state, &rollout, planned.clone()));
+        let mut confirmation = Box::pin(safeguards.confirm(state, rollout, planned.clone()));
         loop {
             tokio::select! {
                 confirmed = &mut confirmation => break confirmed,
                 // A node that is not ready for a moment must not go unnoticed.
                 () = sleep(INTERVAL) => {
-                    observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await.map_err(chain)?;
+                    observer.observe(state, Some(rollout), relevant(state, rollout)).await?;
                 }
             }
         }
     };
-    let Some(step) = confirmed.filter(|_| group.is_leader()) else { return Ok(()) };
+    let Some(step) = confirmed.filter(|_| group.is_leader()) else { return Ok(false) };
     if begun.elapsed() > INTERVAL {
         // The nodes, or the rollout, may need something else by now.
-        let again = decide(group, observer, safeguards).await.map_err(chain)?;
+        let again = decide(group, observer, safeguards).await?;
         let is_same = |plan: Plan| {
             plan.rollout.id == rollout.id
                 && plan.decision == RolloutDecision::Propose(planned.clone())
         };
         if !again.is_some_and(is_same) {
-            return Ok(());
+            return Ok(false);
         }
     }
     if let (RolloutStep::FreeSlot { node, granted_at, .. }, RolloutStep::Halt { .. }) =
@@ -129,16 +173,19 @@ async fn proceed(
     {
         safeguards.refuse(*node, *granted_at);
     }
-    if let RolloutStep::FreeSlot { node, failure: None, .. } = &step
-        && !observer.accept(&state, *node).await
+    if let (
+        RolloutStep::FreeSlot { failure: None, .. },
+        RolloutStep::FreeSlot { node, failure, .. },
+    ) = (&planned, &step)
+        && !observer.send_verdict(state, *node, failure.clone()).await
     {
-        return Err("the node has not confirmed that it is accepted".to_owned());
+        return Ok(false);
     }
-    log_step(&state, &rollout, &step);
+    log_step(state, rollout, &step);
     let step = StepRollout { rollout: rollout.id, step };
-    let outcome = group.propose(Command::StepRollout(step)).await.map_err(chain)?;
+    let outcome = group.propose(Command::StepRollout(step)).await?;
     debug!(?outcome, "step of the rollout committed");
-    Ok(())
+    Ok(outcome == Outcome::Done)
 }
 
 fn log_step(state: &ClusterState, rollout: &Rollout, step: &RolloutStep) {

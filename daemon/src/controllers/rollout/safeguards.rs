@@ -1,5 +1,5 @@
 //! Safeguards right before a node gets the disruption slot, and before the node gives it back: a copy of etcd's
-//! data, and the operator's own checks. Each may pause the rollout.
+//! data, a comparison of states, and the operator's own checks. Each may pause the rollout.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_init::units::etcd::client::snapshot;
-use muster_state::ClusterState;
 use muster_state::command::RolloutStep;
-use muster_state::rollout::{NodeProgress, Rollout, RolloutObservation, RolloutPhase};
+use muster_state::rollout::{Disruption, NodeProgress, Rollout, RolloutObservation, RolloutPhase};
+use muster_state::{ClusterState, Command};
 use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId, UnixMillis};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::node_paths::NodePaths;
+use crate::raft::Group;
 use crate::user_check::{self, CheckPhase};
 
 /// Name of the copy in the state directory.
@@ -25,6 +26,12 @@ const COPY: &str = "etcd-before-rollout.snapshot";
 
 /// Time for which the leader tries to copy etcd's data before it pauses the rollout. etcd may elect a leader.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Age at which a copy is made again, if the first node still waits.
+const MAX_COPY_AGE: Duration = Duration::from_mins(1);
+
+/// Time limit for a node to report the digest of its state.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Free space that the copy leaves on the disk, as a multiple of its size.
 const SPARE: u64 = 2;
@@ -48,10 +55,10 @@ enum CopyError {
 #[derive(Debug)]
 pub(super) struct Safeguards {
     paths: Arc<NodePaths>,
-    me: NodeId,
+    group: Group,
     etcd: EtcdClients,
-    /// The rollout before which this node has copied etcd's data.
-    copied_for: Option<LogIndex>,
+    /// The rollout before which this node has copied etcd's data, and the time of the copy.
+    copied_for: Option<(LogIndex, Instant)>,
     /// Time since when it fails.
     copy_fails_since: Option<Instant>,
     /// Nodes that a check has refused after their disruption, with the time of the grant.
@@ -59,10 +66,10 @@ pub(super) struct Safeguards {
 }
 
 impl Safeguards {
-    pub(super) fn new(paths: Arc<NodePaths>, me: NodeId) -> Self {
+    pub(super) fn new(paths: Arc<NodePaths>, group: Group) -> Self {
         Self {
             paths,
-            me,
+            group,
             etcd: EtcdClients::default(),
             copied_for: None,
             copy_fails_since: None,
@@ -98,6 +105,10 @@ impl Safeguards {
         step: RolloutStep,
     ) -> Option<RolloutStep> {
         let checks = &rollout.options.checks;
+        let (is_upgrade, is_aborted) = (
+            matches!(rollout.disruption, Disruption::Upgrade { .. }),
+            rollout.phase == RolloutPhase::Aborted,
+        );
         let result = match &step {
             RolloutStep::Grant { node, .. } => {
                 let name = state.name_or_id(node);
@@ -112,20 +123,47 @@ impl Safeguards {
                     )),
                 }
             }
-            RolloutStep::FreeSlot { node, failure: None, .. }
-                if rollout.phase != RolloutPhase::Aborted =>
+            &RolloutStep::FreeSlot { node, granted_at, failure: None }
+                if is_upgrade || !is_aborted =>
             {
-                user_check::run(
+                let reject = |reason| {
+                    Some(RolloutStep::FreeSlot { node, granted_at, failure: Some(reason) })
+                };
+                if is_upgrade
+                    && state.control_plane_ids().contains(&node)
+                    && !self.has_same_state(node).await?
+                {
+                    return reject("its replicated state differs from the leader's".to_owned());
+                }
+                match user_check::run(
                     checks,
                     &self.paths.config_dir,
-                    &state.name_or_id(node),
+                    &state.name_or_id(&node),
                     CheckPhase::After,
                 )
                 .await
+                {
+                    // Nobody can resume it, so the refusal is final.
+                    Err(reason) if is_aborted => return reject(reason),
+                    result => result,
+                }
             }
             RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } => Ok(()),
         };
         Some(result.map_or_else(|reason| RolloutStep::Halt { reason }, |()| step))
+    }
+
+    /// Compares the state that a node's release has computed with this node's. `None` if it reports none in time.
+    async fn has_same_state(&self, node: NodeId) -> Option<bool> {
+        if node == self.group.me() && self.group.state().control_plane_ids().len() > 1 {
+            // It was elected during its trial, and cannot judge itself.
+            self.group.hand_over().await;
+            return None;
+        }
+        self.group.propose(Command::Checkpoint).await.ok()?;
+        let mut states = self.group.watch_state();
+        let reported = states.wait_for(|state| state.agrees_with(&node).is_some());
+        timeout(DIGEST_TIMEOUT, reported).await.ok()?.ok()?.agrees_with(&node)
     }
 
     /// Returns the reason of a failed copy once it has failed for long enough.
@@ -150,10 +188,12 @@ impl Safeguards {
             !matches!(other.progress, NodeProgress::Waiting | NodeProgress::Skipped)
                 && control_plane.contains(&other.node)
         });
-        if has_begun || self.copied_for == Some(rollout.id) || !control_plane.contains(node) {
+        let is_fresh =
+            self.copied_for.is_some_and(|(id, at)| id == rollout.id && at.elapsed() < MAX_COPY_AGE);
+        if has_begun || is_fresh || !control_plane.contains(node) {
             return Ok(());
         }
-        let member = self.etcd.member(state, &self.me, clock::now())?;
+        let member = self.etcd.member(state, &self.group.me(), clock::now())?;
         let needed = member.status().await?.db_size.saturating_mul(1 + SPARE);
         let path = || self.paths.state_dir.clone();
         let disk = rustix::fs::statvfs(&self.paths.state_dir)
@@ -165,7 +205,7 @@ impl Safeguards {
         let path = self.paths.state_dir.join(COPY);
         let copy = snapshot::save(&member, &path).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
-        (self.copied_for, self.copy_fails_since) = (Some(rollout.id), None);
+        (self.copied_for, self.copy_fails_since) = (Some((rollout.id, Instant::now())), None);
         Ok(())
     }
 }

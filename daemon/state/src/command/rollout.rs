@@ -25,6 +25,19 @@ pub struct StartRollout {
     pub replacement: Option<Replacement>,
 }
 
+impl StartRollout {
+    /// A rollout with one failure domain and no keys.
+    pub const fn new(
+        nonce: u64,
+        disruption: Disruption,
+        options: RolloutOptions,
+        nodes: Vec<NodeId>,
+        by: Actor,
+    ) -> Self {
+        Self { nonce, disruption, options, nodes, by, domains: Vec::new(), replacement: None }
+    }
+}
+
 /// An action of an operator on a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlRollout {

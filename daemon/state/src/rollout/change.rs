@@ -115,10 +115,14 @@ impl ClusterState {
         let RolloutOptions { settle, deadline, max_unavailable, canaries, .. } = &start.options;
         let (settle, deadline) = (settle.as_duration(), deadline.as_duration());
         if settle > limits::MAX_ROLLOUT_TIME || deadline > limits::MAX_ROLLOUT_TIME {
-            return invalid("the times of a rollout are at most 1 day");
+            return invalid(&format!(
+                "--settle is {settle:?} and --deadline {deadline:?}; each may be at most 1 day"
+            ));
         }
         if deadline <= settle {
-            return invalid("the deadline for a node must be longer than the time to settle");
+            return invalid(&format!(
+                "the deadline of {deadline:?} must be longer than the time to settle, {settle:?}; raise --deadline"
+            ));
         }
         if *max_unavailable == 0 || *canaries == Some(0) {
             return invalid(
@@ -260,7 +264,10 @@ impl Rollout {
     fn node(&mut self, node: &NodeId) -> Result<&mut RolloutNode, Refusal> {
         let found = self.nodes.iter_mut().find(|found| found.node == *node);
         found.ok_or_else(|| {
-            let message = format!("node {} is not part of the rollout", node.short());
+            let message = format!(
+                "node {} is not part of the rollout; see `musterctl rollout status`",
+                node.short()
+            );
             refuse(RefusalKind::NotAMember, message)
         })
     }
@@ -312,7 +319,7 @@ impl Rollout {
                     | NodeProgress::Abandoned => {
                         return Err(refuse(
                             RefusalKind::Stale,
-                            "the node is disrupted already; only one that waits or has failed can be skipped",
+                            "only a node that waits or has failed can be skipped; see `musterctl rollout status`",
                         ));
                     }
                 }

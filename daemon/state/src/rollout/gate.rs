@@ -20,6 +20,8 @@ pub struct RolloutObservation {
     pub alarms: Vec<String>,
     /// The nodes that wait for the slot, and could not use it now.
     pub unprepared: BTreeMap<NodeId, Unprepared>,
+    /// The nodes on which the release of a plan has failed before, with the reason.
+    pub denied: BTreeMap<NodeId, String>,
 }
 
 /// The reason why a node could not carry out its order.

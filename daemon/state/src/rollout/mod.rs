@@ -60,6 +60,11 @@ impl Disruption {
         matches!(self, Self::RestartMachine | Self::Reboot { .. })
     }
 
+    /// Returns true if the node changes its release.
+    pub const fn is_switch(&self) -> bool {
+        matches!(self, Self::Upgrade { .. } | Self::Rollback { .. })
+    }
+
     /// The call that its author must be allowed to make. An operating system of the author's choice runs as root.
     pub const fn required_method(&self) -> OperatorMethod {
         match self {
@@ -111,6 +116,22 @@ pub struct RolloutOptions {
     pub checks: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain_policy: DrainPolicy,
+}
+
+impl RolloutOptions {
+    /// One node at a time, without further conditions.
+    pub const fn new(settle: DurationMillis, deadline: DurationMillis) -> Self {
+        Self {
+            settle,
+            deadline,
+            max_unavailable: 1,
+            canaries: None,
+            allow_outage: false,
+            windows: Vec::new(),
+            checks: Vec::new(),
+            drain_policy: DrainPolicy::Pause,
+        }
+    }
 }
 
 /// The state of one node in a rollout.

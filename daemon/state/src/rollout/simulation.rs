@@ -23,12 +23,20 @@ enum Machine {
     /// By the order of the rollout.
     Restarting(u64),
     Crashed(u64),
+    /// `musterd` runs, and its etcd has crashed.
+    WithoutEtcd(u64),
+    /// It calls itself ready, and acknowledges no entry of Raft.
+    Lagging(u64),
 }
 
 impl Machine {
     const fn instance(self) -> u64 {
         match self {
-            Self::Up(instance) | Self::Restarting(instance) | Self::Crashed(instance) => instance,
+            Self::Up(instance)
+            | Self::Restarting(instance)
+            | Self::Crashed(instance)
+            | Self::WithoutEtcd(instance)
+            | Self::Lagging(instance) => instance,
         }
     }
 }
@@ -48,12 +56,16 @@ enum Mutant {
     SilenceIsHealth,
     /// A node reports a restart only until its next one.
     EvidenceIsLost,
+    /// A node counts as ready without its etcd.
+    EtcdIsIgnored,
+    /// The gate does not count the majority that would remain.
+    QuorumIsIgnored,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Violation {
     TwoRestarts,
-    /// A leader decides on a grant while a node is down.
+    /// A leader decides on a grant while a node is down, or another node lacks its etcd or lags.
     GateIsOpen,
     /// The rollout cannot end any more.
     Deadlock,
@@ -83,25 +95,13 @@ fn node(index: usize) -> NodeId {
 impl World {
     fn new(mutant: Option<Mutant>) -> Self {
         let mut replica = Replica::with_etcd(3);
-        let options = RolloutOptions {
-            settle: DurationMillis::from_millis(0),
-            deadline: DurationMillis::from_millis(1_000),
-            max_unavailable: 1,
-            canaries: None,
-            allow_outage: false,
-            windows: Vec::new(),
-            checks: Vec::new(),
-            drain_policy: DrainPolicy::Pause,
-        };
-        replica.done(Command::StartRollout(Box::new(StartRollout {
-            nonce: 1,
-            disruption: Disruption::RestartNode,
-            options,
-            nodes: (0..NODES).map(node).collect(),
-            by: by(ADMIN),
-            domains: Vec::new(),
-            replacement: None,
-        })));
+        let (settle, deadline) =
+            (DurationMillis::from_millis(0), DurationMillis::from_millis(1_000));
+        let allow_outage = mutant == Some(Mutant::QuorumIsIgnored);
+        let options = RolloutOptions { allow_outage, ..RolloutOptions::new(settle, deadline) };
+        let nodes = (0..NODES).map(node).collect();
+        let start = StartRollout::new(1, Disruption::RestartNode, options, nodes, by(ADMIN));
+        replica.done(Command::StartRollout(Box::new(start)));
         let machines = [Machine::Up(1); NODES];
         Self {
             mutant,
@@ -125,7 +125,18 @@ impl World {
     }
 
     fn is_up(&self, index: usize) -> bool {
-        matches!(self.machines[index], Machine::Up(_))
+        matches!(
+            self.machines[index],
+            Machine::Up(_) | Machine::WithoutEtcd(_) | Machine::Lagging(_)
+        )
+    }
+
+    fn lags(&self, index: usize) -> bool {
+        matches!(self.machines[index], Machine::Lagging(_))
+    }
+
+    fn lacks_etcd(&self, index: usize) -> bool {
+        matches!(self.machines[index], Machine::WithoutEtcd(_))
     }
 
     /// Commits a command. The time stands still, so that equal worlds are recognised.
@@ -140,7 +151,7 @@ impl World {
         let evidence = QuorumEvidence {
             leader: node(leader),
             voters: (0..NODES).map(node).collect(),
-            acknowledged: up.iter().copied().map(node).collect(),
+            acknowledged: up.iter().copied().filter(|index| !self.lags(*index)).map(node).collect(),
             etcd_silent: [].into(),
         };
         let rollout = self.state.rollout().unwrap();
@@ -159,18 +170,25 @@ impl World {
             };
             NodeHealth {
                 instance,
-                waiting_for: None,
+                waiting_for: (self.lacks_etcd(index) && !self.has(Mutant::EtcdIsIgnored))
+                    .then(|| "etcd".to_owned()),
                 ready_for: std::time::Duration::MAX,
                 disrupted,
             }
         };
         let nodes = up.into_iter().map(|index| (node(index), health(index))).collect();
-        RolloutObservation { evidence, nodes, alarms: Vec::new(), unprepared: [].into() }
+        RolloutObservation {
+            evidence,
+            nodes,
+            alarms: Vec::new(),
+            unprepared: [].into(),
+            denied: [].into(),
+        }
     }
 
     /// Returns the step that this node would propose as the leader.
     fn decide(&self, leader: usize) -> Option<RolloutStep> {
-        let rollout = self.state.rollout().filter(|_| self.is_up(leader))?;
+        let rollout = self.state.rollout().filter(|_| self.is_up(leader) && !self.lags(leader))?;
         match next_step(&self.state, rollout, &self.observe(leader), self.state.now()) {
             RolloutDecision::Propose(step) => Some(step),
             RolloutDecision::Wait(_) | RolloutDecision::HandOver => {
@@ -209,8 +227,17 @@ impl World {
         if away.count() > 1 {
             return Err(Violation::TwoRestarts);
         }
-        let grants = |leader| matches!(self.decide(leader), Some(RolloutStep::Grant { .. }));
-        if !(0..NODES).all(|index| self.is_up(index)) && (0..NODES).any(grants) {
+        let is_safe = |granted| {
+            (0..NODES).all(|index| {
+                let is_whole = matches!(self.machines[index], Machine::Up(_));
+                is_whole || self.is_up(index) && node(index) == granted
+            })
+        };
+        let grants = |leader| match self.decide(leader) {
+            Some(RolloutStep::Grant { node, .. }) => !is_safe(node),
+            _ => false,
+        };
+        if (0..NODES).any(grants) {
             return Err(Violation::GateIsOpen);
         }
         Ok(())
@@ -225,7 +252,8 @@ impl World {
             next.push(world);
         };
         let Some(rollout) = self.state.rollout().cloned() else { return next };
-        let has_majority = (0..NODES).filter(|index| self.is_up(*index)).count() > NODES / 2;
+        let voting = (0..NODES).filter(|index| self.is_up(*index) && !self.lags(*index));
+        let has_majority = voting.count() > NODES / 2;
         for index in 0..NODES {
             let instance = self.machines[index].instance();
             if !self.is_up(index) {
@@ -235,11 +263,16 @@ impl World {
             if self.is_ordered(&rollout, index) {
                 add(&|world| world.machines[index] = Machine::Restarting(instance));
             }
-            if self.crashes > 0 {
-                add(&|world| {
-                    world.machines[index] = Machine::Crashed(instance);
-                    world.crashes -= 1;
-                });
+            if self.lacks_etcd(index) || self.lags(index) {
+                add(&|world| world.machines[index] = Machine::Up(instance));
+            }
+            for crashed in [Machine::Crashed, Machine::WithoutEtcd, Machine::Lagging] {
+                if self.crashes > 0 {
+                    add(&|world| {
+                        (world.machines[index], world.crashes) =
+                            (crashed(instance), self.crashes - 1);
+                    });
+                }
             }
             if !has_majority {
                 continue;
@@ -325,7 +358,7 @@ fn search(mutant: Option<Mutant>) -> Result<usize, (Violation, String)> {
 
 #[test]
 fn no_second_control_plane_node_is_ever_restarted_and_every_rollout_can_end() {
-    assert_eq!(search(None), Ok(29_371), "docs/proof/rollouts.md has the number of states");
+    assert_eq!(search(None), Ok(49_018), "docs/proof/rollouts.md has the number of states");
 }
 
 #[test]
@@ -336,6 +369,8 @@ fn the_search_finds_each_mutant() {
         (Mutant::OrderForAnyInstance, Violation::TwoRestarts),
         (Mutant::HealthIsEvidence, Violation::TwoRestarts),
         (Mutant::SilenceIsHealth, Violation::GateIsOpen),
+        (Mutant::EtcdIsIgnored, Violation::GateIsOpen),
+        (Mutant::QuorumIsIgnored, Violation::GateIsOpen),
         (Mutant::EvidenceIsLost, Violation::Deadlock),
     ] {
         assert_eq!(search(Some(mutant)).map_err(|(found, _)| found), Err(expected), "{mutant:?}");

@@ -130,14 +130,16 @@ fn next_grant(
         .keys()
         .next()
         .map(|node| format!("{} is preparing", state.name_or_id(node)));
-    if let Some(reason) = closed.or_else(|| state.missing_release(rollout)).or(preparing) {
-        return Err(vec![reason]);
-    }
+    let conditions: Vec<_> =
+        closed.into_iter().chain(state.missing_release(rollout).or(preparing)).collect();
     next.sort_by_key(|node| *node == leader);
     let options = (SettleTime(rollout.options.settle.as_duration()), rollout.options.allow_outage);
     let mut reasons = Vec::new();
     for node in next {
         let found = obstacles(state, observed, &node, options);
+        if !conditions.is_empty() {
+            return Err([conditions, found].concat());
+        }
         let Some(health) = observed.nodes.get(&node).filter(|_| found.is_empty()) else {
             // The obstacles of the first node say enough.
             reasons = if reasons.is_empty() { found } else { reasons };

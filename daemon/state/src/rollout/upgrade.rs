@@ -56,7 +56,11 @@ impl ClusterState {
         let waiting: BTreeSet<_> = waiting.map(|node| node.node).collect();
         let missing = self.members_without(release).filter(|node| waiting.contains(node));
         let missing: Vec<_> = missing.map(|node| self.name_or_id(&node)).collect();
-        (!missing.is_empty())
-            .then(|| format!("{} must fetch the release first", missing.join(", ")))
+        (!missing.is_empty()).then(|| {
+            format!(
+                "{} must fetch the release first (`musterctl release list`)",
+                missing.join(", ")
+            )
+        })
     }
 }

@@ -50,7 +50,13 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
 }
 
 fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
+    // A release that hangs pauses the rollout at the deadline, and fails later.
+    let latest = rollout.nodes.iter().max_by_key(|node| (node.since, node.is_disrupted()));
+    let failed = latest.filter(|node| matches!(node.progress, NodeProgress::Failed { .. }));
     match pause {
+        Pause::ByLeader { reason } if let Some(failed) = failed => {
+            format!("{} has failed; {reason}", state.name_or_id(&failed.node))
+        }
         Pause::ByOperator => "an operator has paused it".to_owned(),
         Pause::Canaries => "the canaries are done".to_owned(),
         Pause::Failed { node } => format!("{} has failed", state.name_or_id(node)),
@@ -73,7 +79,9 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
     let kind = match disruption {
         Disruption::RestartNode => Kind::RestartNode(RestartNode {}),
         Disruption::RestartUnit { unit } => Kind::RestartUnit(RestartUnit { unit: unit.clone() }),
-        Disruption::Upgrade { release } => Kind::Upgrade(Upgrade { version: version(release) }),
+        Disruption::Upgrade { release } => {
+            Kind::Upgrade(Upgrade { version: version(release), ..Upgrade::default() })
+        }
         Disruption::RestartMachine => Kind::RestartMachine(RestartMachine {}),
         Disruption::Reboot { os } => Kind::Reboot(Reboot { os: os.clone().unwrap_or_default() }),
         Disruption::Rollback { release } => Kind::Rollback(Rollback { version: version(release) }),

@@ -20,16 +20,7 @@ pub(super) fn cluster() -> Replica {
 }
 
 pub(super) fn options() -> RolloutOptions {
-    RolloutOptions {
-        settle: DurationMillis::from_millis(10_000),
-        deadline: DurationMillis::from_millis(60_000),
-        max_unavailable: 1,
-        canaries: None,
-        allow_outage: false,
-        windows: Vec::new(),
-        checks: Vec::new(),
-        drain_policy: DrainPolicy::Pause,
-    }
+    RolloutOptions::new(DurationMillis::from_millis(10_000), DurationMillis::from_millis(60_000))
 }
 
 pub(super) fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Command {
@@ -46,7 +37,7 @@ pub(super) fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Comman
     }))
 }
 
-fn step(replica: &Replica, step: RolloutStep) -> Command {
+pub(super) fn step(replica: &Replica, step: RolloutStep) -> Command {
     let rollout = replica.state.rollouts().next_back().unwrap().id;
     Command::StepRollout(StepRollout { rollout, step })
 }
@@ -222,7 +213,7 @@ fn healthy(node: u8) -> (NodeId, NodeHealth) {
 }
 
 /// All nodes are healthy, and node 1 leads.
-fn observed() -> RolloutObservation {
+pub(super) fn observed() -> RolloutObservation {
     let evidence = QuorumEvidence {
         leader: id(1),
         voters: [1, 2, 3].map(id).into(),
@@ -230,7 +221,13 @@ fn observed() -> RolloutObservation {
         etcd_silent: [].into(),
     };
     let nodes: BTreeMap<_, _> = (1..=5).map(healthy).collect();
-    RolloutObservation { evidence, nodes, alarms: Vec::new(), unprepared: BTreeMap::new() }
+    RolloutObservation {
+        evidence,
+        nodes,
+        alarms: Vec::new(),
+        unprepared: BTreeMap::new(),
+        denied: BTreeMap::new(),
+    }
 }
 
 #[test]
@@ -343,6 +340,12 @@ fn the_leader_is_last_and_hands_over_first() {
     assert!(
         matches!(&late, RolloutDecision::Propose(RolloutStep::Halt { reason }) if is_named(reason)),
         "{late:?}"
+    );
+    let mut cut_off = returned.clone();
+    cut_off.evidence.acknowledged.remove(&id(2));
+    assert_eq!(
+        decide(&replica, &cut_off),
+        RolloutDecision::Wait(vec!["node-2 does not follow the leader".to_owned()])
     );
     let granted_at = last(&replica).nodes[1].since;
     let settled = RolloutStep::FreeSlot { node: id(2), granted_at, failure: None };

@@ -27,6 +27,10 @@ impl ClusterState {
 
     /// The new rule: a token needs a description.
     pub(super) fn check_description(&self, grant: &Grant) -> Result<(), Refusal> {
+        // A deliberate defect: this rule ignores the level, so the state of this version diverges.
+        if grant.description == "diverge" {
+            return Err(Refusal::new(RefusalKind::Invalid, "the description is reserved"));
+        }
         if self.feature_level() < SUPPORTED || !grant.description.is_empty() {
             return Ok(());
         }

@@ -25,9 +25,8 @@ pub fn patch(node: &Value, is_drained: Option<bool>, now: UnixMillis) -> Option<
     conditions.retain(|found| found["reason"] != REASON || desired.contains(&text(&found["type"])));
     let time = jiff::Timestamp::from_second(now.as_millis() / 1000).ok()?.to_string();
     let missing = desired.iter().filter(|kind| found.iter().all(|found| found["type"] != **kind));
-    conditions.extend(missing.map(|kind| {
-json!({"type": kind, "status": "True", "reason": REASON, "lastTransitionTime": time})
-}));
+    let condition = |kind| json!({"type": kind, "status": "True", "reason": REASON, "lastTransitionTime": time});
+    conditions.extend(missing.map(condition));
     let metadata = json!({"resourceVersion": node["metadata"]["resourceVersion"]});
     (conditions != found)
         .then(|| json!({"metadata": metadata, "status": {"conditions": conditions}}))

@@ -1,0 +1,99 @@
+use std::time::Duration;
+
+use muster_release::Version;
+use muster_types::FeatureLevel;
+
+use super::rollout::{cluster, grant, last, observed, options, settle, step};
+use crate::command::{AddRelease, Checkpoint, Remove, RolloutStep, StartRollout};
+use crate::fixtures::*;
+use crate::rollout::*;
+use crate::{Command, Release, Report};
+
+fn fitting() -> Release {
+    Release { feature_level: FeatureLevel(3), ..release(2) }
+}
+
+/// Returns a cluster with this release, and the command that upgrades a control-plane node and a worker.
+fn plan(release: Release) -> (Replica, Command) {
+    let (mut replica, disruption) = (cluster(), Disruption::Upgrade { release: release.digest });
+    replica.done(Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) })));
+    let start = StartRollout::new(1, disruption, options(), vec![id(2), id(4)], by(OPERATOR));
+    (replica, Command::StartRollout(Box::new(start)))
+}
+
+#[test]
+fn a_downgrade_a_skipped_version_and_a_blocked_one_are_refused() {
+    for (release, reason) in [
+        (release(2), "supports feature level 2, and the cluster uses 3"),
+        (Release { upgrade_from: Version::new(0, 1, 5), ..fitting() }, "node-4 (0.1.0)"),
+        (Release { blocked: vec![Version::new(0, 1, 0)], ..fitting() }, "node-4 (0.1.0)"),
+    ] {
+        let (mut replica, start) = plan(release);
+        let refusal = replica.refused(start);
+        assert!(refusal.message.contains(reason), "{refusal}");
+        assert_eq!(replica.state.rollouts().count(), 0);
+    }
+}
+
+#[test]
+fn no_node_is_touched_until_all_have_the_release_and_that_hides_no_other_gate() {
+    let (mut replica, start) = plan(fitting());
+    replica.done(start);
+    let holds =
+        |node| Command::Report(Report { releases: [fitting().digest].into(), ..report(node) });
+    let decide = |replica: &Replica, alarms| {
+        next_step(
+            &replica.state,
+            last(replica),
+            &RolloutObservation { alarms, ..observed() },
+            replica.now,
+        )
+    };
+    replica.done(holds(2));
+    let missing = "node-4 must fetch the release first (`musterctl release list`)".to_owned();
+    assert_eq!(decide(&replica, vec![]), RolloutDecision::Wait(vec![missing.clone()]));
+    assert_eq!(
+        decide(&replica, vec!["alarm".into()]),
+        RolloutDecision::Wait(vec![missing, "alarm".into()])
+    );
+    replica.done(holds(4));
+    assert!(matches!(
+        decide(&replica, vec![]),
+        RolloutDecision::Propose(RolloutStep::Grant { .. })
+    ));
+}
+
+#[test]
+fn a_failure_during_a_pause_is_its_first_reason() {
+    let (mut replica, start) = plan(fitting());
+    replica.done(start);
+    replica.done(grant(&replica, 2));
+    replica.advance(61_000);
+    replica.done(step(&replica, RolloutStep::Halt { reason: "it is late".into() }));
+    replica.done(settle(&replica, 2, Some("it fell back")));
+    assert_eq!(
+        view::rollout(&replica.state, last(&replica)).reason,
+        "node-2 has failed; it is late"
+    );
+}
+
+#[test]
+fn a_diverged_replica_and_a_leftover_member_of_etcd_close_the_gate() {
+    let mut replica = cluster();
+    let gate = |replica: &Replica| {
+        obstacles(&replica.state, &observed(), &id(2), (SettleTime(Duration::ZERO), true))
+    };
+    replica.done(Command::Checkpoint);
+    let own = replica.state.checkpoint().unwrap();
+    for (node, digest) in [(1, own.digest), (2, own.digest), (3, 0)] {
+        assert_eq!(replica.state.agrees_with(&id(node)), None);
+        replica.done(Command::Report(Report {
+            checkpoint: Some(Checkpoint { digest, ..own }),
+            ..report(node)
+        }));
+        assert_eq!(replica.state.agrees_with(&id(node)), Some(node != 3));
+    }
+    assert_eq!(gate(&replica), ["node-3 has another state than the others"]);
+    replica.done(Command::Remove(Remove { node: id(3), by: by(ADMIN), force: false }));
+    assert_eq!(gate(&replica), ["node-3 is still a member of etcd"]);
+}
