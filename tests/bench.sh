@@ -12,7 +12,8 @@ cd "$(dirname "$0")/.."
 ((EUID == 0)) || { echo "bench.sh: network namespaces need root" >&2; exit 1; }
 command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
 # Standard output has the measurements only.
-deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps >&2
+deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps \
+  busybox-static curl openssl >&2
 deploy/kubernetes/prepare.sh >&2
 cargo build --locked --release --quiet -p musterd -p musterctl -p muster-boot -p muster-bench \
   --bin musterd --bin musterctl --bin muster-init --bin bench --bin gossip-scale >&2

@@ -10,10 +10,10 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
 
-rounds=5 members=10000 model=600 matrix=1 births='every fail point, every founder, every way' cuts=5000 seeds=1..300 rollouts=1..1000 cases=20000 fuzz=120
+rounds=5 members=10000 model=600 matrix=1 births='every fail point, every founder, every way' cuts=5000 seeds=1..300 rollouts=1008 cases=20000 fuzz=120
 case ${1-} in
   '') ;;
-  --short) rounds=0 members=2000 model=20 matrix=0 births='as in every run of the tests' cuts=300 seeds=11..14 rollouts=1..14 cases=2000 fuzz=2 ;;
+  --short) rounds=0 members=2000 model=20 matrix=0 births='as in every run of the tests' cuts=300 seeds=11..14 rollouts=48 cases=2000 fuzz=2 ;;
   *[!0-9]*) echo "soak.sh: $1 is not a number of rounds" >&2; exit 64 ;;
   *) rounds=$1 ;;
 esac
@@ -50,8 +50,15 @@ step "power cuts: names in any order, $cuts" \
   cargo test --locked --workspace --test disk no_cut_loses -- --nocapture
 step "seeded fault schedules: $seeds" env MUSTER_SEEDS=$seeds timeout 8h \
   cargo test --locked --workspace --test group schedules:: -- --nocapture
-step "rollouts with a fault in each: $rollouts" env MUSTER_ROLLOUTS=$rollouts timeout 10h \
-  cargo test --locked --workspace --test group rollout_faults:: -- --nocapture
+# A cluster mostly waits, so several run at a time: one for each batch of 12 seeds.
+rollouts_with_faults() {
+  seq 1 12 "$rollouts" | while read -r first; do echo "$first..$((first + 11))"; done |
+    in_memory timeout 10h xargs -P 4 -I SEEDS env MUSTER_ROLLOUTS=SEEDS \
+      cargo test --locked --workspace --test group rollout_faults:: -- --nocapture
+}
+step "rollouts with a fault in each: $rollouts" rollouts_with_faults
+step 'rotation of the keys of Kubernetes' \
+  in_memory env MUSTER_ROTATION=1 cargo test --locked --workspace --test kubernetes availability -- --nocapture
 step 'upgrades in every order of the nodes' env MUSTER_UPGRADES=all timeout 1h \
   cargo test --locked --workspace --test group versions:: -- --nocapture
 step "histories of the cluster state: $cases of each kind" \
@@ -69,6 +76,6 @@ step 'advisories' tests/advisories.sh --if-reachable
 cat <<TEXT
 
 soak: births one fault deeper, each search for $model s at most; births by fail points: $births; $cuts power cuts a kind, fault
-schedules $seeds, rollouts $rollouts, $cases histories a kind, gossip of $members members, every fuzz target for $fuzz s, $rounds rounds of all tests; failed: ${#failed[@]}
+schedules $seeds, $rollouts rollouts, $cases histories a kind, gossip of $members members, every fuzz target for $fuzz s, $rounds rounds of all tests; failed: ${#failed[@]}
 TEXT
 ((${#failed[@]} == 0)) || { printf 'soak: FAILED: %s\n' "${failed[@]}" >&2; exit 1; }

@@ -341,6 +341,15 @@ impl Cluster {
         self.ctl(&line.split(' ').collect::<Vec<_>>())
     }
 
+    /// Repeats a line of `musterctl` until it prints this text, on either output.
+    pub fn until_shown(&self, line: &str, text: &str) -> Result<()> {
+        eventually(text, || {
+            let output = self.run(line)?;
+            ensure!(output.out.contains(text) || output.err.contains(text), "{output:?}");
+            Ok(())
+        })
+    }
+
     /// Runs `musterctl` on the operator's machine with every control-plane address.
     pub fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
         let endpoints: Vec<_> = self

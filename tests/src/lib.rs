@@ -27,6 +27,8 @@ pub mod store;
 pub mod updater;
 pub mod version;
 pub mod wait;
+pub mod write_request;
+pub mod writers;
 
 pub use cluster::{Cluster, Discovery, Plan, eventually};
 pub use lab::{Host, Lab, exclusive_scenario, scenario};

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use muster_types::DEFAULT_PORT;
+use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 
 use crate::cluster::Cluster;
 use crate::lab::enter_network;
@@ -20,32 +20,50 @@ const INTERVAL: Duration = Duration::from_millis(30);
 /// Time limit for a connection. A busy machine answers late; only a refusal counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Watcher of the nodes' operator ports, in the network of the operator's machine.
+/// Watcher of the ports of each node's `musterd` and etcd, in the network of the operator's machine.
 #[derive(Debug)]
 pub struct Outages {
     stop: Arc<AtomicBool>,
+    /// Nodes that a test has taken away, and that are not back yet. Locked during a look.
+    excused: Arc<Mutex<BTreeSet<String>>>,
     thread: JoinHandle<Result<BTreeSet<Vec<String>>>>,
 }
 
 impl Outages {
     /// Watches these nodes.
     pub fn watch(cluster: &Cluster, nodes: &[&str]) -> Self {
-        let port = |name: &&str| (cluster.node(name).host.address(), DEFAULT_PORT).into();
-        let nodes: BTreeMap<String, SocketAddr> =
-            nodes.iter().map(|name| ((*name).to_owned(), port(name))).collect();
+        let nodes: BTreeMap<_, _> = nodes
+            .iter()
+            .map(|name| ((*name).to_owned(), cluster.node(name).host.address()))
+            .collect();
+        let excused = Arc::<Mutex<BTreeSet<String>>>::default();
+        let shared = Arc::clone(&excused);
         let stop = Arc::new(AtomicBool::new(false));
         let (path, stopped) = (cluster.operator.namespace_path(), Arc::clone(&stop));
         let thread = std::thread::spawn(move || {
             enter_network(&path)?;
             let mut seen = BTreeSet::new();
             while !stopped.load(Ordering::Relaxed) {
-                let away = nodes.iter().filter(|(_, address)| refuses(address));
-                seen.insert(away.map(|(name, _)| name.clone()).collect());
+                let mut excused = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut away: Vec<_> =
+                    nodes.keys().filter(|name| refuses(nodes[*name])).cloned().collect();
+                excused.retain(|name| away.contains(name));
+                // A look takes time. Those that refuse twice were away together.
+                away.retain(|name| !excused.contains(name) && refuses(nodes[name]));
+                seen.insert(away);
+                drop(excused);
                 sleep(INTERVAL);
             }
             Ok(seen)
         });
-        Self { stop, thread }
+        Self { stop, excused, thread }
+    }
+
+    /// Makes a fault that closes the ports of these nodes. They do not count until they are back for the first time.
+    pub fn excuse(&self, nodes: &[&str], fault: impl FnOnce() -> Result<()>) -> Result<()> {
+        let mut excused = self.excused.lock().unwrap_or_else(PoisonError::into_inner);
+        excused.extend(nodes.iter().map(|name| (*name).to_owned()));
+        fault()
     }
 
     /// Returns every set of nodes that were away at the same time.
@@ -55,7 +73,9 @@ impl Outages {
     }
 }
 
-fn refuses(address: &SocketAddr) -> bool {
-    let connected = TcpStream::connect_timeout(address, TIMEOUT);
-    connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+fn refuses(address: Ipv4Addr) -> bool {
+    [DEFAULT_PORT, ETCD_CLIENT_PORT].into_iter().any(|port| {
+        let connected = TcpStream::connect_timeout(&(address, port).into(), TIMEOUT);
+        connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    })
 }

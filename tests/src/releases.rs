@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use crate::cluster::Cluster;
-use crate::lab;
+use crate::{Version, lab};
 
 /// Builds, signs and imports a release of this program, without its debug information. The other files
 /// in the operator's directory `version` are part of it.
@@ -19,7 +19,7 @@ pub fn import(cluster: &Cluster, version: &str, musterd: &Path) -> Result<()> {
 }
 
 /// Builds, signs and imports a release of the files in the operator's directory `version`.
-pub fn import_directory(cluster: &Cluster, version: &str) -> Result<()> {
+fn import_directory(cluster: &Cluster, version: &str) -> Result<()> {
     let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
     let (release, key) = (path(&format!("{version}.release")), path("release.key"));
     let directory = path(version);
@@ -38,4 +38,19 @@ pub fn trust_releases(cluster: &Cluster) -> Result<()> {
     let config = cluster.operator.dir().join("releases.yaml");
     fs::write(&config, format!("cluster: {{releases: {{keys: [{}]}}}}\n", public.trim()))?;
     cluster.ctl(&["config", "apply", "-f", &config.display().to_string()])?.success().map(drop)
+}
+
+/// Imports a release whose `musterd` is a script: these lines, and then the program of `then`.
+pub fn import_script(cluster: &Cluster, version: &str, lines: &str, then: Version) -> Result<()> {
+    let script = format!("{lines}\nexec {} \"$@\"", then.musterd()?.display());
+    cluster.write_hook(&format!("{version}/musterd"), &script)?;
+    import_directory(cluster, version)
+}
+
+/// Starts every node under `muster-init`, and lets the cluster trust its operator's releases.
+pub fn start_with_slots(cluster: &mut Cluster) -> Result<()> {
+    cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
+    cluster.start_all()?;
+    cluster.until_complete()?;
+    trust_releases(cluster)
 }

@@ -15,13 +15,13 @@ use tokio::time::{interval, timeout};
 
 use super::measurement::{Measurement, Samples};
 use super::peers::etcd::{self, Etcd};
-use super::write_request::write_request;
 use super::{Bench, say};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::Lab;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::wait::until;
+use muster_tests::write_request::write_request;
 use muster_tests::{Cluster, Plan};
 
 /// Timeout for a group to accept writes again.

@@ -11,7 +11,6 @@ pub mod measurement;
 pub mod member_view;
 pub mod peers;
 pub mod usage;
-pub mod write_request;
 
 mod births;
 mod failover;

@@ -4,23 +4,21 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
-use muster_tests::checker::access::{Access, Addresses};
-use muster_tests::lab::inside;
-use muster_tests::releases::{import, trust_releases};
+use anyhow::{Result, ensure};
+use muster_tests::ctl::output_of;
+use muster_tests::releases::{import, start_with_slots, trust_releases};
+use muster_tests::writers::Writers;
 use muster_tests::{Cluster, Lab, Plan, Version, eventually};
 
 use super::measurement::{Measurement, Samples};
-use super::write_request::write_request;
 use super::{Bench, say};
 
 const NODES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
-/// Time after which a writer turns to the next node.
-const WRITE_TIMEOUT: Duration = Duration::from_millis(250);
+const WRITERS: Writers =
+    Writers { pause: Duration::from_millis(5), timeout: Duration::from_millis(250) };
 
 pub(super) fn run(bench: &mut Bench) -> Result<()> {
     upgrades(bench)?;
@@ -31,10 +29,7 @@ fn upgrades(bench: &mut Bench) -> Result<()> {
     say("rollouts: upgrades");
     let lab = Lab::new()?;
     let mut cluster = Cluster::plan(&lab, &Plan::of(3))?;
-    cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
-    cluster.start_all()?;
-    cluster.until_healthy()?;
-    trust_releases(&cluster)?;
+    start_with_slots(&mut cluster)?;
     import(&cluster, "0.2.0", &Version::Current.musterd()?)?;
     import(&cluster, "0.3.0", &Version::Current.musterd()?)?;
     import(&cluster, "0.4.0", Path::new("/bin/false"))?;
@@ -46,13 +41,25 @@ fn upgrades(bench: &mut Bench) -> Result<()> {
             .success()
             .map(drop)
     })?;
-    compare(bench, &mut cluster, "script of restarts", |cluster| {
-        NODES.into_iter().try_for_each(|name| {
-            cluster.stop(name)?;
-            cluster.start(name)?;
-            cluster.until_healthy().map(|()| std::thread::sleep(Duration::from_secs(1)))
+    compare(bench, &mut cluster, "script of upgrades", |cluster| {
+        let snapshot = cluster.operator.dir().join("snapshot");
+        cluster.run(&format!("etcd snapshot {}", snapshot.display()))?.success()?;
+        fs::remove_file(snapshot)?;
+        by_hand(cluster, |cluster, name| {
+            let copy = cluster.node(name).host.dir().join("musterd");
+            fs::copy(Version::Current.musterd()?, &copy)?;
+            Ok(File::open(copy)?.sync_all()?)
         })
     })?;
+    let engine = compare(bench, &mut cluster, "musterctl restart", |cluster| {
+        cluster.run("restart --settle 1s --watch")?.success().map(drop)
+    })?;
+    let bare = compare(bench, &mut cluster, "script of restarts", |cluster| {
+        by_hand(cluster, |_, _| Ok(()))
+    })?;
+    let what = ("time per node above restart and settle time", "musterctl restart");
+    let overhead = Measurement::one(what, "s", (engine.mean() - bare.mean()) / 3.0, bare.len());
+    bench.report.add(overhead.at_most(1.0, "1 s"));
     let start = Instant::now();
     cluster.run("upgrade --release 0.4.0 --settle 1s --watch")?.failure(1)?;
     let what = "a release that does not start: order to restored node and verdict";
@@ -60,62 +67,47 @@ fn upgrades(bench: &mut Bench) -> Result<()> {
     Ok(())
 }
 
-/// Measures one way to take all three nodes through a restart, while two clients write.
+/// Does what a careful script does with each node: prepare, restart, wait for health, wait a second more.
+fn by_hand(cluster: &mut Cluster, prepare: impl Fn(&Cluster, &str) -> Result<()>) -> Result<()> {
+    NODES.into_iter().try_for_each(|name| {
+        prepare(cluster, name)?;
+        cluster.stop(name)?;
+        cluster.start(name)?;
+        cluster.until_healthy().map(|()| std::thread::sleep(Duration::from_secs(1)))
+    })
+}
+
+/// Measures one way to take all three nodes through a restart, while two clients write. Returns its durations.
 fn compare(
     bench: &mut Bench,
     cluster: &mut Cluster,
     subject: &str,
     mut way: impl FnMut(&mut Cluster) -> Result<()>,
-) -> Result<()> {
-    let addresses = Addresses::default();
-    for name in NODES {
-        addresses.set(name, cluster.node(name).host.address());
-    }
-    let (access, operator) = (Access::of(cluster, addresses)?, cluster.operator.clone());
+) -> Result<Samples> {
     let [mut took, mut to_etcd, mut to_muster] = [(); 3].map(|()| Samples::default());
-    for _ in 0..bench.amount(5, 1) {
-        let is_over = AtomicBool::new(false);
-        let write = async || {
-            let (etcd, mut muster) =
-                (NODES.map(|name| access.etcd(name)), NODES.map(|name| access.operator(name)));
-            let etcd =
-                longest_gap(&is_over, async |at| etcd[at].put(b"key", b"value").await.is_ok());
-            let muster = longest_gap(&is_over, async |at| {
-                muster[at].create_token(write_request()).await.is_ok()
-            });
-            Ok(tokio::join!(etcd, muster))
-        };
-        let gaps = std::thread::scope(|scope| {
-            let writers = scope.spawn(|| inside(&operator, write));
-            let (start, result) = (Instant::now(), way(cluster));
-            took.push_seconds(start.elapsed());
-            is_over.store(true, Ordering::Relaxed);
-            result.and(writers.join().map_err(|_| anyhow!("a writer panicked"))?)
-        })?;
-        to_etcd.push_seconds(gaps.0);
-        to_muster.push_seconds(gaps.1);
+    let (runs, mut failed) = (bench.amount(5, 1), 0);
+    for _ in 0..runs {
+        let start = Instant::now();
+        let [etcd, muster] = WRITERS.during(cluster, &mut way)?;
+        took.push_seconds(start.elapsed());
+        to_etcd.push_seconds(etcd.longest_gap);
+        to_muster.push_seconds(muster.longest_gap);
+        failed = failed.max(etcd.failed).max(muster.failed);
     }
+    bench.report.add(Measurement::one(
+        ("most turns of one client to another node", subject),
+        "turns",
+        failed.into(),
+        runs as usize,
+    ));
     for (what, samples) in [
-        ("3 nodes, 1 s to settle", took),
-        ("longest gap in writes to etcd", to_etcd),
-        ("longest gap in writes to Muster", to_muster),
+        ("3 nodes, 1 s to settle", &took),
+        ("longest gap in writes to etcd", &to_etcd),
+        ("longest gap in writes to Muster", &to_muster),
     ] {
-        bench.report.add(Measurement::spread((what, subject), "s", &samples, 95));
+        bench.report.add(Measurement::spread((what, subject), "s", samples, 95));
     }
-    Ok(())
-}
-
-async fn longest_gap(is_over: &AtomicBool, mut write: impl AsyncFnMut(usize) -> bool) -> Duration {
-    let (mut at, mut last, mut longest) = (0, Instant::now(), Duration::ZERO);
-    while !is_over.load(Ordering::Relaxed) {
-        if tokio::time::timeout(WRITE_TIMEOUT, write(at)).await == Ok(true) {
-            (longest, last) = (longest.max(last.elapsed()), Instant::now());
-        } else {
-            at = (at + 1) % NODES.len();
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    longest.max(last.elapsed())
+    Ok(took)
 }
 
 fn spreading(bench: &mut Bench) -> Result<()> {
@@ -153,5 +145,46 @@ fn spreading(bench: &mut Bench) -> Result<()> {
         1,
     );
     bench.report.add(copies.at_most(1.2, "1.2"));
+    from_one_server(bench, &lab, &cluster, size)
+}
+
+/// Serves the same file by plain HTTP. Each worker downloads it, syncs it and computes its digest.
+fn from_one_server(bench: &mut Bench, lab: &Lab, cluster: &Cluster, size: u32) -> Result<()> {
+    let server = &cluster.node("cp-1").host;
+    let mut httpd = server.command("busybox");
+    httpd.args(["httpd", "-f", "-h"]).arg(cluster.operator.dir());
+    let _httpd = server.spawn(httpd, "httpd")?;
+    let fetch = format!(
+        "curl -fsS --noproxy '*' --retry 3 --retry-connrefused -o file http://{}/0.2.0.release && sync file && openssl sha256 file",
+        server.address()
+    );
+    let (before, start) = (lab.sent(&[server])?[0], Instant::now());
+    std::thread::scope(|scope| {
+        let workers = cluster
+            .nodes
+            .values()
+            .map(|node| &node.host)
+            .filter(|host| host.name() != server.name());
+        let downloads: Vec<_> = workers
+            .map(|host| {
+                scope.spawn(|| {
+                    output_of(host.command("sh").args(["-c", &fetch]).current_dir(host.dir()))?
+                        .success()
+                })
+            })
+            .collect();
+        downloads
+            .into_iter()
+            .try_for_each(|download| download.join().expect("it does not panic").map(drop))
+    })?;
+    let (took, subject) = (start.elapsed().as_secs_f64(), "one HTTP server");
+    let sent = u32::try_from((lab.sent(&[server])?[0] - before) / 1_000_000)?;
+    bench.report.add(Measurement::one((format!("{size} MB to 10 nodes"), subject), "s", took, 1));
+    bench.report.add(Measurement::one(
+        ("sent by the first holder", subject),
+        "copies",
+        f64::from(sent) / f64::from(size),
+        1,
+    ));
     Ok(())
 }

@@ -2,15 +2,22 @@
 //! filled by its own `apply`, and the real store; the members are made up.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use muster_pki::identity::{Identity, node_id};
 use muster_pki::token::Token;
-use muster_state::command::{Admit, FoundCluster, Founder};
-use muster_state::{Command, Outcome, TimestampedCommand};
+use muster_state::command::{Admit, FoundCluster, Founder, Report, StartRollout, StepRollout};
+use muster_state::feature_level::SUPPORTED;
+use muster_state::rollout::{
+    Disruption, NodeHealth, RolloutDecision, RolloutObservation, RolloutOptions, next_step,
+};
+use muster_state::{Actor, Command, Outcome, QuorumEvidence, TimestampedCommand};
 use muster_storage::{self, SLED, StoreIdentity};
-use muster_types::{ClusterId, FeatureLevel, NodeId, NodeName, Role, UnixMillis};
+use muster_types::{
+    ClusterId, ConfigVersion, DurationMillis, FeatureLevel, NodeId, NodeName, Role, UnixMillis,
+};
 use musterd::raft::types::{RaftStorage, TypeConfig};
 use openraft::storage::{RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftSnapshotBuilder as _};
@@ -37,6 +44,11 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
     bench.report.add(one(what, "µs", found.apply_micros));
     let what = "1,000 members: store opened again";
     bench.report.add(Measurement::spread((what, subject), "ms", &found.open, 95));
+    bench.report.add(one(
+        "1,000 members: rollout commands, on one replica",
+        "/s",
+        found.rollout_rate,
+    ));
     Ok(())
 }
 
@@ -45,6 +57,7 @@ struct StateMeasurements {
     directory_kib: f64,
     snapshot: Samples,
     apply_micros: f64,
+    rollout_rate: f64,
     open: Samples,
 }
 
@@ -91,7 +104,69 @@ async fn fill_and_snapshot(times: u32) -> Result<StateMeasurements> {
         snapshot,
         apply_micros: applying * 1e6 / f64::from(MEMBERS),
         open: opened,
+        rollout_rate: roll_out(open()?).await?,
     })
+}
+
+/// Restarts the workers, a hundred at a time. They are back at once. Returns the commands per second, each decided,
+/// synced and applied before the next.
+async fn roll_out(RaftStorage { mut log, mut machine, state }: RaftStorage) -> Result<f64> {
+    let first = Arc::clone(&state.borrow());
+    let voters = first.control_plane_ids();
+    let leader = *voters.first().context("a founder")?;
+    let workers: Vec<_> =
+        first.members().map(|member| member.id).filter(|id| !voters.contains(id)).collect();
+    let health =
+        NodeHealth { instance: 1, waiting_for: None, ready_for: Duration::MAX, disrupted: None };
+    let mut observed = RolloutObservation {
+        nodes: workers.iter().map(|id| (*id, health.clone())).collect(),
+        evidence: QuorumEvidence {
+            leader,
+            acknowledged: voters.clone(),
+            voters,
+            etcd_silent: [].into(),
+        },
+        alarms: Vec::new(),
+        unprepared: [].into(),
+        denied: [].into(),
+    };
+    let options = RolloutOptions {
+        max_unavailable: 100,
+        ..RolloutOptions::new(DurationMillis::from_millis(0), DurationMillis::from_millis(60_000))
+    };
+    let mut command = Command::StartRollout(Box::new(StartRollout::new(
+        1,
+        Disruption::RestartNode,
+        options,
+        workers,
+        Actor::Node(leader),
+    )));
+    let (start, mut count) = (Instant::now(), 0_u32);
+    loop {
+        let entry = entry(usize::try_from(first.index().0 + u64::from(count))?, command);
+        log.blocking_append([entry.clone()]).await?;
+        let outcomes = machine.apply([entry]).await?;
+        ensure!(outcomes == [Outcome::Done], "{outcomes:?}");
+        count += 1;
+        let state = state.borrow();
+        let Some(rollout) = state.rollout() else {
+            return Ok(f64::from(count) / start.elapsed().as_secs_f64());
+        };
+        let step = loop {
+            if let RolloutDecision::Propose(step) =
+                next_step(&state, rollout, &observed, state.now())
+            {
+                break step;
+            }
+            ensure!(rollout.disrupted().next().is_some(), "the rollout is stuck");
+            for holder in rollout.disrupted() {
+                observed
+                    .nodes
+                    .insert(holder.node, NodeHealth { disrupted: Some(Ok(())), ..health.clone() });
+            }
+        };
+        command = Command::StepRollout(StepRollout { rollout: rollout.id, step });
+    }
 }
 
 /// Returns a founding by three nodes, and admissions up to [`MEMBERS`].
@@ -113,6 +188,18 @@ fn commands() -> Result<Vec<Command>> {
         verifier,
         config_digest: [5; 32],
     }))];
+    commands.extend((0..3).map(|number| {
+        Command::Report(Report {
+            node: node_id(&keys[usize::from(number)]),
+            addresses: vec![address(number)],
+            version: muster_types::VERSION.to_owned(),
+            feature_level: Some(SUPPORTED),
+            config_version: ConfigVersion::FIRST,
+            etcd: None,
+            checkpoint: None,
+            releases: [].into(),
+        })
+    }));
     for number in 3..MEMBERS {
         commands.push(Command::Admit(Admit {
             public_key: keys[usize::from(number)],

@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 
 use super::measurement::{Measurement, Samples};
 use super::peers::etcd;
-use super::write_request::{WRITE_BYTES, write_request};
 use super::{Bench, say};
 use muster_tests::lab::Lab;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
+use muster_tests::write_request::{WRITE_BYTES, write_request};
 use muster_tests::{Cluster, Plan};
 
 const CLIENTS: u32 = 64;

@@ -1,6 +1,7 @@
 //! The running group under faults: kills, partitions, clocks, seeded fault schedules, versions.
 
 mod addresses;
+mod bad_releases;
 mod clocks;
 mod copied_members;
 mod failures;

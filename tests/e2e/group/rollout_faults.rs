@@ -1,146 +1,343 @@
-//! Rollouts with a fault in the middle of each, by seed. Runs a few; `MUSTER_ROLLOUTS=1..1000` runs others.
+//! Rollouts with a fault at one of their steps. Seeds count through every fault at every step of every kind, and then
+//! do so again with a delay. Runs a few; `MUSTER_ROLLOUTS=1..1000` runs others.
 
-use std::collections::BTreeSet;
+use std::fs;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use muster_tests::checker::clients::Clients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::outages::Outages;
-use muster_tests::report::report;
-use muster_tests::{Cluster, Lab, Plan, scenario, until};
+use muster_tests::releases::{import_script, start_with_slots};
+use muster_tests::{Cluster, Lab, Plan, Version, eventually, lab, report, scenario};
+use serde_json::Value;
 
 use super::failures::leader;
 
 const NODES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
-/// The seeds of every run. Other tests have the faults that are not among them.
-const DEFAULT_SEEDS: [u64; 3] = [1, 2, 3];
+/// The seeds of every run: a killed leader and a loss of power during upgrades, and a holder that is cut off.
+const DEFAULT_SEEDS: [u64; 3] = [21, 40, 221];
+
+/// Rollouts of one cluster. Its history is checked as a whole.
+const BATCH: usize = 12;
+
+/// The lines of the nodes' logs that are steps.
+const STEPS: [&str; 8] = [
+    "data are saved for the rollout",
+    GRANT,
+    "the release is installed",
+    "INFO stopping",
+    "unit started",
+    "accepts this node",
+    "freeing the disruption slot",
+    "handing over leadership",
+];
+const GRANT: &str = "granting the disruption slot";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Upgrade,
+    Restart,
+    RestartEtcd,
+    BrokenUpgrade,
+}
+
+/// Each kind with its number of steps.
+const KINDS: [(Kind, usize); 4] =
+    [(Kind::Upgrade, 22), (Kind::Restart, 14), (Kind::RestartEtcd, 11), (Kind::BrokenUpgrade, 6)];
+
+#[derive(Debug, Clone, Copy)]
+enum Victim {
+    Holder,
+    Leader,
+}
 
 /// A fault, or an action of an operator.
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    /// The node that is disrupted loses its power and returns.
-    KillDisrupted,
-    /// The leader loses its power and returns.
-    KillLeader,
-    /// All machines lose their power and return.
+    KillMachine(Victim),
+    KillMusterd(Victim),
+    /// Of all machines.
     PowerLoss,
-    /// The node that is disrupted is cut off for a while.
-    CutOff,
-    /// An operator pauses the rollout and resumes it.
+    /// For long enough to elect another leader.
+    CutOff(Victim),
     Pause,
     /// Another operator starts a rollout.
     SecondRollout,
 }
 
-impl Fault {
-    const ALL: [Self; 6] = [
-        Self::KillDisrupted,
-        Self::KillLeader,
-        Self::PowerLoss,
-        Self::CutOff,
-        Self::Pause,
-        Self::SecondRollout,
-    ];
+const FAULTS: [Fault; 9] = [
+    Fault::KillMachine(Victim::Holder),
+    Fault::KillMachine(Victim::Leader),
+    Fault::KillMusterd(Victim::Holder),
+    Fault::KillMusterd(Victim::Leader),
+    Fault::PowerLoss,
+    Fault::CutOff(Victim::Holder),
+    Fault::CutOff(Victim::Leader),
+    Fault::Pause,
+    Fault::SecondRollout,
+];
+
+#[derive(Debug)]
+struct Case {
+    kind: Kind,
+    step: usize,
+    fault: Fault,
+    delay: Duration,
 }
 
-/// Returns the phase of the last rollout, and the node that it disrupts now.
-fn observe(cluster: &Cluster) -> Result<(String, Option<String>)> {
-    let status = cluster.ctl(&["rollout", "status", "-o", "json"])?.json()?;
-    let rollout = &status["rollout"];
-    let nodes = rollout["nodes"].as_array().cloned().unwrap_or_default();
-    let disrupted = nodes.iter().find(|node| node["progress"] == "disrupted");
-    let name = disrupted.and_then(|node| node["name"].as_str()).map(str::to_owned);
-    Ok((rollout["phase"].as_str().context("a phase")?.to_owned(), name))
+impl Case {
+    fn of(seed: u64) -> Result<Self> {
+        let steps: Vec<_> = KINDS
+            .into_iter()
+            .flat_map(|(kind, steps)| (1..=steps).map(move |step| (kind, step)))
+            .collect();
+        let number = usize::try_from(seed)?;
+        let (at, fault) = (number / FAULTS.len(), FAULTS[number % FAULTS.len()]);
+        let (kind, step) = steps[at % steps.len()];
+        let delay =
+            Duration::from_millis(if at < steps.len() { 0 } else { seed.wrapping_mul(7919) % 600 });
+        Ok(Self { kind, step, fault, delay })
+    }
 }
 
-fn restart_power(cluster: &mut Cluster, nodes: &[&str]) -> Result<BTreeSet<String>> {
-    nodes.iter().try_for_each(|name| cluster.kill(name))?;
-    nodes.iter().try_for_each(|name| cluster.start(name))?;
-    Ok(nodes.iter().map(|name| (*name).to_owned()).collect())
+/// The logs of the nodes since a rollout began.
+struct Logs {
+    files: Vec<fs::File>,
+    text: String,
 }
 
-/// Makes a fault. Returns the nodes that it takes away itself.
-fn make(fault: Fault, lab: &Lab, cluster: &mut Cluster) -> Result<BTreeSet<String>> {
-    let disrupted = observe(cluster)?.1.unwrap_or_else(|| NODES[0].to_owned());
-    match fault {
-        Fault::KillDisrupted => restart_power(cluster, &[&disrupted]),
-        Fault::KillLeader => {
-            let leader = leader(cluster)?;
-            restart_power(cluster, &[&leader])
+impl Logs {
+    fn from_now(cluster: &Cluster) -> Result<Self> {
+        let files = NODES
+            .iter()
+            .map(|name| fs::File::open(cluster.node(name).host.dir().join("musterd.log")));
+        let mut logs = Self { files: files.collect::<Result<_, _>>()?, text: String::new() };
+        logs.count(&[])?;
+        logs.text.clear();
+        Ok(logs)
+    }
+
+    fn count(&mut self, lines: &[&str]) -> Result<usize> {
+        for file in &self.files {
+            self.text += &std::io::read_to_string(file)?;
         }
-        Fault::PowerLoss => restart_power(cluster, &NODES),
-        Fault::CutOff => {
-            let others = NODES.iter().filter(|name| **name != disrupted);
+        Ok(lines.iter().map(|line| self.text.matches(line).count()).sum())
+    }
+
+    /// Waits for a step. Returns an earlier one if it was the last: an election can spare the handover.
+    fn until_step(&mut self, cluster: &Cluster, step: usize) -> Result<usize> {
+        let (begun, mut asked) = (Instant::now(), Instant::now());
+        while self.count(&STEPS)? < step {
+            ensure!(begun.elapsed() < HEALTHY, "no step {step}: {}", last_rollout(cluster)?);
+            if asked.elapsed() > Duration::from_secs(20) {
+                asked = Instant::now();
+                if last_rollout(cluster)?["phase"] != "running" {
+                    break;
+                }
+            }
+            sleep(Duration::from_millis(20));
+        }
+        self.count(&STEPS)
+    }
+
+    /// Lets time pass while a node is away. Only a decision from before may still lead to a grant.
+    fn expect_no_grant(&mut self) -> Result<()> {
+        sleep(Duration::from_secs(2));
+        let before = self.count(&[GRANT])?;
+        sleep(Duration::from_secs(4));
+        ensure!(self.count(&[GRANT])? == before, "a grant while a node is away");
+        Ok(())
+    }
+
+    /// The node that got the slot last.
+    fn holder(&self) -> &'static str {
+        let grant = self.text.lines().rfind(|line| line.contains(GRANT)).unwrap_or_default();
+        NODES.into_iter().find(|name| grant.contains(name)).unwrap_or(NODES[0])
+    }
+}
+
+fn last_rollout(cluster: &Cluster) -> Result<Value> {
+    eventually("the rollout", || {
+        Ok(cluster.run("rollout status -o json")?.json()?["rollout"].take())
+    })
+}
+
+fn count(rollout: &Value, progress: &str) -> usize {
+    (0..NODES.len()).filter(|at| rollout["nodes"][at]["progress"] == progress).count()
+}
+
+/// Returns the version of the release that all nodes have accepted.
+fn common_release(cluster: &Cluster) -> Result<Value> {
+    eventually("one release", || {
+        let status = cluster.run("status -o json")?.json()?;
+        let boots = [0, 1, 2].map(|at| &status["nodes"][at]["boot"]);
+        let release = &boots[0]["release"];
+        ensure!(
+            release.is_string()
+                && boots
+                    .iter()
+                    .all(|boot| boot["release"] == *release && boot["attemptsLeft"].is_null()),
+            "{boots:?}"
+        );
+        Ok(release.clone())
+    })
+}
+
+/// Kills `musterd` alone. If `muster-init` ends with it, starts that again, as a service manager does.
+fn kill_musterd(cluster: &mut Cluster, name: &str, outages: &Outages) -> Result<()> {
+    let init = cluster.node_mut(name).process.as_mut().context("it runs")?;
+    let parent = init.pid().to_string();
+    let child = || lab::run("pgrep", &["-P", &parent]);
+    let mut killed = String::new();
+    eventually("a musterd to kill", || {
+        outages.excuse(&[name], || {
+            killed = child()?;
+            lab::run("kill", &["-KILL", killed.trim()])?;
+            while child().is_ok_and(|child| child == killed) {
+                sleep(Duration::from_millis(5));
+            }
+            Ok(())
+        })
+    })?;
+    if eventually("its successor", || {
+        if init.is_running() { child().map(|_| false) } else { Ok(true) }
+    })? {
+        cluster.kill(name)?;
+        cluster.start(name)?;
+    }
+    Ok(())
+}
+
+fn make(
+    fault: Fault,
+    logs: &mut Logs,
+    lab: &Lab,
+    cluster: &mut Cluster,
+    outages: &Outages,
+) -> Result<()> {
+    let victim = match fault {
+        Fault::KillMachine(Victim::Leader)
+        | Fault::KillMusterd(Victim::Leader)
+        | Fault::CutOff(Victim::Leader) => &leader(cluster)?,
+        _ => logs.holder(),
+    };
+    match fault {
+        Fault::KillMachine(_) | Fault::PowerLoss => {
+            let nodes: &[&str] = if matches!(fault, Fault::PowerLoss) { &NODES } else { &[victim] };
+            outages.excuse(nodes, || nodes.iter().try_for_each(|name| cluster.kill(name)))?;
+            if nodes.len() == 1 {
+                logs.expect_no_grant()?;
+            }
+            nodes.iter().try_for_each(|name| cluster.start(name))
+        }
+        Fault::KillMusterd(_) => kill_musterd(cluster, victim, outages),
+        Fault::CutOff(_) => {
+            let others = NODES.iter().filter(|name| **name != victim);
             let others: Vec<_> = others.map(|name| &cluster.node(name).host).collect();
-            lab.partition(&[&cluster.node(&disrupted).host], &others)?;
-            sleep(Duration::from_secs(4));
-            lab.heal()?;
-            Ok(BTreeSet::new())
+            lab.partition(&[&cluster.node(victim).host], &others)?;
+            logs.expect_no_grant()?;
+            lab.heal()
         }
         Fault::Pause => {
-            // It may be over.
-            cluster.ctl(&["rollout", "pause"])?;
-            sleep(Duration::from_secs(1));
-            cluster.ctl(&["rollout", "resume"])?;
-            Ok(BTreeSet::new())
+            let paused = cluster.run("rollout pause -o json")?;
+            if paused.err.contains("is over") {
+                return Ok(());
+            }
+            let waiting = count(&paused.json()?["rollout"], "waiting");
+            eventually("the holder to return", || {
+                ensure!(count(&last_rollout(cluster)?, "disrupted") == 0);
+                Ok(())
+            })?;
+            sleep(Duration::from_secs(2));
+            let now = last_rollout(cluster)?;
+            ensure!(
+                count(&now, "waiting") == waiting,
+                "a node was disrupted during the pause: {now}"
+            );
+            if now["phase"] == "paused" && count(&now, "failed") == 0 {
+                cluster.run("rollout resume")?.success()?;
+            }
+            Ok(())
         }
         Fault::SecondRollout => {
-            let second = cluster.ctl(&["restart", "etcd", "--settle", "1s"])?;
+            let second = cluster.run("restart etcd --settle 1s")?;
             ensure!(second.code == Some(0) || second.err.contains("is not over"), "{second:?}");
-            Ok(BTreeSet::new())
+            Ok(())
         }
     }
 }
 
 /// Runs one rollout with a fault in it.
 fn run_one(seed: u64, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let number = usize::try_from(seed)?;
-    let fault = Fault::ALL[number % Fault::ALL.len()];
-    let after = Duration::from_millis(seed.wrapping_mul(7919) % 50 * 100);
-    let what: &[&str] = if number.is_multiple_of(4) { &["restart", "etcd"] } else { &["restart"] };
-    let outages = Outages::watch(cluster, &NODES);
-    cluster.ctl(&[what, &["--settle", "1s"]].concat())?.success()?;
-    sleep(after);
-    let by_fault = make(fault, lab, cluster)?;
-    until("the rollout to be over", 2 * HEALTHY, || {
-        let now = observe(cluster).map_err(|error| format!("{error:#}"))?;
-        match now.0.as_str() {
-            "finished" => return Ok(()),
-            "paused" => {
-                cluster.ctl(&["rollout", "retry"]).ok();
-            }
-            _ => {}
+    let (case, before) = (Case::of(seed)?, common_release(cluster)?);
+    let target = if before == "0.2.0" { "0.3.0" } else { "0.2.0" };
+    let command = match case.kind {
+        Kind::Upgrade => &format!("upgrade --release {target}"),
+        Kind::BrokenUpgrade => "upgrade --release 0.4.0 --retry-failed",
+        Kind::Restart => "restart",
+        Kind::RestartEtcd => "restart etcd",
+    };
+    let (outages, mut logs) = (Outages::watch(cluster, &NODES), Logs::from_now(cluster)?);
+    cluster.run(&format!("{command} --settle 1s"))?.success()?;
+    let step = logs.until_step(cluster, case.step)?;
+    sleep(case.delay);
+    make(case.fault, &mut logs, lab, cluster, &outages)?;
+    let end = eventually("the rollout to end", || match last_rollout(cluster)? {
+        now if now["phase"] == "running" => {
+            sleep(Duration::from_secs(1));
+            bail!("{now}")
         }
-        Err(format!("{now:?}"))
+        now => Ok(now),
     })?;
+    if case.kind == Kind::BrokenUpgrade {
+        ensure!((count(&end, "failed"), count(&end, "waiting")) == (1, 2), "{end}");
+        cluster.run("rollout abort")?.success()?;
+    } else {
+        ensure!(count(&end, "done") == 3, "{end}");
+    }
     cluster.until_healthy()?;
+    let expected = if case.kind == Kind::Upgrade { target.into() } else { before };
+    ensure!(common_release(cluster)? == expected, "the nodes do not run {expected}");
     let outages = outages.finish()?;
-    let by_rollout = |away: &Vec<String>| away.iter().filter(|n| !by_fault.contains(*n)).count();
-    ensure!(outages.iter().all(|away| by_rollout(away) < 2), "away at the same time: {outages:?}");
-    report(format_args!("rollout {seed}: {what:?}, after {after:?} {fault:?}"));
+    ensure!(outages.iter().all(|away| away.len() < 2), "away at the same time: {outages:?}");
+    report(format_args!("rollout {seed}: {case:?}, made after step {step}"));
     Ok(())
 }
 
 #[test]
 fn faults_during_a_rollout_neither_take_a_second_node_away_nor_lose_a_write() {
     let seeds = run::seeds_from_env("MUSTER_ROLLOUTS", &DEFAULT_SEEDS).expect("seeds");
-    scenario("rollout-faults", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
-        cluster.start_all()?;
-        cluster.until_healthy()?;
-        let clients = Clients::of(&cluster)?;
-        for seed in &seeds {
-            run_one(*seed, lab, &mut cluster)
-                .with_context(|| format!("repeat it with MUSTER_ROLLOUTS={seed}"))?;
-        }
-        let history = clients.finish()?;
-        run::has_enough(&history).map_err(|few| anyhow::anyhow!("too few operations: {few}"))?;
-        let violations = invariants::check(&history);
-        ensure!(violations.is_empty(), "{violations:?}");
-        Ok(())
-    });
+    for batch in seeds.chunks(BATCH) {
+        scenario("rollout-faults", |lab| {
+            let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+            start_with_slots(&mut cluster)?;
+            for (version, lines) in [("0.2.0", ""), ("0.3.0", ""), ("0.4.0", "exit 1")] {
+                import_script(&cluster, version, lines, Version::Current)?;
+            }
+            let clients = Clients::of(&cluster)?;
+            if batch.len() > DEFAULT_SEEDS.len() {
+                clients.slow_down(1_000);
+            }
+            for seed in batch {
+                run_one(*seed, lab, &mut cluster).with_context(|| {
+                    format!("repeat {:?} with MUSTER_ROLLOUTS={seed}", Case::of(*seed))
+                })?;
+            }
+            let history = clients.finish()?;
+            run::has_enough(&history)
+                .map_err(|few| anyhow::anyhow!("too few operations: {few}"))?;
+            let violations = invariants::check(&history);
+            ensure!(violations.is_empty(), "{violations:?}");
+            let writes = [&history.tokens.writes, &history.keys.writes].into_iter().flatten();
+            report(format_args!(
+                "{} acknowledged writes are kept",
+                writes.filter(|write| write.acknowledged.is_some()).count()
+            ));
+            Ok(())
+        });
+    }
 }

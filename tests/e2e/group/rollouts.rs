@@ -16,7 +16,7 @@ use muster_tests::ctl::binary;
 use muster_tests::lab::{enter_network, inside};
 use muster_tests::outages::Outages;
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
-use muster_tests::{Cluster, Host, Plan, scenario, until};
+use muster_tests::{Cluster, Host, Plan, eventually, scenario, until};
 use serde_json::Value;
 
 use super::failures::leader;
@@ -258,14 +258,65 @@ fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
         ensure!(status == "409" && answer.contains("is not over"), "{status} {answer}");
         let (status, _) = ask_fleet_lock(&cluster, "worker-1", "pre-reboot")?;
         ensure!(status == "409", "{status}");
-        cluster.kill("cp-1")?;
+        // The update restarts `musterd` before it reboots the machine.
+        cluster.stop("cp-1")?;
         cluster.start("cp-1")?;
+        cluster.until_healthy()?;
+        let reason = eventually("cp-1 to answer", || {
+            let reason = last_rollout(&cluster)?["waitingFor"].to_string();
+            ensure!(
+                ["its disruption", "is back", "[]"].iter().any(|end| reason.contains(end)),
+                "{reason}"
+            );
+            Ok(reason)
+        })?;
+        ensure!(reason.contains("cp-1 waits for its disruption"), "{reason}");
+        cluster.reboot("cp-1")?;
+        cluster.until_shown("rollout status", "is finished")?;
         until_allowed(&cluster, "cp-1", "steady-state")?;
 
-        // This one changes its mind.
+        // This one withdraws its request.
         until_allowed(&cluster, "worker-1", "pre-reboot")?;
         until_allowed(&cluster, "worker-1", "steady-state")?;
         ensure!(last_rollout(&cluster)?["rollout"]["phase"] == "finished", "the slot is not free");
+        Ok(())
+    });
+}
+
+#[test]
+fn two_operators_cannot_restart_two_members_of_etcd() {
+    scenario("two-operators", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let outages = Outages::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
+        std::thread::scope(|scope| {
+            for name in ["cp-1", "cp-2"] {
+                let cluster = &cluster;
+                scope.spawn(move || cluster.ctl_at(name, &["service", "restart", "etcd"]));
+            }
+        });
+        cluster.until_shown("rollout status", "(restart etcd) is finished")?;
+        let seen = outages.finish()?;
+        ensure!(seen.iter().all(|away| away.len() < 2), "{seen:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn no_node_is_disrupted_without_a_snapshot_of_etcd() {
+    scenario("no-snapshot", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        std::fs::create_dir(
+            cluster.node("cp-1").host.dir().join("state/etcd-before-rollout.snapshot"),
+        )?;
+        let paused = cluster.run("restart --allow-outage --watch")?.failure(1)?;
+        ensure!(
+            paused.contains("cannot be saved before cp-1") && starts(&cluster, "cp-1")? == 1,
+            "{paused}"
+        );
         Ok(())
     });
 }

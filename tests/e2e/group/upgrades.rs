@@ -7,9 +7,10 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::checker::clients::Clients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::{HEALTHY, newer_etcd};
-use muster_tests::ctl::CommandOutput;
-use muster_tests::releases::{import, import_directory, trust_releases};
-use muster_tests::{Cluster, Plan, Version, eventually, scenario, until};
+use muster_tests::outages::Outages;
+use muster_tests::releases::{import, import_script, start_with_slots, trust_releases};
+use muster_tests::writers::Writers;
+use muster_tests::{Cluster, Plan, Version, eventually, report, scenario, until};
 use serde_json::Value;
 
 /// Returns the highest feature level that a control-plane node supports: only the new program has 4.
@@ -17,37 +18,53 @@ fn newest_level(cluster: &Cluster) -> Result<Value> {
     Ok(cluster.ctl(&["version", "-o", "json"])?.json()?["featureLevels"].clone())
 }
 
+fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &Cluster) -> Result<()> {
+    import(cluster, "0.2.0", Path::new("/bin/false"))?;
+    let upgrade = "upgrade --release 0.2.0 --settle 1s --watch";
+    let stopped = cluster.run(upgrade)?.failure(1)?;
+    ensure!(stopped.contains("the rollout is paused"), "{stopped}");
+    let status = cluster.run("rollout status -o json")?.json()?;
+    let nodes = status["rollout"]["nodes"].as_array().cloned().context("nodes")?;
+    let count = |progress: &str| nodes.iter().filter(|n| n["progress"] == progress).count();
+    ensure!(
+        (count("failed"), count("waiting")) == (1, 4) && status["rollout"]["status"] == "failed",
+        "{status}"
+    );
+    let failed = nodes.iter().find(|node| node["progress"] == "failed").context("one")?;
+    ensure!(failed["failure"].as_str().is_some_and(|why| why.contains("returned to")), "{failed}");
+    cluster.until_healthy()?;
+    cluster.run("rollout abort")?.success()?;
+    cluster.until_shown("status", "runs 0.1.0 (slot installed) after a fallback from 0.2.0")?;
+    cluster.until_shown(&format!("{upgrade} --dry-run"), "add --retry-failed")
+}
+
 #[test]
 fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first() {
     scenario("upgrades", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
-        for node in cluster.nodes.values_mut() {
-            node.is_under_init = true;
-        }
-        cluster.start_all()?;
-        cluster.until_complete()?;
-        trust_releases(&cluster)?;
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        start_with_slots(&mut cluster)?;
         let clients = Clients::of(&cluster)?;
+        let outages = Outages::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
 
-        // It is a program that ends at once.
-        import(&cluster, "0.2.0", Path::new("/bin/false"))?;
-        let upgrade = ["upgrade", "--settle", "1s", "--watch", "--release"];
-        let stopped = cluster.ctl(&[&upgrade[..], &["0.2.0"]].concat())?.failure(1)?;
-        ensure!(stopped.contains("the rollout is paused"), "{stopped}");
-        let status = cluster.ctl(&["rollout", "status", "-o", "json"])?.json()?;
-        let nodes = status["rollout"]["nodes"].as_array().cloned().context("nodes")?;
-        let count = |progress: &str| nodes.iter().filter(|n| n["progress"] == progress).count();
-        ensure!((count("failed"), count("waiting")) == (1, 3), "{status}");
-        let failed = nodes.iter().find(|node| node["progress"] == "failed").context("one")?;
-        ensure!(
-            failed["failure"].as_str().is_some_and(|why| why.contains("returned to")),
-            "{failed}"
-        );
-        cluster.until_healthy()?;
-        cluster.ctl(&["rollout", "abort"])?.success()?;
-
+        a_program_that_ends_at_once_stops_the_rollout_and_is_denied(&cluster)?;
         import(&cluster, "0.3.0", &Version::Next.musterd()?)?;
-        cluster.ctl(&[&upgrade[..], &["0.3.0"]].concat())?.success()?;
+        let writers =
+            Writers { pause: Duration::from_millis(200), timeout: Duration::from_secs(10) };
+        let records = writers.during(&mut cluster, |cluster| {
+            cluster.run("upgrade --release 0.3.0 --settle 1s --canary 3 --watch")?.failure(1)?;
+            let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
+            ensure!(refused.contains("must be able to fall back"), "{refused}");
+            cluster.run("rollout resume")?.success()?;
+            cluster.run("rollout status --watch")?.success().map(drop)
+        })?;
+        report(format_args!("writes to etcd and Muster: {records:?}"));
+        // Each of four restarts may end a client's connection, and hand a leadership over.
+        ensure!(
+            records.iter().all(|record| record.failed <= 2 * 4 && record.written > 10),
+            "{records:?}"
+        );
+        let seen = outages.finish()?;
+        ensure!(seen.len() == 4 && seen.iter().all(|away| away.len() < 2), "{seen:?}");
         let levels = newest_level(&cluster)?;
         ensure!(
             levels["newest"] == 4 && levels["behind"].as_array().is_some_and(Vec::is_empty),
@@ -79,43 +96,58 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
 }
 
 #[test]
-fn a_release_that_dies_later_or_hangs_on_one_node_is_rolled_back_there_only() {
+fn a_release_that_hangs_on_one_node_is_rolled_back_there_only() {
     scenario("bad-on-one-node", |lab| {
         let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(2))?;
-        for node in cluster.nodes.values_mut() {
-            node.is_under_init = true;
-        }
-        cluster.start_all()?;
-        cluster.until_complete()?;
-        trust_releases(&cluster)?;
-        let (fault, musterd) = (cluster.operator.dir().join("fault"), Version::Current.musterd()?);
-        let (fault, musterd) = (fault.display(), musterd.display());
-        let script = format!("case $0 in */worker-1/*) . {fault} ;; esac\nexec {musterd} \"$@\"");
-        cluster.write_hook("0.2.0/musterd", &script)?;
-        import_directory(&cluster, "0.2.0")?;
+        start_with_slots(&mut cluster)?;
+        let fault = cluster.operator.dir().join("fault");
+        let script = format!("case $0 in */worker-1/*) . {} ;; esac", fault.display());
+        import_script(&cluster, "0.2.0", &script, Version::Current)?;
+        cluster.write_hook("fault", "exec sleep 600")?;
 
-        let start = "upgrade --release 0.2.0 --settle 5s --deadline 30s --allow-outage --order cp-1,worker-1,worker-2";
-        for (fault, command, reason) in [
-            ("(sleep 3; kill -KILL $$) &", start, "signal 9"),
-            ("exec sleep 600", "rollout retry", "did not confirm it in time"),
-        ] {
-            cluster.write_hook("fault", fault)?;
-            cluster.run(command)?.success()?;
-            until("the fallback of worker-1", Duration::from_mins(3), || {
-                let status = cluster.run("rollout status -o json").and_then(CommandOutput::json);
-                let status = status.map_err(|error| format!("{error:#}"))?;
-                let nodes = &status["rollout"]["nodes"];
-                let progress =
-                    [0, 1, 2].map(|at| nodes[at]["progress"].as_str().unwrap_or_default());
-                let why = nodes[1]["failure"].as_str().unwrap_or_default();
-                let is_over = progress == ["done", "failed", "waiting"] && why.contains(reason);
-                if is_over { Ok(()) } else { Err(status.to_string()) }
-            })?;
-            cluster.until_healthy()?;
-        }
+        let options = "--settle 1s --deadline 20s --allow-outage --order cp-1,worker-1,worker-2";
+        cluster.run(&format!("upgrade --release 0.2.0 {options}"))?.success()?;
+        eventually("the fallback of worker-1", || {
+            let status = cluster.run("rollout status -o json")?.json()?;
+            let nodes = &status["rollout"]["nodes"];
+            let progress = [0, 1, 2].map(|at| nodes[at]["progress"].as_str().unwrap_or_default());
+            let why = nodes[1]["failure"].as_str().unwrap_or_default();
+            ensure!(progress == ["done", "failed", "waiting"], "{status}");
+            ensure!(why.contains("did not confirm it in time"), "{why}");
+            Ok(())
+        })?;
+        cluster.until_healthy()?;
         cluster.write_hook("fault", "")?;
         cluster.run("rollout retry")?.success()?;
         cluster.run("rollout status --watch")?.success().map(drop)
+    });
+}
+
+/// The default time to settle was 10 s, so this release reached every node.
+#[test]
+fn a_release_that_dies_after_30_seconds_is_rolled_back_with_the_default_options() {
+    scenario("dies-later", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        start_with_slots(&mut cluster)?;
+        import_script(
+            &cluster,
+            "0.2.0",
+            "timeout 30 tail --pid $$ -f /dev/null || kill -KILL $$ &",
+            Version::Current,
+        )?;
+        cluster.run("upgrade --release 0.2.0 --allow-outage")?.success()?;
+        cluster.until_shown(
+            "status",
+            "cp-1 runs 0.1.0 (slot installed) after a fallback from 0.2.0",
+        )?;
+        let status = cluster.run("status")?;
+        ensure!(
+            status.err.contains("signal 9") && !status.err.contains("worker-1 runs"),
+            "{status:?}"
+        );
+        let rollout = cluster.run("rollout status -o json")?.json()?;
+        ensure!(rollout["rollout"]["nodes"][1]["progress"] == "waiting", "{rollout}");
+        Ok(())
     });
 }
 
@@ -139,10 +171,14 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
 
         add_etcd(&cluster, "0.2.0", "echo etcd Version: 3.6.0")?;
         import(&cluster, "0.2.0", Path::new("/bin/false"))?;
+        cluster.until_shown("upgrade --release 0.2.0 --dry-run", "may skip no minor version")?;
         let refused = upgrade("0.2.0")?.failure(1)?;
         ensure!(refused.contains("may skip no minor version"), "{refused}");
         ensure!(!cluster.run("audit")?.success()?.contains("disrupt-node"), "a node was touched");
-        cluster.run("rollout abort")?.success()?;
+        ensure!(
+            cluster.run("rollout status -o json")?.json()?["rollout"].is_null(),
+            "a rollout is left"
+        );
 
         add_etcd(&cluster, "0.3.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
         import(&cluster, "0.3.0", &Version::Current.musterd()?)?;

@@ -6,6 +6,7 @@ use muster_tests::checker::clients::Clients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::releases::{import_script, start_with_slots};
 use muster_tests::{Cluster, Lab, Plan, Version, eventually, scenario, until};
 
 use super::failures::leader;
@@ -124,16 +125,39 @@ fn upgrade_and_return(order: [usize; 3]) {
 }
 
 #[test]
-fn a_cluster_is_upgraded_under_load_and_returns_the_leader_first() {
-    upgrade_and_return([0, 1, 2]);
+fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_returns() {
+    scenario("upgrade-by-rollout", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        cluster.nodes.values_mut().for_each(|node| node.version = Version::Previous);
+        start_with_slots(&mut cluster)?;
+        let upgrade = Upgrade { clients: Clients::of(&cluster)?, cluster };
+        let cluster = &upgrade.cluster;
+        for (release, version) in [("0.2.0", Version::Current), ("0.1.1", Version::Previous)] {
+            import_script(cluster, release, "", version)?;
+            cluster.run(&format!("upgrade --release {release} --settle 1s --watch"))?.success()?;
+            let expected =
+                output_of(cluster.operator.command(version.musterd()?).arg("-V"))?.success()?;
+            let expected = expected.split_whitespace().nth(1);
+            eventually("its version on every node", || {
+                let status = cluster.run("status -o json")?.json()?;
+                ensure!(
+                    (0..4).all(|at| status["nodes"][at]["version"].as_str() == expected),
+                    "{status}"
+                );
+                Ok(())
+            })?;
+            upgrade.configure_through("cp-1")?;
+        }
+        upgrade.finish()
+    });
 }
 
-/// `MUSTER_UPGRADES=all` tries every other order as well.
+/// A rollout takes the leader last. `MUSTER_UPGRADES=all` tries every order.
 #[test]
-fn a_cluster_is_upgraded_under_load_and_returns_the_leader_last() {
-    upgrade_and_return([1, 2, 0]);
+fn a_cluster_is_upgraded_under_load_and_returns_the_leader_first() {
+    upgrade_and_return([0, 1, 2]);
     if std::env::var_os("MUSTER_UPGRADES").is_some_and(|which| which == "all") {
-        for order in [[0, 2, 1], [1, 0, 2], [2, 0, 1], [2, 1, 0]] {
+        for order in [[0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             upgrade_and_return(order);
         }
     }

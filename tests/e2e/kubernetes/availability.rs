@@ -1,8 +1,9 @@
 //! Three control-plane nodes and a worker: from power-on to a workload, then through restarts and power cuts.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, anyhow, ensure};
+use muster_tests::ctl::CommandOutput;
 use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
@@ -17,7 +18,12 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         kubectl.run("cordon cp-3")?.success()?;
         pods_reach_each_other(&kubectl)?;
         let embedded = Kubectl::new(&cluster, &["--embed"])?;
-        no_request_fails_while_the_api_servers_restart(&cluster, &embedded)?;
+        under_load(&cluster, &embedded, "restart kube-apiserver --settle 2s --watch")?.success()?;
+
+        // It takes minutes, so only tests/soak.sh adds it.
+        if std::env::var_os("MUSTER_ROTATION").is_some() {
+            return no_request_fails_during_a_rotation(&mut cluster);
+        }
 
         // A machine without power resets no connection.
         let others = ["cp-1", "cp-2", "worker-1"].map(|name| &cluster.node(name).host);
@@ -54,26 +60,52 @@ fn pods_reach_each_other(kubectl: &Kubectl) -> Result<()> {
     until_shown(&one.address, || kubectl.run(&format!("logs {}", other.name)))
 }
 
-fn no_request_fails_while_the_api_servers_restart(
-    cluster: &Cluster,
-    kubectl: &Kubectl,
-) -> Result<()> {
+/// Replaces the keys of Kubernetes. All machines lose their power in the second phase.
+fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
+    let rotate = "pki rotate kubernetes front-proxy service-account --settle 2s --watch";
+    let renewed = |cluster: &Cluster| Kubectl::new(cluster, &["--embed", "--force"]);
+    under_load(cluster, &renewed(cluster)?, rotate)?.failure(1)?;
+    let kubectl = renewed(cluster)?;
+    cluster.run("rollout resume")?.success()?;
+    cluster.until_shown("rollout status", "disrupted")?;
+    cluster.run("rollout pause")?.success()?;
+    cluster.names().iter().try_for_each(|name| cluster.kill(name))?;
+    cluster.start_all()?;
+    cluster.until_healthy()?;
+    cluster.run("rollout resume")?.success()?;
+    under_load(cluster, &kubectl, "rollout status --watch")?.failure(1)?;
+    let kubectl = renewed(cluster)?;
+    cluster.run("rollout resume")?.success()?;
+    under_load(cluster, &kubectl, "rollout status --watch")?.success()?;
+    kubectl.until_served()
+}
+
+/// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail.
+fn under_load(cluster: &Cluster, kubectl: &Kubectl, line: &str) -> Result<CommandOutput> {
     let local = kubectl.on(&cluster.node("worker-1").host);
     std::thread::scope(|scope| {
-        let rollout = scope
-            .spawn(|| cluster.ctl(&["restart", "kube-apiserver", "--settle", "2s", "--watch"]));
+        let rollout = scope.spawn(|| cluster.run(line));
         let (mut requests, mut longest) = (0, Duration::ZERO);
         while !rollout.is_finished() {
             let start = Instant::now();
             // A write: kubectl repeats a read whose connection is cut.
-            local.run(&format!("create configmap write-{requests}"))?.success()?;
+            let written = local
+                .run(&format!("create configmap write-{}", UNIX_EPOCH.elapsed()?.as_micros()))?;
+            // The endpoint is a part of the worker's `musterd`, which a rotation restarts.
+            if written.code != Some(0) {
+                let status = cluster.run("rollout status -o json")?.json()?;
+                let worker = &status["rollout"]["nodes"][3];
+                ensure!(
+                    worker["name"] == "worker-1" && worker["progress"] != "waiting",
+                    "{written:?}"
+                );
+            }
             (requests, longest) = (requests + 1, longest.max(start.elapsed()));
         }
-        rollout.join().map_err(|_| anyhow!("musterctl panicked"))??.success()?;
         report(format_args!(
             "{requests} requests during the restarts; the longest took {longest:?}"
         ));
         ensure!(requests >= 10, "only {requests} requests were made");
-        Ok(())
+        rollout.join().map_err(|_| anyhow!("musterctl panicked"))?
     })
 }

@@ -1,6 +1,7 @@
 //! The clients: several per node, on one thread in the network namespace of the operator's machine.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -59,6 +60,11 @@ impl Clients {
     /// Returns the Raft leader that any node reported last.
     pub fn leader(&self) -> Option<String> {
         self.recorder.leader()
+    }
+
+    /// Lets each client pause so many milliseconds longer, for many clusters on one machine.
+    pub fn slow_down(&self, millis: u64) {
+        self.recorder.extra_pause.store(millis, Ordering::Relaxed);
     }
 
     /// Returns the history so far.

@@ -31,13 +31,21 @@ const REGISTER: &[u8] = b"/checker/register";
 pub(super) struct Recorder {
     start: Instant,
     next: AtomicU64,
+    /// Milliseconds that each client pauses in addition.
+    pub(super) extra_pause: AtomicU64,
     history: Mutex<History>,
     leader: Mutex<Option<String>>,
 }
 
 impl Recorder {
     pub(super) fn new(start: Instant) -> Self {
-        Self { start, next: AtomicU64::new(1), history: Mutex::default(), leader: Mutex::default() }
+        Self {
+            start,
+            next: AtomicU64::new(1),
+            extra_pause: AtomicU64::new(0),
+            history: Mutex::default(),
+            leader: Mutex::default(),
+        }
     }
 
     /// Microseconds since the beginning, starting at 1.
@@ -116,7 +124,8 @@ impl Client {
             }
             // Reads grow with the history. At a fixed rate they would take all of a slow machine.
             let pause = (start.elapsed() * 2).clamp(PAUSE, PAUSE_AFTER_FAILURE);
-            sleep(if done.is_ok() { pause } else { PAUSE_AFTER_FAILURE }).await;
+            let extra = Duration::from_millis(self.recorder.extra_pause.load(Ordering::Relaxed));
+            sleep(extra + if done.is_ok() { pause } else { PAUSE_AFTER_FAILURE }).await;
         }
     }
 

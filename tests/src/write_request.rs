@@ -14,7 +14,8 @@ pub fn write_request() -> CreateTokenRequest {
     let mut request = CreateTokenRequest {
         id: token.id().to_string(),
         verifier: token.verifier().to_bytes().to_vec(),
-        roles: vec![muster_messages::hello::NodeRole::Worker.into()],
+        // The checker takes tokens for workers as its own.
+        roles: vec![muster_messages::hello::NodeRole::ControlPlane.into()],
         ttl_ms: 1,
         ..CreateTokenRequest::default()
     };
