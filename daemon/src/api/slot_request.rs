@@ -22,8 +22,12 @@ const SETTLE: DurationMillis = DurationMillis::from_millis(10_000);
 /// Time for a machine to restart, with the installation of its update. Then the rollout pauses.
 const DEADLINE: DurationMillis = DurationMillis::from_millis(30 * 60 * 1000);
 
-/// Time for which an answer waits for the slot. The updater asks again.
+/// Time for which the answer to a worker waits for the slot. The updater asks again.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same on a control-plane node. Its gate takes the time to settle, and once more after a handover. Zincati asks
+/// again only after five minutes, in which the node would hold the slot for nothing.
+const OWN_GRANT_TIMEOUT: Duration = SETTLE.as_duration().saturating_mul(4);
 
 /// Returns the rollout by which this node restarts its machine.
 fn own_rollout<'a>(state: &'a ClusterState, node: &NodeId) -> Option<&'a Rollout> {
@@ -67,7 +71,8 @@ pub async fn request_slot(
     }
     let mut changes = group.watch_state();
     let granted = changes.wait_for(|state| holds_slot(state, &node));
-    if timeout(GRANT_TIMEOUT, granted).await.is_ok_and(|state| state.is_ok()) {
+    let limit = if node == group.me() { OWN_GRANT_TIMEOUT } else { GRANT_TIMEOUT };
+    if timeout(limit, granted).await.is_ok_and(|state| state.is_ok()) {
         let reason = undrained(group, status, &node).await?;
         return Ok(RequestSlotReply {
             is_held: reason.is_none(),

@@ -253,7 +253,9 @@ fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
         enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        until_allowed(&cluster, "cp-1", "pre-reboot")?;
+        // The first request was always refused: it waited no longer than the gate takes.
+        let (status, answer) = ask_fleet_lock(&cluster, "cp-1", "pre-reboot")?;
+        ensure!(status == "200", "{status} {answer}");
         let (status, answer) = ask_fleet_lock(&cluster, "cp-2", "pre-reboot")?;
         ensure!(status == "409" && answer.contains("is not over"), "{status} {answer}");
         let (status, _) = ask_fleet_lock(&cluster, "worker-1", "pre-reboot")?;
