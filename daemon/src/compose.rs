@@ -35,7 +35,7 @@ use crate::ports::{self, OperatorPort};
 use crate::prepare::Prepared;
 use crate::releases::Releases;
 use crate::state_dir::StateDir;
-use crate::status::StatusWriter;
+use crate::status::{StatusReader, StatusWriter};
 use crate::tasks::Tasks;
 use crate::trust_store::{self, TrustStore};
 
@@ -55,6 +55,7 @@ pub struct Node {
     fatal: mpsc::Receiver<Fatal>,
     /// True once a rollout restarts the node.
     restart: watch::Receiver<bool>,
+    status: StatusReader,
     /// Keeps the state directory locked until all tasks of this node have ended.
     _lock: Arc<StateDir>,
 }
@@ -79,6 +80,9 @@ impl Node {
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
         };
         info!("stopping");
+        if let Some(group) = self.status.group().filter(|_| outcome.is_ok()) {
+            group.hand_over_before_stop().await;
+        }
         self.stop.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.drain()).await.is_err() {
             error!("tasks did not stop in time");
@@ -163,12 +167,13 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
         trust_store,
         sources,
         formation,
-        status,
+        status: status.clone(),
         node_calls,
         hello: hello_handler,
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
-    Ok(Node { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, _lock: lock })
+    let status = status.reader();
+    Ok(Node { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
 }
 
 /// Creates the calls about this node, and the order to restart `musterd`.

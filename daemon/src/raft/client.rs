@@ -147,6 +147,10 @@ impl Group {
         &self,
         stamped: TimestampedCommand,
     ) -> Result<AppliedCommand, LocalRaftError> {
+        let _append = self.appends.read().await;
+        if *self.channels.stepping_down.borrow() {
+            return Err(LocalRaftError::NotLeader);
+        }
         match self.raft.client_write(stamped).await {
             Ok(written) => {
                 Ok(AppliedCommand { outcome: written.data, index: written.log_id.index })

@@ -7,7 +7,7 @@ use muster_state::ClusterState;
 use muster_transport::endpoint::Endpoint;
 use muster_types::{FeatureLevel, LogIndex, NodeId};
 use openraft::Vote;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, RwLock, watch};
 use tokio::time::Instant;
 
 use super::error::LocalRaftError;
@@ -37,6 +37,8 @@ pub struct Group {
     pub(super) confirmed_at: Arc<Mutex<Option<Instant>>>,
     /// Held on this node while Raft's membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
+    /// Shared by the appends that are under way. A handover waits for them.
+    pub(super) appends: Arc<RwLock<()>>,
     /// Confirmations of the read index, on the leader.
     pub(super) reads: Arc<ReadBatch<Result<u64, LocalRaftError>>>,
     index_at_start: LogIndex,
@@ -68,6 +70,7 @@ impl Group {
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),
             membership_lock: Arc::default(),
+            appends: Arc::default(),
             reads: Arc::new(ReadBatch::new()),
             index_at_start: LogIndex::default(),
         }

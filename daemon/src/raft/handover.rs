@@ -21,7 +21,7 @@ use super::types::Metrics;
 impl Group {
     /// Hands the leadership over to another node, if one is elected in time.
     pub async fn hand_over(&self) {
-        info!("handing over leadership before this node is removed or restarted");
+        info!("handing over leadership before this node is stopped or removed");
         let _handover = LeadershipHandover::begin(self);
         timeout(ELECTION_MAX, self.send_timeout_now()).await.ok(); // then the lease is over
         let mut metrics = self.raft.metrics();
@@ -29,9 +29,23 @@ impl Group {
         timeout(ATTEMPT_TIMEOUT, other).await.ok(); // the caller looks for the leader either way
     }
 
+    /// Hands the leadership over if this node has it, so that its stop pauses no write. Waits for one lease at most.
+    pub async fn hand_over_before_stop(&self) {
+        let voters =
+            self.raft.metrics().borrow().membership_config.membership().voter_ids().count();
+        if self.is_leader() && voters > 1 {
+            timeout(ELECTION_MAX, self.hand_over()).await.ok(); // the others elect a leader anyway
+        }
+    }
+
     async fn send_timeout_now(&self) -> Option<()> {
-        let mut metrics = self.raft.metrics();
-        let metrics = metrics.wait_for(|metrics| candidates(metrics).is_some()).await.ok()?.clone();
+        // One more entry would make this node's log longer than the candidate's, and it would refuse its vote.
+        drop(self.appends.write().await);
+        let (applied, mut metrics) = (self.state().index().0, self.raft.metrics());
+        let is_current = |metrics: &Metrics| metrics.last_log_index >= Some(applied);
+        let metrics =
+            metrics.wait_for(|metrics| is_current(metrics) && candidates(metrics).is_some());
+        let metrics = metrics.await.ok()?.clone();
         let body = encode(&VoteRequest::new(metrics.vote, metrics.last_applied));
         let message = RaftMessage { body, timeout_now: true, ..RaftMessage::default() };
         for peer in candidates(&metrics)? {

@@ -8,7 +8,7 @@ use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
-use muster_tests::{Cluster, Discovery, Plan, scenario, until};
+use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
 use muster_types::wire::NODE_METADATA;
 use serde_json::Value;
 use tonic::Request;
@@ -40,6 +40,17 @@ fn the_leader_is_killed_and_the_cluster_continues() {
         let tokens = cluster.ctl(&["token", "list", "-o", "json"])?.success()?;
         ensure!(tokens.contains("before") && tokens.contains("during"), "{tokens}");
         cluster.start(&old)?;
+        cluster.until_healthy()?;
+
+        // One that is stopped hands over first. Only an unplanned election in between needs a second try.
+        eventually("a handover at a stop", || {
+            let name = leader(&cluster)?;
+            cluster.stop(&name)?;
+            let log = std::fs::read_to_string(cluster.node(&name).host.dir().join("musterd.log"))?;
+            cluster.start(&name)?;
+            ensure!(log.contains("handing over leadership"), "{name} has not handed over");
+            Ok(())
+        })?;
         cluster.until_healthy()
     });
 }
