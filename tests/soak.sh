@@ -53,7 +53,7 @@ step "seeded fault schedules: $seeds" env MUSTER_SEEDS=$seeds timeout 8h \
 # A cluster mostly waits, so several run at a time: one for each batch of 12 seeds.
 rollouts_with_faults() {
   seq 1 12 "$rollouts" | while read -r first; do echo "$first..$((first + 11))"; done |
-    in_memory timeout 10h xargs -P 4 -I SEEDS env MUSTER_ROLLOUTS=SEEDS \
+    in_memory timeout 10h xargs -P 4 -I {} env MUSTER_ROLLOUTS={} \
       cargo test --locked --workspace --test group rollout_faults:: -- --nocapture
 }
 step "rollouts with a fault in each: $rollouts" rollouts_with_faults

@@ -233,7 +233,7 @@ impl Upgrades {
 
     /// Refuses a release whose etcd must not run on this node's data, or that this machine cannot run.
     pub(super) async fn check_upgrade(&self, release: Digest) -> Result<(), String> {
-        let stored = self.releases.store().get(&release).ok_or("the release was removed")?;
+        let stored = self.releases.staged(&release).await.ok_or("the release was removed")?;
         let manifest = stored.signed().manifest();
         if Architecture::of_this_build() != Some(manifest.architecture) {
             return Err(format!(
@@ -316,7 +316,7 @@ impl Upgrades {
 
     /// Installs a release into the idle slot and asks `muster-init` to start it. Returns its version.
     async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
-        let stored = self.releases.store().get(&order.release).ok_or("the release was removed")?;
+        let stored = self.releases.staged(&order.release).await.ok_or("the release was removed")?;
         let mut programs = Vec::new();
         for name in [MUSTERD, ETCD] {
             let Some(component) = stored.signed().manifest().component(name) else { continue };
@@ -369,6 +369,7 @@ pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use muster_boot::FailedRelease;
     use muster_types::UnixMillis;
 
@@ -435,6 +436,15 @@ mod tests {
         let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
         assert_eq!(next(&rejected, &trial, deferred), Action::Report(Progress::Working));
         assert_eq!(next(&rejected, &trial, READY), Action::Reject("no".into()));
+    }
+
+    /// After a loss of power the order came before the configuration, and a good release counted as failed.
+    #[tokio::test]
+    async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
+        let (releases, restart) = (Releases::new(Path::new("unused")), watch::Sender::new(false));
+        let upgrades = Upgrades::new(Arc::default(), releases, restart);
+        assert_eq!(upgrades.switch(order(true, false)).now_or_never(), None);
+        assert_eq!(upgrades.check_upgrade(release(2).digest).now_or_never(), None);
     }
 
     #[test]

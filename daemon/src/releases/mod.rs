@@ -5,7 +5,7 @@ pub mod sent;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use muster_config::ReleaseTrust;
 use muster_init::releases::{ReleaseError, ReleaseStore, StoredRelease};
@@ -16,6 +16,10 @@ use self::sent::SentChunks;
 
 /// Bytes of the disk that releases leave free, for Raft, etcd and logs.
 const RESERVE: u64 = 512 << 20;
+
+/// Time for a node that has just started to verify its releases and to learn the trusted keys.
+const STAGING_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Handle to this node's releases.
 #[derive(Debug, Clone)]
@@ -67,6 +71,19 @@ impl Releases {
             *known = trusted;
             is_new
         });
+    }
+
+    /// Returns a release once it is complete and the trusted keys are known, or as it is after [`STAGING_TIMEOUT`].
+    pub async fn staged(&self, release: &Digest) -> Option<Arc<StoredRelease>> {
+        let begun = Instant::now();
+        loop {
+            let stored = self.store.get(release);
+            let is_complete = stored.as_ref().is_some_and(|stored| stored.is_complete());
+            if is_complete && self.trusted().is_some() || begun.elapsed() > STAGING_TIMEOUT {
+                return stored;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the path of a program of a release, after verifying the signatures and every byte of it.

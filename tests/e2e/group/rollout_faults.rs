@@ -18,8 +18,8 @@ use super::failures::leader;
 
 const NODES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
-/// The seeds of every run: a killed leader and a loss of power during upgrades, and a holder that is cut off.
-const DEFAULT_SEEDS: [u64; 3] = [21, 40, 221];
+/// The seeds of every run: a loss of power and a killed leader during upgrades, and a holder that is cut off.
+const DEFAULT_SEEDS: [u64; 3] = [13, 21, 221];
 
 /// Rollouts of one cluster. Its history is checked as a whole.
 const BATCH: usize = 12;
