@@ -36,7 +36,7 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
         }
     }
     // `-o FILE`, as for a compiler.
-    if let ["release", "build", _] = *words
+    if words.starts_with(&["release", "build"])
         && let Some(at) = texts.iter().rposition(|text| text == "-o" || text == "--output")
         && texts.get(at + 1).is_some_and(|file| Format::from_str(file, true).is_err())
     {
@@ -105,7 +105,7 @@ mod tests {
             ("describe node a -o json", "describe a -o json"),
             ("patch mc -p @a", "config patch -p @a"),
             ("get links --nodes=a", "interfaces --node=a"),
-            ("release build -o a.release dist", "release build dist a.release"),
+            ("release build -o a dist --block 1.0.0", "release build dist --block 1.0.0 a"),
         ] {
             assert_eq!(translate(words(habit)), Ok(words(ours)));
         }

@@ -36,6 +36,9 @@ pub(crate) struct Upgrade {
     /// Also try the release on nodes where it has failed before
     #[arg(long, conflicts_with = "os")]
     retry_failed: bool,
+    /// Accept a release that is older than the version of a node
+    #[arg(long, conflicts_with = "os")]
+    allow_downgrade: bool,
     /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
     #[arg(long, value_name = "TARGET", conflicts_with = "release", value_parser = NonEmptyStringValueParser::new())]
     os: Option<String>,
@@ -80,6 +83,7 @@ impl Upgrade {
                     version,
                     architecture: self.architecture.unwrap_or_default(),
                     retries_failed: self.retry_failed,
+                    allows_downgrade: self.allow_downgrade,
                 };
                 self.start.run(Kind::Upgrade(release), api, out).await
             }

@@ -156,6 +156,10 @@ impl Disruptions {
                     Ok(_) => Progress::Working,
                 }
             }
+            // Not once the rollout runs: a node that has just started has no units yet.
+            (None, None) if !is_started => {
+                missing_unit(order, status).map_or(Progress::Done, Progress::Failed)
+            }
             _ => Progress::Done,
         }
     }
@@ -215,12 +219,10 @@ impl Disruptions {
         orders: &UnitOrders,
     ) -> DisruptReply {
         let mut last = self.unit.lock().unwrap_or_else(PoisonError::into_inner);
-        let unit = if request.unit.is_empty() { None } else { Some(&*request.unit) };
-        let process = unit.and_then(|unit| status.get(|node| process(node, unit)));
-        if unit.is_some() && process.is_none() {
-            let failure = format!("it runs no unit {:?}", sanitize(&request.unit));
+        if let Some(failure) = missing_unit(request, status) {
             return DisruptReply { result: Outcome::Failed.into(), failure, health: None };
         }
+        let process = status.get(|node| process(node, &request.unit));
         let pid = process.and_then(|(_, pid)| pid);
         let done = match need(request, self.instance, *last, pid) {
             DisruptionStep::Nothing => Outcome::Done,
@@ -242,6 +244,14 @@ impl Disruptions {
         };
         DisruptReply { result: done.into(), failure: String::new(), health: None }
     }
+}
+
+/// Describes the unit of an order if this node does not have it.
+fn missing_unit(order: &DisruptRequest, status: &StatusReader) -> Option<String> {
+    let is_missing =
+        !order.unit.is_empty() && status.get(|node| process(node, &order.unit)).is_none();
+    let unit = sanitize(&order.unit);
+    is_missing.then(|| format!("it runs no unit {unit:?}; see `musterctl services`"))
 }
 
 /// Returns a unit of this node by its name, with its process.

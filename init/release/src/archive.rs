@@ -40,7 +40,7 @@ pub enum ArchiveError {
     ReadComponent { component: String, source: io::Error },
     #[error("this is not a release of Muster: it does not begin with {MANIFEST}")]
     NotARelease,
-    #[error("the release is truncated: it ends within {0}")]
+    #[error("the release is truncated: it ends within {0}; copy or download it again")]
     Truncated(String),
     #[error(transparent)]
     Manifest(#[from] ManifestError),
@@ -50,7 +50,7 @@ pub enum ArchiveError {
     Unexpected { found: String, expected: String },
     #[error("the header of {0} is not the one of a release; only musterctl writes releases")]
     Header(String),
-    #[error("{0} is damaged: its digest is not the one in the manifest")]
+    #[error("{0} is damaged: its digest is not the one in the manifest; copy or download it again")]
     WrongDigest(String),
     #[error("the release has the file {0:?}, which its manifest does not name")]
     UnknownFile(String),

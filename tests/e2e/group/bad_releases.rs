@@ -74,6 +74,9 @@ fn a_full_disk_refuses_the_plan_and_an_abort_rolls_back_what_a_check_has_refused
         let _disk = small.disk(&small.dir().join("state"), 64)?;
         start_with_slots(&mut cluster)?;
         import_script(&cluster, "0.2.0", "", Version::Current)?;
+        import_script(&cluster, "0.1.0-rc.1", "", Version::Current)?;
+        let older = cluster.run("upgrade --release 0.1.0-rc.1")?.failure(1)?;
+        ensure!(older.contains("is older than 0.1.0"), "{older}");
         let upgrade = "upgrade --release 0.2.0 --settle 1s";
         cluster.until_shown(
             &format!("{upgrade} --dry-run"),

@@ -215,6 +215,8 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         let restart = ["restart", "-n", "cp-1", "--settle", "1s"];
+        let refused = cluster.run("restart etdc")?.failure(1)?;
+        ensure!(refused.contains("cannot take part: it runs no unit \"etdc\""), "{refused}");
         let refused = cluster.ctl(&[&restart[..], &["--window", "sat"]].concat())?.failure(1)?;
         ensure!(refused.contains("sat,sun 22:00-04:00"), "{refused}");
         let refused = cluster.ctl(&[&restart[..], &["--check", "monitor"]].concat())?.failure(1)?;

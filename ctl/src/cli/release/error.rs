@@ -12,8 +12,8 @@ use crate::cli::failure::{CommandError, ExitCode};
 pub(super) enum ReleaseError {
     #[error("cannot use the release {}", path.display())]
     Archive { path: PathBuf, source: ArchiveError },
-    #[error("the release {} is not trusted: {source}", path.display())]
-    NotTrusted { path: PathBuf, source: VerifyError },
+    #[error("the release {} is not trusted: {reason}\ntry: musterctl release sign FILE --key KEY", path.display())]
+    NotTrusted { path: PathBuf, reason: VerifyError },
     #[error("the given keys cannot verify a release")]
     Keys(#[from] TrustedKeysError),
     #[error("cannot read {}", path.display())]

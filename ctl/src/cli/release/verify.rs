@@ -38,7 +38,7 @@ impl Verify {
         let trusted = TrustedKeys::new(keys, threshold).map_err(ReleaseError::Keys)?;
         let mut release = file::open(&path)?;
         let verified = release.signed().verify(&trusted);
-        verified.map_err(|source| ReleaseError::NotTrusted { path: path.clone(), source })?;
+        verified.map_err(|reason| ReleaseError::NotTrusted { path: path.clone(), reason })?;
         let mut chunk = Vec::new();
         while release.next_chunk(&mut chunk).map_err(ReleaseError::archive(&path))?.is_some() {}
         Ok(out.show(&ReleaseView::new(&path, release.signed()))?)

@@ -95,8 +95,8 @@ impl RolloutCommand {
             Self::Abort(Abort { force }) => (Action::Abort, String::new(), force),
         };
         // With its id, the request can be repeated: it never means a later rollout.
-        let last = list_rollouts(api).await?.rollouts.pop();
-        let id = last.map_or(0, |rollout| rollout.id);
+        let before = list_rollouts(api).await?;
+        let id = before.rollouts.last().map_or(0, |rollout| rollout.id);
         let request = ControlRolloutRequest { id, action: action.into(), node, force };
         let what = "control the rollout";
         let ControlRolloutReply { rollout } = api
@@ -104,7 +104,7 @@ impl RolloutCommand {
                 client.control_rollout(request).await
             })
             .await?;
-        let now = rollout.as_ref().map_or(0, view::last_change);
+        let now = rollout.as_ref().map_or(0, view::last_change).max(before.now_ms);
         Ok(out.show(&RolloutView::new(rollout, Vec::new(), now))?)
     }
 }

@@ -54,7 +54,7 @@ pub(crate) struct Start {
     group_by: Option<String>,
     #[arg(skip)]
     pub(crate) drain_policy: DrainPolicy,
-    /// Show the plan, and what it would wait for; start nothing
+    /// Show the plan, and what it would wait for; start nothing, and run no check
     #[arg(long)]
     dry_run: bool,
     /// Show the rollout until it is over or paused; it goes on without this command

@@ -103,8 +103,9 @@ impl RolloutData {
     /// Names the worst node and the next command, if a person may have to act.
     fn advice(&self, waiting_for: &[String]) -> Option<String> {
         self.id?;
-        let NodeData { name, progress, .. } =
-            self.nodes.iter().find(|node| Some(&node.progress) == self.status.as_ref())?;
+        let worst = self.nodes.iter().filter(|node| Some(&node.progress) == self.status.as_ref());
+        // Of several, the last one has caused the pause.
+        let NodeData { name, progress, .. } = worst.max_by_key(|node| node.since)?;
         let is_silent =
             |node: &&NodeData| waiting_for.contains(&format!("{} does not answer", node.name));
         let next = match (self.phase.as_str(), progress.as_str()) {
@@ -126,7 +127,11 @@ impl RolloutData {
             (_, "failed" | "abandoned") | ("aborted", "disrupted") => format!("status -n {name}"),
             _ => return None,
         };
-        Some(format!("\nIts worst node is {name}: {progress}.\ntry: musterctl {next}"))
+        let is_on_trial = progress == "disrupted" && self.action.starts_with("upgrade to");
+        let fallback =
+            " Unless it is accepted, it falls back by itself, a minute or more after --deadline.";
+        let fallback = if is_on_trial { fallback } else { "" };
+        Some(format!("\nIts worst node is {name}: {progress}.{fallback}\ntry: musterctl {next}"))
     }
 }
 

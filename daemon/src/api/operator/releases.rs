@@ -26,7 +26,8 @@ impl OperatorContext {
         let signed = SignedManifest::from_head(&request.head);
         let signed = signed.map_err(|error| Status::invalid_argument(chain(&error)))?;
         let verified = signed.verify(&keys(&state)?);
-        verified.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let next = "sign it with a key of cluster.releases.keys: `musterctl release sign`";
+        verified.map_err(|error| Status::failed_precondition(format!("{error}; {next}")))?;
         // Before the programs are sent.
         let add = AddRelease { release: Release::of(&signed), by: caller.actor };
         let command = Command::AddRelease(Box::new(add));

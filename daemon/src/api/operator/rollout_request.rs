@@ -60,6 +60,8 @@ pub(super) fn parse_start(
     by: Actor,
     request: wire::StartRolloutRequest,
 ) -> Result<StartRollout, Refusal> {
+    let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+    let allows_downgrade = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.allows_downgrade);
     let disruption =
         parse_disruption(state, request.disruption.and_then(|disruption| disruption.kind))?;
     let options = parse_options(request.options.unwrap_or_default())?;
@@ -75,6 +77,11 @@ pub(super) fn parse_start(
         nodes.sort_by_cached_key(|node| {
             order.iter().position(|first| first == node).unwrap_or(usize::MAX)
         });
+    }
+    if let Disruption::Upgrade { release } = &disruption
+        && !allows_downgrade
+    {
+        state.check_not_older(release, &nodes)?;
     }
     let domains = domains(state, &nodes, &request.group_by)?;
     let replacement =
@@ -182,7 +189,8 @@ fn last_upgrade(state: &ClusterState) -> Result<Digest, Refusal> {
         upgrades.filter(|(release, _)| *release == last).flat_map(|(_, rollout)| &rollout.nodes);
     if !nodes.any(|node| node.progress == NodeProgress::Done) {
         return Err(invalid(
-            "no node has kept the release of the last upgrade: there is nothing to undo",
+            "no node has kept the release of the last upgrade, so there is nothing to undo; for an \
+             earlier release, use `musterctl upgrade --release VERSION --allow-downgrade`",
         ));
     }
     if state.feature_level() < NEWER_ROLLOUTS {

@@ -6,7 +6,7 @@ use muster_release::{Digest, Version};
 use muster_types::NodeId;
 
 use super::{Disruption, NodeProgress, Rollout};
-use crate::{ClusterState, Refusal, RefusalKind};
+use crate::{ClusterState, Member, Refusal, RefusalKind};
 
 impl ClusterState {
     /// Refuses an upgrade that a node must not make: from a version that the release does not follow, or to
@@ -41,12 +41,31 @@ impl ClusterState {
         Err(Refusal::new(
             RefusalKind::Invalid,
             format!(
-                "release {} cannot follow the version of {}; its manifest names the versions that it can \
-                 follow (`musterctl release list`)",
+                "release {} cannot follow the version of {}: it needs at least {}, and none that it blocks; \
+                 upgrade to a release in between (`musterctl release list -o yaml`)",
                 release.version,
-                blocked.join(", ")
+                blocked.join(", "),
+                release.upgrade_from
             ),
         ))
+    }
+
+    /// Refuses a release that is older than the `musterd` of a node. A proposer asks; `apply` allows it.
+    pub fn check_not_older(&self, digest: &Digest, nodes: &[NodeId]) -> Result<(), Refusal> {
+        let release = self.releases().iter().find(|release| release.digest == *digest);
+        let Some(release) = release else { return Ok(()) };
+        let is_newer = |member: &&Member| {
+            let own = member.version.parse::<Version>();
+            own.is_ok_and(|own| own.cmp_precedence(&release.version).is_gt())
+        };
+        let newer = nodes.iter().filter_map(|node| self.member(node)).find(is_newer);
+        let Some(Member { name, version, .. }) = newer else { return Ok(()) };
+        let message = format!(
+            "release {} is older than {version}, which {name} runs; use `musterctl rollback`, or add \
+             --allow-downgrade",
+            release.version
+        );
+        Err(Refusal::new(RefusalKind::Outdated, message))
     }
 
     /// Returns why no node may be upgraded yet: some do not have the release on their disk.

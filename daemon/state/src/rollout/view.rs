@@ -53,12 +53,19 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
     // A release that hangs pauses the rollout at the deadline, and fails later.
     let latest = rollout.nodes.iter().max_by_key(|node| (node.since, node.is_disrupted()));
     let failed = latest.filter(|node| matches!(node.progress, NodeProgress::Failed { .. }));
+    let is_skipped = |node: &_| {
+        let found = rollout.nodes.iter().find(|found| found.node == *node);
+        found.is_some_and(|found| found.progress == NodeProgress::Skipped)
+    };
     match pause {
         Pause::ByLeader { reason } if let Some(failed) = failed => {
             format!("{} has failed; {reason}", state.name_or_id(&failed.node))
         }
         Pause::ByOperator => "an operator has paused it".to_owned(),
         Pause::Canaries => "the canaries are done".to_owned(),
+        Pause::Failed { node } if is_skipped(node) => {
+            format!("{} has failed, and is skipped now", state.name_or_id(node))
+        }
         Pause::Failed { node } => format!("{} has failed", state.name_or_id(node)),
         Pause::ByLeader { reason } => reason.clone(),
         Pause::ForClients => match rollout.disruption {

@@ -36,6 +36,18 @@ fn a_downgrade_a_skipped_version_and_a_blocked_one_are_refused() {
 }
 
 #[test]
+fn an_older_version_is_named_although_it_can_read_the_data() {
+    let check = |version| {
+        let (replica, _) =
+            plan(Release { version, upgrade_from: Version::new(0, 0, 1), ..fitting() });
+        replica.state.check_not_older(&fitting().digest, &[id(4)])
+    };
+    assert_eq!(check(Version::new(0, 1, 0)), Ok(()));
+    let refusal = check(Version::new(0, 0, 9)).unwrap_err();
+    assert!(refusal.message.contains("0.0.9 is older than 0.1.0, which node-4 runs"), "{refusal}");
+}
+
+#[test]
 fn no_node_is_touched_until_all_have_the_release_and_that_hides_no_other_gate() {
     let (mut replica, start) = plan(fitting());
     replica.done(start);
