@@ -6,13 +6,13 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{JoinHandle, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 
 use crate::cluster::Cluster;
-use crate::lab::enter_network;
+use crate::lab::{Host, enter_network, inside};
 
 /// Interval between two looks.
 const INTERVAL: Duration = Duration::from_millis(30);
@@ -20,9 +20,14 @@ const INTERVAL: Duration = Duration::from_millis(30);
 /// Time limit for a connection. A busy machine answers late; only a refusal counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time in which the ports of a killed process close. Later, its successor has opened them.
+const KILL_TIME: Duration = Duration::from_secs(3);
+
 /// Watcher of the ports of each node's `musterd` and etcd, in the network of the operator's machine.
 #[derive(Debug)]
 pub struct Outages {
+    operator: Host,
+    nodes: BTreeMap<String, Ipv4Addr>,
     stop: Arc<AtomicBool>,
     /// Nodes that a test has taken away, and that are not back yet. Locked during a look.
     excused: Arc<Mutex<BTreeSet<String>>>,
@@ -40,6 +45,7 @@ impl Outages {
         let shared = Arc::clone(&excused);
         let stop = Arc::new(AtomicBool::new(false));
         let (path, stopped) = (cluster.operator.namespace_path(), Arc::clone(&stop));
+        let watched = nodes.clone();
         let thread = std::thread::spawn(move || {
             enter_network(&path)?;
             let mut seen = BTreeSet::new();
@@ -56,14 +62,26 @@ impl Outages {
             }
             Ok(seen)
         });
-        Self { stop, excused, thread }
+        Self { operator: cluster.operator.clone(), nodes: watched, stop, excused, thread }
     }
 
     /// Makes a fault that closes the ports of these nodes. They do not count until they are back for the first time.
     pub fn excuse(&self, nodes: &[&str], fault: impl FnOnce() -> Result<()>) -> Result<()> {
         let mut excused = self.excused.lock().unwrap_or_else(PoisonError::into_inner);
         excused.extend(nodes.iter().map(|name| (*name).to_owned()));
-        fault()
+        fault()?;
+        // A killed process keeps its ports until its last thread has ended. It would count as back.
+        let begun = Instant::now();
+        for name in nodes {
+            let address = self.nodes[*name];
+            inside(&self.operator, async || {
+                while !refuses(address) && begun.elapsed() < KILL_TIME {
+                    sleep(INTERVAL);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns every set of nodes that were away at the same time.
