@@ -95,7 +95,7 @@ fn render_storage(unit: &mut Renderer<'_>) {
     unit.file(&["encryption-provider-config"], "encryption.json", config);
 }
 
-/// Records changes and reads of secrets, without their content, in at most 200 MB.
+/// Records changes and reads of secrets, without their content, in at most 220 MB.
 fn render_audit(unit: &mut Renderer<'_>) {
     let policy = json!({
         "apiVersion": "audit.k8s.io/v1",
@@ -104,7 +104,7 @@ fn render_audit(unit: &mut Renderer<'_>) {
         "rules": [
             {
                 "level": "Metadata",
-                "resources": [{"resources": ["secrets", "pods/exec", "pods/attach", "pods/portforward", "nodes/proxy"]}],
+                "resources": [{"resources": ["secrets", "pods/exec", "pods/attach", "pods/portforward", "pods/proxy", "services/proxy", "nodes/proxy"]}],
             },
             {"level": "None", "verbs": ["get", "list", "watch"]},
             {"level": "None", "resources": [{"group": "coordination.k8s.io"}, {"resources": ["events"]}]},
@@ -115,6 +115,6 @@ fn render_audit(unit: &mut Renderer<'_>) {
     unit.writable = Some(AUDIT_DIR);
     unit.flag("audit-log-path", format!("{AUDIT_DIR}/audit.log"));
     unit.flag("audit-log-maxsize", 20);
-    unit.flag("audit-log-maxbackup", 9);
+    unit.flag("audit-log-maxbackup", 10);
     unit.flag("audit-log-maxage", 30);
 }
