@@ -24,8 +24,15 @@ pub fn of_files(files: &[ConfigFile]) -> Result<ClusterConfig, String> {
 
 /// Returns the kernel parameters and files among the settings.
 pub fn resources(settings: NodeSettings) -> Settings {
-    let NodeSettings { sysctls, files, labels: _, releases: _, kubernetes: _, devices: _ } =
-        settings;
+    let NodeSettings {
+        sysctls,
+        files,
+        labels: _,
+        releases: _,
+        kubernetes: _,
+        devices: _,
+        snapshots: _,
+    } = settings;
     let parameters = sysctls.into_iter().map(|(path, value)| {
         (Resource::KernelParameter(path), Content::of_kernel_parameter(&value))
     });

@@ -16,15 +16,26 @@ use super::fields::settings::{
 };
 use super::kubernetes::{KubernetesSettings, check_bind_addresses};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
+use super::manifests::{self, Manifest};
 use super::patches::Patches;
 use super::problem::{ConfigError, Problems};
 use super::rules;
+use super::snapshots::SnapshotSchedule;
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
 use muster_types::{FeatureLevel, NodeName, Role};
 
 /// Text of each file by its name.
 pub type ConfigFiles = BTreeMap<String, String>;
+
+/// Sections and keys that a node can read only if it supports feature level 3.
+const FIELDS_OF_LEVEL_3: [(&str, &str); 5] = [
+    ("machine", "install"),
+    ("machine", "network"),
+    ("cluster", "etcd"),
+    ("cluster", "inlineManifests"),
+    ("cluster", "manifestFiles"),
+];
 
 /// The checked configuration of a cluster.
 #[derive(Clone, Default)]
@@ -44,6 +55,7 @@ pub struct NodeSettings {
     pub releases: ReleaseTrust,
     pub kubernetes: KubernetesSettings,
     pub devices: RequiredDevices,
+    pub snapshots: SnapshotSchedule,
 }
 
 /// Devices that the host manages, and that the machine must have.
@@ -140,6 +152,7 @@ impl ClusterConfig {
         let links = links.iter().filter_map(|link| INTERFACE_NAME.find(link)).collect();
         NodeSettings {
             releases: self.releases(),
+            snapshots: self.snapshots(),
             devices: RequiredDevices { disk: INSTALL_DISK.find(&tree).flatten(), links },
             kubernetes: KubernetesSettings::read(&tree),
             sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
@@ -163,10 +176,22 @@ impl ClusterConfig {
         let patches =
             self.patches.iter().flat_map(|(_, patches)| patches.all().map(|patch| &patch.change));
         // By the keys: an older reader rejects them also without a value.
-        let is_newer = |machine: &YamlNode| matches!(&machine.value, Value::Map(pairs) if pairs.iter().any(|pair| pair.key == "install" || pair.key == "network"));
-        let has_devices =
-            patches.chain([&self.base]).filter_map(|tree| tree.at("machine")).any(is_newer);
-        FeatureLevel(if has_devices { 3 } else { 2 })
+        let has_newer = |tree: &YamlNode| {
+            FIELDS_OF_LEVEL_3.iter().any(|(section, key)| {
+                matches!(tree.at(section).map(|node| &node.value), Some(Value::Map(pairs)) if pairs.iter().any(|pair| pair.key == *key))
+            })
+        };
+        FeatureLevel(if patches.chain([&self.base]).any(has_newer) { 3 } else { 2 })
+    }
+
+    /// Returns the schedule of etcd's snapshots. No patch changes it.
+    pub fn snapshots(&self) -> SnapshotSchedule {
+        SnapshotSchedule::read(&self.base)
+    }
+
+    /// Returns the manifests, in the order in which they are applied. No patch changes them.
+    pub fn manifests(&self) -> Vec<Manifest> {
+        KubernetesSettings::read(&self.base).manifests
     }
 
     /// Returns the additional names of the API servers. No patch changes them.
@@ -229,6 +254,7 @@ impl NodeSettings {
             .chain(links)
             .chain(files)
             .chain(releases)
+            .chain(self.snapshots.values())
             .chain(self.kubernetes.values())
             .collect()
     }
@@ -261,6 +287,7 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
     rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
     rules::files(&root, "", problems);
     check_bind_addresses(&root, problems);
+    manifests::check_names(&root, problems);
     root.remove(PATCHES.path());
     Some((root, patches))
 }

@@ -5,10 +5,12 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::SecretText;
 use super::leaf::Leaf;
-use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS};
+use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS, MAX_SNAPSHOTS};
 use super::pattern::Pattern;
 use super::value::{self, HostPort};
 use muster_types::{
@@ -198,6 +200,26 @@ pub(super) static FILE_PATH: Kind<PathBuf> =
     Kind::text(["absolute path", "absolute paths"], "^/", value::file_path);
 
 pub(super) static FILE_CONTENT: Kind<String> = Kind::scalar(["text", "texts"], value::file_content);
+
+pub(super) static MANIFEST_NAME: Kind<String> =
+    Kind::text(["name", "names"], "^[A-Za-z0-9._-]{1,63}$", |text| {
+        let is_name = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+        let is_valid = (1..=63).contains(&text.len()) && text.bytes().all(is_name);
+        is_valid
+            .then(|| text.to_owned())
+            .ok_or_else(|| "must be 1 to 63 letters, digits, `-`, `_` or `.`".to_owned())
+    });
+
+pub(super) static MANIFEST: Kind<Arc<str>> = Kind::scalar(["text", "texts"], value::manifest);
+
+pub(super) static SHA256: Kind<String> = Kind::scalar(["SHA-256", "SHA-256"], value::sha256);
+
+/// `None` for `off`.
+pub(super) static INTERVAL: Kind<Option<Duration>> =
+    Kind::text(["time or `off`", "times"], "^([0-9]+[smhd]|off)$", value::interval);
+
+pub(super) static SNAPSHOTS_KEPT: Kind<u8> =
+    Kind::integer("number", (1, MAX_SNAPSHOTS as u64), &[], value::snapshots_kept);
 
 pub(super) static FILE_MODE: Kind<u32> = Kind::scalar(["octal mode", "octal modes"], value::mode);
 

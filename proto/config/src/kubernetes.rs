@@ -11,6 +11,7 @@ use super::SecretText;
 use super::checked::CheckedDocument;
 use super::field::Field;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
+use super::manifests::{self, Manifest, ManifestSource};
 use super::problem::Problems;
 use super::tree::{YamlNode, child_path};
 
@@ -50,6 +51,7 @@ pub struct KubernetesSettings {
     /// Additional DNS names and IP addresses of the API servers.
     pub cert_sans: Vec<String>,
     pub taints_control_plane: bool,
+    pub manifests: Vec<Manifest>,
 }
 
 static FLAG_FIELDS: [(&str, &Field<Flags>); 5] = [
@@ -84,6 +86,9 @@ impl KubernetesSettings {
         Self::unit_of(path).is_some()
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
+            || [settings::INLINE_MANIFESTS.path(), settings::MANIFEST_FILES.path()]
+                .iter()
+                .any(|list| path.starts_with(list))
     }
 
     pub(super) fn read(tree: &YamlNode) -> Self {
@@ -92,6 +97,7 @@ impl KubernetesSettings {
             flags: flags.filter(|(_, flags)| !flags.is_empty()).collect(),
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
+            manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
         }
     }
 
@@ -116,6 +122,13 @@ impl KubernetesSettings {
                 settings::SCHEDULING_ON_CONTROL_PLANES.path().to_owned(),
                 "false".to_owned(),
             );
+        }
+        for Manifest { setting, source } in &self.manifests {
+            let text = match source {
+                ManifestSource::Inline(text) => text.to_string(),
+                ManifestSource::File { sha256, .. } => format!("sha256 {sha256}"),
+            };
+            values.insert(setting.clone(), text);
         }
         values
     }

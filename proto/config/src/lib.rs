@@ -24,6 +24,8 @@ mod kind;
 mod kubernetes;
 mod leaf;
 mod limits;
+mod manifest_objects;
+mod manifests;
 mod patches;
 mod pattern;
 mod problem;
@@ -32,6 +34,7 @@ mod rules;
 mod schema;
 mod secret;
 mod shape;
+mod snapshots;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -55,10 +58,13 @@ pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
+pub use manifest_objects::split_manifest;
+pub use manifests::{Manifest, ManifestSource};
 pub use problem::{ConfigError, Problem};
 pub use redact::redact;
 pub use schema::Schema;
 pub use secret::SecretText;
+pub use snapshots::SnapshotSchedule;
 pub use template::Template;
 
 /// Default state directory; the document or `--state-dir` overrides it.

@@ -40,3 +40,15 @@ pub(super) const MAX_CERT_SANS: usize = 32;
 
 /// Links in `machine.network.interfaces`.
 pub(super) const MAX_INTERFACES: usize = 64;
+
+/// Most manifests of each kind. Each file is read at intervals.
+pub(super) const MAX_MANIFESTS: usize = 64;
+
+/// Most objects of one manifest. Each costs two requests in a pass.
+pub(super) const MAX_MANIFEST_OBJECTS: usize = 1024;
+
+/// Seconds between two snapshots of a node: from the few that a test can wait, to 30 days.
+pub(super) const SNAPSHOT_INTERVALS: std::ops::RangeInclusive<u64> = 5..=30 * 86_400;
+
+/// Most snapshots that a node keeps. Its status lists them all.
+pub(super) const MAX_SNAPSHOTS: u8 = 100;

@@ -2,15 +2,17 @@
 
 use super::cluster_config::{ConfigFiles, NodeSettings};
 use super::fields::CLUSTER_CONFIG;
+use super::fields::kubernetes_settings::INLINE_CONTENTS;
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
+use super::manifests::ManifestSource;
 use super::problem::Problems;
 use super::shape::{Map, Shape};
 use super::tree::{self, Value, YamlNode};
 use super::value::REDACTED;
 use super::write;
 
-/// Returns the files without comments, and without the values that may be secrets: the contents of files,
-/// the keys among the kernel's parameters, and what this version does not know.
+/// Returns the files without comments, and without the values that may be secrets: the contents of files
+/// and manifests, the keys among the kernel's parameters, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
     let redacted = files.iter().map(|(name, text)| {
         let root = tree::load(text, &mut Problems::default());
@@ -43,7 +45,8 @@ fn strip(node: &mut YamlNode, known: &Map) {
                 let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
                 secrets.for_each(|value| value.node = redacted());
             }
-            (Some(Shape::Value(entry)), _) if entry.path() != FILE_CONTENT.path() => {}
+            (Some(Shape::Value(entry)), _)
+                if ![FILE_CONTENT.path(), INLINE_CONTENTS.path()].contains(&entry.path()) => {}
             _ => pair.node = redacted(),
         }
     }
@@ -61,6 +64,11 @@ impl NodeSettings {
         self.files.values_mut().for_each(|file| REDACTED.clone_into(&mut file.content));
         let secrets = self.sysctls.iter_mut().filter(|(parameter, _)| is_secret(parameter));
         secrets.for_each(|(_, value)| REDACTED.clone_into(value));
+        for manifest in &mut self.kubernetes.manifests {
+            if let ManifestSource::Inline(text) = &mut manifest.source {
+                *text = REDACTED.into();
+            }
+        }
         self
     }
 }

@@ -3,7 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
 
+use super::limits::{MAX_SNAPSHOTS, SNAPSHOT_INTERVALS};
+use super::manifest_objects::split_manifest;
 use muster_types::name::is_operator_name;
 use muster_types::number::parse_digits;
 use muster_types::text::quoted;
@@ -257,6 +261,43 @@ fn not_redacted(text: &str) -> Result<(), String> {
 /// Content of a file that a node writes.
 pub(super) fn file_content(text: &str) -> Result<String, String> {
     not_redacted(text).map(|()| text.to_owned())
+}
+
+/// Contents of an inline manifest.
+pub(super) fn manifest(text: &str) -> Result<Arc<str>, String> {
+    not_redacted(text)?;
+    split_manifest(text).map(|_| text.into())
+}
+
+/// SHA-256 as `sha256sum` prints it.
+pub(super) fn sha256(text: &str) -> Result<String, String> {
+    let is_valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| text.to_ascii_lowercase()).ok_or_else(|| {
+        format!("{} is not 64 hexadecimal digits, as `sha256sum` prints", quoted(text))
+    })
+}
+
+/// Seconds of each unit of time, the largest first.
+pub(super) const TIME_UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
+
+/// A number with one unit, or `off`.
+pub(super) fn interval(text: &str) -> Result<Option<Duration>, String> {
+    let seconds = TIME_UNITS
+        .into_iter()
+        .find_map(|(unit, size)| size.checked_mul(parse_digits(text.strip_suffix(unit)?)?));
+    match seconds {
+        Some(seconds) if SNAPSHOT_INTERVALS.contains(&seconds) => {
+            Ok(Some(Duration::from_secs(seconds)))
+        }
+        _ if text == "off" => Ok(None),
+        _ => Err(format!("{} is not `off` or a time from 5s to 30d, such as 6h", quoted(text))),
+    }
+}
+
+pub(super) fn snapshots_kept(text: &str) -> Result<u8, String> {
+    parse_digits(text)
+        .filter(|count| (1..=MAX_SNAPSHOTS).contains(count))
+        .ok_or_else(|| format!("{} is not a number from 1 to {MAX_SNAPSHOTS}", quoted(text)))
 }
 
 /// Value of a kernel parameter: one line, its words separated by one space.

@@ -1,6 +1,7 @@
 //! Names, ports and networks of Kubernetes that several parts of Muster use.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -36,4 +37,37 @@ pub struct ClusterNetwork {
     pub has_dns: bool,
     /// Muster runs kube-proxy.
     pub has_proxy: bool,
+}
+
+/// The name of an object of the API, as a manifest writes it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ObjectName {
+    pub api_version: String,
+    pub kind: String,
+    /// Empty if the manifest names none.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{slash}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// One document of a manifest.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ManifestObject {
+    pub name: ObjectName,
+    /// The YAML as it was written. Only the API server interprets it.
+    pub text: String,
+}
+
+/// Omits the text: the object may be a Secret.
+impl fmt::Debug for ManifestObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.name)
+    }
 }

@@ -1,10 +1,13 @@
 //! Fields of the cluster's configuration for Kubernetes.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use super::super::field::Patchable::Always;
 use super::super::field::Unit::Kubernetes;
-use super::super::field::{Disturbs, Entry, Field};
+use super::super::field::{Disturbs, Entry, Field, MappingList};
 use super::super::kind;
-use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS};
+use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS, MAX_MANIFESTS};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 use muster_types::kubernetes::Flags;
@@ -58,4 +61,36 @@ table! {
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::Live)
         .doc("Lets any pod run on control-plane nodes. Otherwise they have the usual taint.");
+
+    INLINE_MANIFESTS: MappingList = Field::items("cluster.inlineManifests", MAX_MANIFESTS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Objects that Muster creates in Kubernetes.")
+        .note("An object that is removed here is deleted. Every node can read these manifests.")
+        .example("[{name: web, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: web}}'}]");
+
+    INLINE_NAME: String = Field::required("cluster.inlineManifests[].name", &kind::MANIFEST_NAME)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Name of the manifest in messages.");
+
+    INLINE_CONTENTS: Arc<str> = Field::required("cluster.inlineManifests[].contents", &kind::MANIFEST)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("The objects, as for `kubectl apply`.");
+
+    MANIFEST_FILES: MappingList = Field::items("cluster.manifestFiles", MAX_MANIFESTS)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Manifests that are files on each control-plane node: for large ones, and for Secrets.");
+
+    MANIFEST_PATH: PathBuf = Field::required("cluster.manifestFiles[].path", &kind::FILE_PATH)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Path of the file.");
+
+    MANIFEST_SHA256: String = Field::required("cluster.manifestFiles[].sha256", &kind::SHA256)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Its digest. No node applies a file that has another one.");
 }

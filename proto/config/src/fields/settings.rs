@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::super::field::Patchable::{Always, NotByLabel};
 use super::super::field::{Disturbs, Entry, Field, MappingList};
@@ -65,6 +66,17 @@ table! {
         .patchable(Always)
         .disturbs(Disturbs::Nothing)
         .doc("Name of the link.");
+
+    SNAPSHOT_INTERVAL: Option<Duration> =
+        Field::with_default("cluster.etcd.snapshots.interval", &kind::INTERVAL, "6h")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Time between two snapshots of etcd that each control-plane node saves on its disk.");
+
+    SNAPSHOTS_KEPT: u8 = Field::with_default("cluster.etcd.snapshots.keep", &kind::SNAPSHOTS_KEPT, "4")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(Disturbs::Live)
+        .doc("Number of these snapshots that each node keeps.");
 
     RELEASE_KEYS: Vec<String> =
         Field::list("cluster.releases.keys", &kind::RELEASE_KEY, MAX_RELEASE_KEYS, "no release can be imported")
