@@ -19,6 +19,7 @@ pub mod hooks;
 mod imported_authorities;
 pub mod kubernetes_keys;
 pub mod log_output;
+pub mod manifest_files;
 pub mod member;
 pub mod membership;
 pub mod node_paths;

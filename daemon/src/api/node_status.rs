@@ -81,8 +81,9 @@ impl NodeStatusProvider {
         let other_clusters = inputs.node.other_clusters.recent(now);
         let other_clusters = other_clusters.map(|(id, last)| other_cluster(id, last)).collect();
         let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
-        let NodeStatus { units, operator_leaf, config, releases, kubernetes, group, .. } =
+        let NodeStatus { units, operator_leaf, mut config, releases, kubernetes, group, .. } =
             inputs.node;
+        config.problems.extend(kubernetes.manifests);
         let is_outdated = |(unit, flags): &(UnitName, _)| {
             !config.digest.is_empty()
                 && config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags

@@ -35,6 +35,8 @@ pub struct KubernetesStatus {
     pub drains: Drains,
     /// On a control-plane node: the Nodes that take no new pods.
     pub cordoned: BTreeSet<NodeName>,
+    /// On a control-plane node: the reason by the setting of each manifest that is not applied.
+    pub manifests: BTreeMap<String, String>,
 }
 
 impl StatusWriter {
@@ -62,6 +64,11 @@ impl StatusWriter {
 
     pub fn set_drains(&self, drains: Drains) {
         self.set(|node| &mut node.kubernetes.drains, drains);
+    }
+
+    /// Returns true if they have changed.
+    pub fn set_manifest_problems(&self, problems: BTreeMap<String, String>) -> bool {
+        self.set(|node| &mut node.kubernetes.manifests, problems)
     }
 
     pub fn set_cordoned(&self, nodes: BTreeSet<NodeName>) {

@@ -7,6 +7,7 @@ use muster_tests::ctl::CommandOutput;
 use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
+use super::manifests::{config_map, set_manifests};
 
 #[test]
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
@@ -16,7 +17,9 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         let kubectl = until_ready(&cluster)?;
         kubectl.until_nodes("True True True True")?;
         kubectl.run("cordon cp-3")?.success()?;
+        set_manifests(&cluster, &config_map("name: first", "b"), &[])?;
         pods_reach_each_other(&kubectl)?;
+        kubectl.until("get configmap first -o name", "configmap/first")?;
         let embedded = Kubectl::new(&cluster, &["--embed"])?;
         under_load(&cluster, &embedded, "restart kube-apiserver --settle 2s --watch")?.success()?;
 
@@ -42,6 +45,9 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         kubectl.until_served()?;
+        // Any later leader knows the objects that the first one has created.
+        set_manifests(&cluster, "", &[])?;
+        kubectl.until("get configmap first --ignore-not-found -o name", "")?;
         // The cordon of a person stays.
         kubectl.until("get node cp-3 -o jsonpath={.spec.unschedulable}", "true")
     });

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
+use super::manifests::{config_map, set_manifests, until_applied};
 
 #[test]
 fn all_problems_of_a_machine_are_reported_at_once() {
@@ -116,6 +117,9 @@ fn a_snapshot_and_the_file_of_the_nodes_bring_the_workload_and_its_secrets_back(
         let kubectl = until_ready(&old)?;
         kubectl.deploy::<1>()?;
         kubectl.run("create secret generic kept --from-literal=word=hunter2")?.success()?;
+        set_manifests(&old, &config_map("name: old", "b"), &[])?;
+        kubectl.until("get configmap old -o name", "configmap/old")?;
+        until_applied(&old)?;
         let snapshot = old_lab.dir().join("snapshot").display().to_string();
         old.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
         old.kill("cp-1")?;
@@ -130,6 +134,11 @@ fn a_snapshot_and_the_file_of_the_nodes_bring_the_workload_and_its_secrets_back(
             let kubectl = until_ready(&new)?;
             kubectl
                 .until("get secret kept -o go-template={{.data.word|base64decode}}", "hunter2")?;
+            // The new cluster deletes nothing that the manifests of the old one had.
+            set_manifests(&new, &config_map("name: new", "b"), &[])?;
+            kubectl.until("get configmap new -o name", "configmap/new")?;
+            until_applied(&new)?;
+            kubectl.run("get configmap old")?.success()?;
             kubectl.until_served()
         });
         Ok(())

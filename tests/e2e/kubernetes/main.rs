@@ -5,4 +5,5 @@ mod availability;
 mod kubectl;
 mod lifecycle;
 mod machine;
+mod manifests;
 mod one_node;

@@ -1,4 +1,4 @@
-//! The properties of one node: privileges, certificates, flags, DNS. They share a cluster, whose start takes long.
+//! The properties of one node: privileges, certificates, manifests, flags, DNS. They share a cluster, whose start takes long.
 
 use std::fs;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use muster_tests::{Cluster, Host, Plan, eventually, exclusive_scenario};
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{pid, shell};
+use super::manifests;
 
 /// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
 const LAST_SECONDS: u16 = 7 * 60;
@@ -51,6 +52,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
             .success()?;
         units_have_no_privileges(&host)?;
         secrets_are_protected(&cluster, &kubectl, &host)?;
+        manifests::are_applied_once_and_pruned(&cluster, &kubectl)?;
         a_wrong_flag_is_shown_and_undone(&cluster, &kubectl)?;
         names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)
     });

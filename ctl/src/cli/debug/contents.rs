@@ -100,7 +100,7 @@ pub(super) fn read_me(cluster: &str, time: &str, missing: &[String]) -> String {
          Of the cluster:\n{of_cluster}\nOf each node, in nodes/NAME:\n{of_node}\n{missing}\n\
          Left out, because it is secret or may be:\n\
          \x20 private keys, tokens and passwords\n\
-         \x20 contents of configured files, and kernel parameters that are keys\n\
+         \x20 contents of configured files and manifests, and kernel parameters that are keys\n\
          \x20 arguments and environment of processes, parameters of the kernel's command line\n\
          \x20 all data of etcd\n\n\
          It has names and addresses of machines and operators, and the logs of musterd, etcd and the kernel.\n",

@@ -6,12 +6,13 @@ use muster_config::ClusterConfig;
 use muster_kubernetes::host::Host;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
+use muster_types::Role;
 use tonic::Status;
 
 use super::NodeCalls;
 use super::reply::blocking;
-use crate::agreed_config;
 use crate::state_dir::StateDir;
+use crate::{agreed_config, manifest_files};
 
 impl NodeCalls {
     pub(super) async fn dry_run(
@@ -51,6 +52,10 @@ impl NodeCalls {
                     problems.insert(unit.name.to_string(), error.to_string());
                 }
             }
+        }
+        if self.status.role == Role::ControlPlane && paths.kubernetes.is_some() {
+            let manifests = config.manifests();
+            problems.extend(blocking(move || manifest_files::load(&manifests)).await?.problems);
         }
         let devices = settings.devices.clone();
         problems.extend(blocking(move || agreed_config::missing_devices(&devices)).await?);

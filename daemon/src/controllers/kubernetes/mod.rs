@@ -1,6 +1,7 @@
 //! Kubernetes on this node: waits until the machine and the cluster are ready for it, then runs its units and
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
+mod manifests;
 mod network;
 mod nodes;
 mod source;
@@ -148,6 +149,8 @@ impl KubernetesController {
             tasks.spawn("dns", network::serve_dns(specs.clone(), status.clone()));
         }
         if let Some(group) = status.reader().group() {
+            let client = Client::local(specs, KeyFile::AdminClient);
+            tasks.spawn("manifests", manifests::run(group.clone(), client, status.clone()));
             tasks.spawn(
                 "nodes",
                 nodes::run(

@@ -51,6 +51,11 @@ impl ApiError {
         Self::NoAnswer(why.to_string())
     }
 
+    /// Returns true if another client was faster.
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Refused { status: StatusCode::CONFLICT, .. })
+    }
+
     /// Returns true if the object does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, .. })
@@ -130,14 +135,21 @@ impl Client {
 
     /// Makes a change. It may be sent twice, so a repetition must be harmless.
     pub async fn change(&mut self, verb: Verb, path: &str, body: &Value) -> Result<(), ApiError> {
-        self.call(path, Some((verb, body))).await.map(drop)
+        self.call(path, Some((verb, &body.to_string()))).await.map(drop)
     }
 
-    async fn call(
+    /// Like [`Self::change`], with the body as text. Returns the object as it is stored.
+    pub(crate) async fn send(
         &mut self,
+        verb: Verb,
         path: &str,
-        change: Option<(Verb, &Value)>,
-    ) -> Result<Bytes, ApiError> {
+        body: &str,
+    ) -> Result<Value, ApiError> {
+        serde_json::from_slice(&self.call(path, Some((verb, body))).await?)
+            .map_err(ApiError::no_answer)
+    }
+
+    async fn call(&mut self, path: &str, change: Option<(Verb, &str)>) -> Result<Bytes, ApiError> {
         let (body, connection) = self.open(path, change).await?;
         let body = read(body).await?;
         self.idle = Some(connection);
@@ -148,7 +160,7 @@ impl Client {
     pub(super) async fn open(
         &mut self,
         path: &str,
-        change: Option<(Verb, &Value)>,
+        change: Option<(Verb, &str)>,
     ) -> Result<(Incoming, Connection), ApiError> {
         let request = request(self.address, path, change).map_err(ApiError::no_answer)?;
         let exchange = async {
@@ -219,7 +231,7 @@ fn connector(
 fn request(
     host: SocketAddr,
     path: &str,
-    change: Option<(Verb, &Value)>,
+    change: Option<(Verb, &str)>,
 ) -> hyper::http::Result<Request<Full<Bytes>>> {
     let (method, content_type, query) = match change.map(|(verb, _)| verb) {
         None => (Method::GET, "application/json", ""),
@@ -236,7 +248,7 @@ fn request(
         .header(header::HOST, host.to_string())
         .header(header::USER_AGENT, concat!("musterd/", env!("CARGO_PKG_VERSION")))
         .header(header::CONTENT_TYPE, content_type)
-        .body(change.map(|(_, body)| body.to_string()).unwrap_or_default().into())
+        .body(change.map(|(_, body)| body.to_owned()).unwrap_or_default().into())
 }
 
 async fn read(body: Incoming) -> Result<Bytes, ApiError> {

@@ -1,0 +1,93 @@
+//! The manifests of a configuration, read from it and from this machine's files.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use data_encoding::HEXLOWER;
+use muster_config::{Manifest, ManifestSource, split_manifest};
+use muster_kubernetes::manifests::Manifests;
+use muster_types::kubernetes::ManifestObject;
+use ring::digest::{SHA256, digest};
+
+/// Largest file, in bytes. The definitions of a large operator have about 5 MiB.
+const MAX_FILE: u64 = 16 << 20;
+
+/// Reads the objects. Of two objects with one name the second is a problem. May block.
+pub fn load(manifests: &[Manifest]) -> Manifests {
+    let mut loaded = Manifests::default();
+    let mut origins = BTreeMap::new();
+    for Manifest { setting, source } in manifests {
+        let objects = objects(source).unwrap_or_else(|why| {
+            loaded.problems.insert(setting.clone(), why);
+            Vec::new()
+        });
+        for object in objects {
+            if let Some(first) = origins.get(&object.name) {
+                let why = format!("{} is in {first} already", object.name);
+                loaded.problems.insert(setting.clone(), why);
+            } else {
+                origins.insert(object.name.clone(), setting);
+                loaded.objects.push((setting.clone(), object));
+            }
+        }
+    }
+    loaded
+}
+
+fn objects(source: &ManifestSource) -> Result<Vec<ManifestObject>, String> {
+    match source {
+        ManifestSource::Inline(text) => split_manifest(text),
+        ManifestSource::File { path, sha256 } => {
+            let text = read(path).map_err(|error| {
+                format!("cannot read the file: {error}; copy it to each control-plane node")
+            })?;
+            let found = HEXLOWER.encode(digest(&SHA256, text.as_bytes()).as_ref());
+            if found != *sha256 {
+                return Err(format!(
+                    "the file on this node has the SHA-256 {found}, expected {sha256}"
+                ));
+            }
+            split_manifest(&text)
+        }
+    }
+}
+
+fn read(path: &Path) -> std::io::Result<String> {
+    // A pipe would block.
+    let found = path.metadata()?;
+    if !found.is_file() || found.len() > MAX_FILE {
+        return Err(std::io::Error::other(format!(
+            "it is no regular file of at most {MAX_FILE} bytes"
+        )));
+    }
+    let mut text = String::new();
+    File::open(path)?.take(MAX_FILE).read_to_string(&mut text)?;
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_other_file_and_a_repeated_object_are_problems() {
+        const TEXT: &str = "{apiVersion: v1, kind: Namespace, metadata: {name: a}}";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, TEXT).unwrap();
+        let right = HEXLOWER.encode(digest(&SHA256, TEXT.as_bytes()).as_ref());
+        let manifest = |setting: &str, path: &Path, sha256: &str| Manifest {
+            setting: setting.to_owned(),
+            source: ManifestSource::File { path: path.to_owned(), sha256: sha256.to_owned() },
+        };
+        let Manifests { objects, problems } = load(&[
+            manifest("cannot read", Path::new("/dev/zero"), &right),
+            manifest("expected 00", file.path(), "00"),
+            manifest("first", file.path(), &right),
+            manifest("is in first", file.path(), &right),
+        ]);
+        assert_eq!((objects.len(), problems.len()), (1, 3));
+        assert!(problems.iter().all(|(setting, why)| why.contains(setting)), "{problems:?}");
+    }
+}

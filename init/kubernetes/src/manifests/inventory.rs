@@ -1,0 +1,167 @@
+//! The inventory: the objects that Muster has applied. It decides what to apply and what to delete. Pure.
+
+use std::collections::BTreeSet;
+
+use data_encoding::HEXLOWER;
+use muster_types::kubernetes::{ManifestObject, ObjectName};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+/// Kinds that are never deleted: their deletion deletes other objects, or the data of volumes.
+const KEPT_KINDS: [&str; 4] =
+    ["Namespace", "CustomResourceDefinition", "PersistentVolumeClaim", "PersistentVolume"];
+
+/// The applied objects, in the order of their first application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    /// Id of the cluster whose configuration had them.
+    cluster: String,
+    objects: Vec<Record>,
+}
+
+/// One applied object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(flatten)]
+    pub(super) name: ObjectName,
+    /// Its identity in Kubernetes. One object has several names: by two versions of its API, and with a namespace
+    /// or without.
+    pub(super) uid: String,
+    /// Of its text. Empty while a change may or may not have been made.
+    digest: String,
+    /// Muster has created it. Otherwise it existed before, and Muster has only changed it.
+    created: bool,
+}
+
+impl Record {
+    /// Returns true if the object stays when it leaves the manifests.
+    pub(super) fn is_kept(&self) -> bool {
+        !self.created || KEPT_KINDS.contains(&self.name.kind.as_str())
+    }
+}
+
+fn digest_of(object: &ManifestObject) -> String {
+    HEXLOWER.encode(&digest(&SHA256, object.text.as_bytes()).as_ref()[..16])
+}
+
+impl Inventory {
+    /// Returns this inventory if it is the cluster's own, else an empty one. A cluster that was restored from a
+    /// snapshot begins without a configuration, and must not delete what it finds.
+    pub(super) fn of_cluster(self, cluster: &str) -> Self {
+        if self.cluster == cluster {
+            self
+        } else {
+            Self { cluster: cluster.to_owned(), objects: Vec::new() }
+        }
+    }
+
+    /// Returns true if the object has been applied with this text.
+    pub(super) fn has(&self, object: &ManifestObject) -> bool {
+        let digest = digest_of(object);
+        self.objects.iter().any(|known| known.name == object.name && known.digest == digest)
+    }
+
+    /// Notes that the object may change now. Without it, a return to the old text could be taken for no change.
+    pub(super) fn invalidate(&mut self, name: &ObjectName) {
+        for known in self.objects.iter_mut().filter(|known| known.name == *name) {
+            known.digest.clear();
+        }
+    }
+
+    /// Records an applied object. Its other names are forgotten. `is_new`: it did not exist before this change.
+    pub(super) fn insert(&mut self, object: &ManifestObject, uid: &str, is_new: bool) {
+        let created = is_new || self.objects.iter().any(|known| known.uid == uid && known.created);
+        let record = Record {
+            name: object.name.clone(),
+            uid: uid.to_owned(),
+            digest: digest_of(object),
+            created,
+        };
+        let is_same = |known: &Record| known.name == record.name || known.uid == record.uid;
+        let at = self.objects.iter().position(is_same).unwrap_or(self.objects.len());
+        self.objects.retain(|known| !is_same(known));
+        self.objects.insert(at, record);
+    }
+
+    pub(super) fn remove(&mut self, record: &Record) {
+        self.objects.retain(|known| known != record);
+    }
+
+    /// Returns the objects that are no longer in the manifests, the last one first. Empty until all others are
+    /// applied: one that is not may be an old object under a new name, or its replacement.
+    pub(super) fn obsolete(&self, desired: &[&ManifestObject]) -> Vec<Record> {
+        if !desired.iter().all(|object| self.has(object)) {
+            return Vec::new();
+        }
+        let names: BTreeSet<_> = desired.iter().map(|object| &object.name).collect();
+        self.objects.iter().rev().filter(|known| !names.contains(&known.name)).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_compat::{check, with_new_fields_json};
+
+    use super::*;
+
+    fn object(namespace: &str, name: &str, text: &str) -> ManifestObject {
+        let (namespace, name) = (namespace.to_owned(), name.to_owned());
+        let name = ObjectName { api_version: "v1".into(), kind: "Service".into(), namespace, name };
+        ManifestObject { name, text: text.to_owned() }
+    }
+
+    fn inventory() -> Inventory {
+        let mut inventory = Inventory::default().of_cluster("one");
+        inventory.insert(&object("", "a", "first"), "uid-a", true);
+        inventory.insert(&object("web", "b", "first"), "uid-b", false);
+        inventory
+    }
+
+    fn obsolete(inventory: &Inventory, desired: &[&ManifestObject]) -> Vec<String> {
+        inventory.obsolete(desired).into_iter().map(|record| record.uid).collect()
+    }
+
+    #[test]
+    fn an_object_under_a_new_name_is_not_deleted_under_its_old_one() {
+        let (mut inventory, renamed) = (inventory(), object("default", "a", "second"));
+        assert_eq!(obsolete(&inventory, &[]), ["uid-b", "uid-a"]);
+        assert!(obsolete(&inventory, &[&renamed]).is_empty());
+        inventory.insert(&renamed, "uid-a", false);
+        assert_eq!(obsolete(&inventory, &[&renamed]), ["uid-b"]);
+    }
+
+    #[test]
+    fn a_return_to_the_old_text_after_an_interrupted_change_is_applied() {
+        let (mut inventory, old) = (inventory(), object("", "a", "first"));
+        assert!(inventory.has(&old) && !inventory.has(&object("", "a", "second")));
+        inventory.invalidate(&old.name);
+        assert!(!inventory.has(&old));
+    }
+
+    #[test]
+    fn only_an_object_that_muster_has_created_is_deleted() {
+        let mut inventory = inventory();
+        let kept = |inventory: &Inventory| {
+            inventory.objects.iter().map(Record::is_kept).collect::<Vec<_>>()
+        };
+        inventory.insert(&object("default", "a", "second"), "uid-a", false);
+        assert_eq!(kept(&inventory), [false, true]);
+        inventory.insert(&object("default", "a", "third"), "made-by-a-person", false);
+        assert_eq!(kept(&inventory), [true, true]);
+    }
+
+    #[test]
+    fn a_restored_cluster_deletes_nothing() {
+        assert_eq!(inventory().of_cluster("one"), inventory());
+        assert!(obsolete(&inventory().of_cluster("two"), &[]).is_empty());
+    }
+
+    #[test]
+    fn an_inventory_is_read_as_it_was_written() {
+        let sample =
+            check("node/manifest-inventory.json", &serde_json::to_vec(&inventory()).unwrap());
+        for bytes in [with_new_fields_json(&sample, &[]), sample] {
+            assert_eq!(serde_json::from_slice::<Inventory>(&bytes).unwrap(), inventory());
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Applies manifests, and deletes the objects that have left them. An object is applied once for each text that it
+//! has, so nothing here competes with other controllers or with people.
+
+mod discovery;
+mod inventory;
+mod store;
+
+use std::collections::BTreeMap;
+
+use muster_types::kubernetes::{ManifestObject, ObjectName};
+use serde_json::json;
+use tracing::{info, warn};
+
+use self::discovery::Discovery;
+use self::inventory::{Inventory, Record};
+use self::store::StoredInventory;
+use crate::api::{ApiError, Client, Verb, text};
+
+/// Kinds that other objects need.
+const FIRST_KINDS: [&str; 2] = ["Namespace", "CustomResourceDefinition"];
+
+/// The key of a problem that belongs to no manifest.
+pub const ALL_MANIFESTS: &str = "manifests";
+
+/// The manifests of a configuration, as one node has read them.
+#[derive(Debug, Default)]
+pub struct Manifests {
+    /// Each object with the name of its manifest, in their order.
+    pub objects: Vec<(String, ManifestObject)>,
+    /// Reason by the name of each manifest that cannot be used. With any, nothing is deleted.
+    pub problems: BTreeMap<String, String>,
+}
+
+/// One pass over the manifests.
+struct Pass<'a> {
+    client: &'a mut Client,
+    discovery: Discovery,
+    inventory: Inventory,
+    problems: BTreeMap<String, String>,
+}
+
+/// Makes one pass for the cluster with this id. Returns the first problem of each manifest.
+///
+/// # Errors
+/// The inventory could not be read or written. The pass can be repeated.
+pub async fn reconcile(
+    client: &mut Client,
+    cluster: &str,
+    manifests: &Manifests,
+) -> Result<BTreeMap<String, String>, ApiError> {
+    let mut stored = StoredInventory::read(client, cluster).await?;
+    let mut inventory = stored.inventory.clone();
+    let mut changed: Vec<_> =
+        manifests.objects.iter().filter(|(_, object)| !inventory.has(object)).collect();
+    changed.sort_by_key(|(_, object)| !FIRST_KINDS.contains(&object.name.kind.as_str()));
+    for (_, object) in &changed {
+        inventory.invalidate(&object.name);
+    }
+    match stored.write(client, &inventory).await {
+        // A broken webhook may refuse it, and this change may repair the webhook.
+        Err(error @ ApiError::Refused { .. }) if !error.is_conflict() => {}
+        written => written?,
+    }
+    let problems = manifests.problems.clone();
+    let mut pass = Pass { client, discovery: Discovery::default(), inventory, problems };
+    let result = pass.run(&changed, manifests).await;
+    stored.write(pass.client, &pass.inventory).await?;
+    result.map(|()| pass.problems)
+}
+
+/// The reason why an object is not changed.
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error("the API does not serve this kind in this version")]
+    UnknownKind,
+    #[error("it is still being deleted")]
+    Terminating,
+}
+
+impl Pass<'_> {
+    async fn run(
+        &mut self,
+        changed: &[&(String, ManifestObject)],
+        manifests: &Manifests,
+    ) -> Result<(), ApiError> {
+        for (manifest, object) in changed {
+            if let Err(error) = self.apply(object).await {
+                self.report(manifest, "apply", &object.name, error).await?;
+            }
+        }
+        for (manifest, object) in
+            manifests.objects.iter().filter(|(_, object)| !self.inventory.has(object))
+        {
+            let twice = || format!("{} is listed twice, in two forms", object.name);
+            self.problems.entry(manifest.clone()).or_insert_with(twice);
+        }
+        if !self.problems.is_empty() {
+            return Ok(());
+        }
+        let desired: Vec<_> = manifests.objects.iter().map(|(_, object)| object).collect();
+        for record in self.inventory.obsolete(&desired) {
+            if let Err(error) = self.delete(&record).await {
+                self.report(ALL_MANIFESTS, "delete", &record.name, error.into()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the problem of one object. Fails if the API as a whole does not answer, and not only a webhook.
+    async fn report(
+        &mut self,
+        manifest: &str,
+        verb: &str,
+        object: &ObjectName,
+        error: ChangeError,
+    ) -> Result<(), ApiError> {
+        let why = match error {
+            // The message may repeat a value, and readers see it.
+            ChangeError::Api(ApiError::Refused { status, .. }) if object.kind == "Secret" => {
+                format!("{status}; `kubectl apply --server-side --dry-run=server` shows the reason")
+            }
+            ChangeError::Api(ApiError::NoAnswer(why)) => {
+                self.client.get("/version").await.map(|_| why)?
+            }
+            error => error.to_string(),
+        };
+        self.problems
+            .entry(manifest.to_owned())
+            .or_insert(format!("cannot {verb} {object}: {why}"));
+        Ok(())
+    }
+
+    async fn apply(&mut self, object: &ManifestObject) -> Result<(), ChangeError> {
+        let path = self
+            .discovery
+            .path(self.client, &object.name)
+            .await?
+            .ok_or(ChangeError::UnknownKind)?;
+        let is_new = match self.client.get(&path).await {
+            Err(error) if error.is_not_found() => true,
+            found => found.map(|_| false)?,
+        };
+        let applied = self.client.send(Verb::Apply, &path, &object.text).await?;
+        // The API accepts the change, and deletes the object once its finalizers are done.
+        if applied["metadata"]["deletionTimestamp"].is_string() {
+            return Err(ChangeError::Terminating);
+        }
+        self.inventory.insert(object, text(&applied["metadata"]["uid"]), is_new);
+        info!(object = %object.name, "applied an object of a manifest");
+        Ok(())
+    }
+
+    async fn delete(&mut self, record: &Record) -> Result<(), ApiError> {
+        let path = self.discovery.path(self.client, &record.name).await?;
+        if let Some(path) = path.filter(|_| !record.is_kept()) {
+            let options =
+                json!({"preconditions": {"uid": record.uid}, "propagationPolicy": "Background"});
+            match self.client.change(Verb::Delete, &path, &options).await {
+                Ok(()) => info!(object = %record.name, "deleted an object that no manifest has"),
+                // The object is gone, or somebody has created another one of its name.
+                Err(error) if error.is_not_found() || error.is_conflict() => {}
+                Err(error) => return Err(error),
+            }
+        } else {
+            warn!(object = %record.name, "an object that no manifest has is not deleted");
+        }
+        self.inventory.remove(record);
+        Ok(())
+    }
+}
