@@ -23,7 +23,8 @@ use super::port_probes::PortProber;
 use crate::clock;
 use crate::status::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
 use crate::status::{
-    ConfigStatus, NodeStatus, OtherClusterContact, ReleaseStatus, StatusReader, UnitLeaf,
+    ConfigStatus, NodeStatus, OtherClusterContact, ReleaseStatus, SnapshotStatus, StatusReader,
+    UnitLeaf,
 };
 
 /// Provides this node's status.
@@ -81,8 +82,16 @@ impl NodeStatusProvider {
         let other_clusters = inputs.node.other_clusters.recent(now);
         let other_clusters = other_clusters.map(|(id, last)| other_cluster(id, last)).collect();
         let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
-        let NodeStatus { units, operator_leaf, mut config, releases, kubernetes, group, .. } =
-            inputs.node;
+        let NodeStatus {
+            units,
+            operator_leaf,
+            mut config,
+            releases,
+            kubernetes,
+            group,
+            snapshots,
+            ..
+        } = inputs.node;
         config.problems.extend(kubernetes.manifests);
         let is_outdated = |(unit, flags): &(UnitName, _)| {
             !config.digest.is_empty()
@@ -112,6 +121,7 @@ impl NodeStatusProvider {
             copied_identities: copied,
             config: Some(config_message(self.name.to_string(), config, outdated)),
             releases: releases.into_iter().map(release_message).collect(),
+            snapshots: snapshots.map(snapshots_message),
         }
     }
 
@@ -138,6 +148,20 @@ fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedI
 fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRelease {
     let ReleaseStatus { held, problem, .. } = status;
     wire::NodeRelease { release: release.as_bytes().to_vec(), held, problem }
+}
+
+fn snapshots_message(status: SnapshotStatus) -> wire::SavedSnapshots {
+    let saved = status.files.saved.into_iter().map(|saved| wire::SavedSnapshot {
+        path: saved.path.display().to_string(),
+        time_ms: saved.time.as_millis(),
+        bytes: saved.bytes,
+        uploaded: saved.is_uploaded,
+    });
+    wire::SavedSnapshots {
+        saved: saved.collect(),
+        problem: status.problem.unwrap_or_default(),
+        last_upload_ms: status.files.last_upload.map(UnixMillis::as_millis),
+    }
 }
 
 fn config_message(

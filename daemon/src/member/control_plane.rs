@@ -15,6 +15,7 @@ use crate::api::node_calls::NodeCalls;
 use crate::api::operator::{self, OperatorContext};
 use crate::controllers::certificate::CertificateController;
 use crate::controllers::config::{source, trial};
+use crate::controllers::etcd::snapshots::SnapshotController;
 use crate::controllers::etcd::unit::EtcdUnitController;
 use crate::controllers::etcd::{membership, peers};
 use crate::controllers::neighbours::Neighbours;
@@ -195,6 +196,9 @@ impl EtcdParts {
             status: status.clone(),
         };
         tasks.spawn("etcd-unit", unit.run(stop.clone()));
+        let paths = Arc::clone(&node_calls.disruptions.paths);
+        let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
+        tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
         let run = membership::run(group.clone(), stop.clone());
         tasks.spawn("etcd-membership", run);
         Ok(())

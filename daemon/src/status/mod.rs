@@ -7,6 +7,7 @@ mod kubernetes;
 mod other_clusters;
 pub mod readiness;
 mod releases;
+mod snapshots;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ pub use config::ConfigStatus;
 pub use kubernetes::{Drains, KubernetesPart, KubernetesStatus};
 pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
+pub use snapshots::SnapshotStatus;
 pub use units::{PublishedUnit, UnitLeaf, UnitWriter};
 
 use crate::raft::Group;
@@ -65,6 +67,8 @@ pub struct NodeStatus {
     /// Releases of the catalogue.
     pub releases: ReleaseStatuses,
     pub kubernetes: KubernetesStatus,
+    /// `None` on a worker.
+    pub snapshots: Option<SnapshotStatus>,
 }
 
 /// The addresses of this node at one time.
@@ -115,6 +119,7 @@ impl StatusWriter {
             config: ConfigStatus::default(),
             releases: ReleaseStatuses::new(),
             kubernetes: KubernetesStatus::default(),
+            snapshots: None,
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }

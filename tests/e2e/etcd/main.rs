@@ -6,4 +6,5 @@ mod moved_founder;
 mod moves;
 mod operators;
 mod restore;
+mod scheduled;
 mod versions;

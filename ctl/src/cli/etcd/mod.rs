@@ -6,6 +6,7 @@ mod defrag;
 mod error;
 mod forfeit;
 mod members;
+mod saved;
 mod snapshot;
 mod status;
 
@@ -23,6 +24,8 @@ pub(crate) enum EtcdCommand {
     #[command(after_help = "Examples:\n  musterctl etcd status")]
     Status(status::Status),
     Snapshot(snapshot::Snapshot),
+    #[command(after_help = "Examples:\n  musterctl etcd snapshots")]
+    Snapshots(saved::Snapshots),
     #[command(after_help = "Examples:\n  musterctl etcd alarms --disarm")]
     Alarms(alarms::Alarms),
     #[command(after_help = "Examples:\n  musterctl etcd defrag -n cp-2")]
@@ -40,7 +43,9 @@ impl EtcdCommand {
             Self::Status(_) | Self::Snapshot(_) | Self::Defrag(_) | Self::ForfeitLeadership(_) => {
                 true
             }
-            Self::Members(_) | Self::Alarms(_) | Self::ClientConfig(_) => false,
+            Self::Members(_) | Self::Snapshots(_) | Self::Alarms(_) | Self::ClientConfig(_) => {
+                false
+            }
         }
     }
 
@@ -49,6 +54,7 @@ impl EtcdCommand {
             Self::Members(members) => members.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,
             Self::Snapshot(snapshot) => snapshot.run(api, out).await,
+            Self::Snapshots(snapshots) => snapshots.run(api, out).await,
             Self::Alarms(alarms) => alarms.run(api, out).await,
             Self::Defrag(defrag) => defrag.run(api, out).await,
             Self::ForfeitLeadership(forfeit) => forfeit.run(api, out).await,

@@ -68,8 +68,35 @@ impl HealthInputs {
             warning("no certificate expires soon", "pki show", expiring(state, &self.nodes, now)),
             warning("disks have free space", "df -n all", nodes().filter_map(filling_disk)),
             warning("no rollout waits for an operator", "rollout status", unfinished(state)),
-            warning("etcd has a recent snapshot", "etcd snapshot FILE", old_snapshot(state, now)),
+            warning(
+                "etcd has a recent snapshot",
+                "etcd snapshot FILE",
+                old_snapshot(state, &self.nodes, now),
+            ),
+            warning(
+                "scheduled snapshots succeed",
+                "etcd snapshots",
+                nodes().filter_map(failed_snapshot),
+            ),
         ];
+        checks.extend(self.of_etcd(state));
+        if state.kubernetes().is_some() {
+            checks.push(warning(
+                "machines have enough memory",
+                "memory -n all",
+                nodes().filter_map(|node| little_memory(state, node)),
+            ));
+            checks.push(warning(
+                "every node takes pods",
+                "rollout status",
+                self.cordoned.iter().map(|node| format!("{node} is cordoned (`kubectl uncordon`)")),
+            ));
+        }
+        checks
+    }
+
+    fn of_etcd(&self, state: &ClusterState) -> Vec<wire::Check> {
+        let mut checks = Vec::new();
         if let Some(members) = &self.etcd {
             let used = members
                 .iter()
@@ -90,18 +117,6 @@ impl HealthInputs {
                 "etcd's members are control-plane nodes",
                 "etcd members",
                 others.map(|member| format!("not {}", member.id)),
-            ));
-        }
-        if state.kubernetes().is_some() {
-            checks.push(warning(
-                "machines have enough memory",
-                "memory -n all",
-                nodes().filter_map(|node| little_memory(state, node)),
-            ));
-            checks.push(warning(
-                "every node takes pods",
-                "rollout status",
-                self.cordoned.iter().map(|node| format!("{node} is cordoned (`kubectl uncordon`)")),
             ));
         }
         checks
@@ -180,13 +195,29 @@ fn unfinished(state: &ClusterState) -> Option<String> {
     }
 }
 
-fn old_snapshot(state: &ClusterState, now: UnixMillis) -> Option<String> {
-    let last = state
+/// Counts only the snapshots that survive the loss of the machines: those of operators, and uploaded ones.
+fn old_snapshot(
+    state: &ClusterState,
+    nodes: &[wire::NodeStatusReply],
+    now: UnixMillis,
+) -> Option<String> {
+    let taken = state
         .audit()
         .rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str() && entry.outcome == "ok");
-    let age =
-        now.saturating_duration_since(last.map_or(state.birth()?.founded_at, |entry| entry.time));
-    (age > MAX_SNAPSHOT_AGE).then(|| format!("none was taken for {} h", age.as_secs() / (60 * 60)))
+    let uploaded = nodes.iter().filter_map(|node| node.snapshots.as_ref()?.last_upload_ms);
+    let last = uploaded
+        .map(UnixMillis::from_millis)
+        .filter(|time| *time <= now.saturating_add(MAX_SNAPSHOT_AGE))
+        .chain(taken.map(|entry| entry.time))
+        .max();
+    let age = now.saturating_duration_since(last.unwrap_or(state.birth()?.founded_at));
+    (age > MAX_SNAPSHOT_AGE)
+        .then(|| format!("none has left the cluster for {} h", age.as_secs() / (60 * 60)))
+}
+
+fn failed_snapshot(node: &wire::NodeStatusReply) -> Option<String> {
+    let problem = &node.snapshots.as_ref()?.problem;
+    (!problem.is_empty()).then(|| format!("{}: {problem}", node.name))
 }
 
 #[cfg(test)]
@@ -194,6 +225,21 @@ mod tests {
     use muster_state::fixtures::{Replica, enable_kubernetes, install};
 
     use super::*;
+
+    #[test]
+    fn a_scheduled_snapshot_is_a_backup_once_it_is_uploaded() {
+        let state = Replica::with_etcd(3).state;
+        let now = state.now().saturating_add(Duration::from_hours(100));
+        for uploaded in [false, true] {
+            let snapshots = Some(wire::SavedSnapshots {
+                saved: vec![wire::SavedSnapshot { time_ms: now.as_millis(), ..Default::default() }],
+                last_upload_ms: uploaded.then_some(now.as_millis()),
+                problem: String::new(),
+            });
+            let node = wire::NodeStatusReply { snapshots, ..Default::default() };
+            assert_eq!(old_snapshot(&state, &[node], now).is_none(), uploaded);
+        }
+    }
 
     #[test]
     fn each_condition_is_found_and_a_sound_cluster_has_none() {
@@ -226,6 +272,10 @@ mod tests {
         let old = wire::NodeStatusReply {
             version: "0.0.1".to_owned(),
             config: Some(wire::NodeConfigStatus::default()),
+            snapshots: Some(wire::SavedSnapshots {
+                problem: "full".to_owned(),
+                ..Default::default()
+            }),
             ..node(1, 1 << 30)
         };
         let unsound = HealthInputs {

@@ -3,4 +3,5 @@
 mod learner;
 pub mod membership;
 pub mod peers;
+pub mod snapshots;
 pub mod unit;

@@ -2,11 +2,9 @@
 //! data, a comparison of states, and the operator's own checks. Each may pause the rollout.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_init::units::etcd::client::snapshot;
 use muster_state::command::RolloutStep;
 use muster_state::rollout::{Disruption, NodeProgress, Rollout, RolloutObservation, RolloutPhase};
 use muster_state::{ClusterState, Command};
@@ -17,6 +15,7 @@ use tracing::{debug, info};
 
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
+use crate::etcd_snapshot::{self, ROLLOUT_RESERVE, SnapshotError};
 use crate::node_paths::NodePaths;
 use crate::raft::Group;
 use crate::user_check::{self, CheckPhase};
@@ -32,24 +31,6 @@ const MAX_COPY_AGE: Duration = Duration::from_mins(1);
 
 /// Time limit for a node to report the digest of its state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Free space that the copy leaves on the disk, as a multiple of its size.
-const SPARE: u64 = 2;
-
-/// Error of a copy.
-#[derive(Debug, thiserror::Error)]
-enum CopyError {
-    #[error(transparent)]
-    Client(#[from] crate::etcd_clients::EtcdClientError),
-    #[error(transparent)]
-    Call(#[from] muster_init::units::etcd::client::CallError),
-    #[error("cannot inspect the disk of {}", path.display())]
-    Disk { path: PathBuf, source: rustix::io::Errno },
-    #[error("{} needs {needed} bytes of free space and has {free}", path.display())]
-    Space { path: PathBuf, needed: u64, free: u64 },
-    #[error(transparent)]
-    Save(#[from] snapshot::SaveError),
-}
 
 /// The safeguards of one leader.
 #[derive(Debug)]
@@ -182,7 +163,7 @@ impl Safeguards {
         state: &ClusterState,
         rollout: &Rollout,
         node: &NodeId,
-    ) -> Result<(), CopyError> {
+    ) -> Result<(), SnapshotError> {
         let control_plane = state.control_plane_ids();
         let has_begun = rollout.nodes.iter().any(|other| {
             !matches!(other.progress, NodeProgress::Waiting | NodeProgress::Skipped)
@@ -194,16 +175,8 @@ impl Safeguards {
             return Ok(());
         }
         let member = self.etcd.member(state, &self.group.me(), clock::now())?;
-        let needed = member.status().await?.db_size.saturating_mul(1 + SPARE);
-        let path = || self.paths.state_dir.clone();
-        let disk = rustix::fs::statvfs(&self.paths.state_dir)
-            .map_err(|source| CopyError::Disk { path: path(), source })?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free < needed {
-            return Err(CopyError::Space { path: path(), needed, free });
-        }
         let path = self.paths.state_dir.join(COPY);
-        let copy = snapshot::save(&member, &path).await?;
+        let copy = etcd_snapshot::save(&member, &path, ROLLOUT_RESERVE).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
         (self.copied_for, self.copy_fails_since) = (Some((rollout.id, Instant::now())), None);
         Ok(())
