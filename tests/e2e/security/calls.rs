@@ -48,6 +48,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Members, "node show cp-1", 0, &[0]),
     row(OperatorMethod::Members, "debug bundle OUT/bundle.tar.gz", 0, &[0]),
     row(OperatorMethod::Status, "status", 0, &[0]),
+    row(OperatorMethod::Status, "etcd snapshots", 0, &[0]),
     row(OperatorMethod::NodeStatus, "status -n cp-1", 0, &[0]),
     row(OperatorMethod::Health, "health", 0, &[0]),
     row(OperatorMethod::RemoveNode, "node remove cp-9 --yes", 1, &[1]),

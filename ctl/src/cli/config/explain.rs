@@ -220,7 +220,7 @@ mod tests {
         examples.dedup();
         assert_eq!(
             examples.len(),
-            12,
+            13,
             "labels, parameters, files, devices, releases, Kubernetes: {examples:?}"
         );
         for text in examples {
