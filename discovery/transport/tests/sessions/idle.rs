@@ -1,17 +1,21 @@
 //! Sessions between workers are bounded: those that are not in use are closed and opened again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use muster_kit::{TestNode, bounded, message, until};
+use muster_kit::{TestNode, message, until};
 use muster_transport::endpoint::{Directory, MAX_DATAGRAM_SESSIONS, Trust};
 use muster_types::Role;
+use tokio::time::timeout;
 
 use crate::ANY;
 
-/// The bug: a node kept its session with every member that it had ever sent a datagram to.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_sends_to_all_keeps_few_sessions_and_those_with_calls() {
+/// Interval at which a datagram is repeated. Any datagram may be lost.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts a control-plane node, a worker, and more workers than that one keeps sessions with.
+fn members() -> (TestNode, TestNode, Vec<TestNode>) {
     let (caller, worker) = (TestNode::start(ANY), TestNode::start(ANY));
     let others: Vec<_> = (0..MAX_DATAGRAM_SESSIONS + 8).map(|_| TestNode::start(ANY)).collect();
     let workers = others.iter().chain([&worker]).map(|node| (node.id(), node.peer(Role::Worker)));
@@ -21,13 +25,45 @@ async fn a_worker_that_sends_to_all_keeps_few_sessions_and_those_with_calls() {
         node.trust
             .send_replace(Arc::new(Trust { credentials: None, directory: directory.clone() }));
     }
+    (caller, worker, others)
+}
+
+/// Sends a datagram until it has arrived.
+async fn deliver(from: &TestNode, to: &TestNode) {
+    let mut inbox = to.endpoint.datagrams();
+    let received = until("the datagram", async || {
+        from.endpoint.send_datagram(to.id(), Bytes::from_static(b"probe"));
+        timeout(REPEAT_INTERVAL, inbox.recv()).await.ok()?
+    });
+    assert_eq!(received.await, (from.id(), Bytes::from_static(b"probe")));
+}
+
+/// The bug: the use of a session was noticed at the next check only. Until then it could be closed as the
+/// oldest one, with a datagram in its queue.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_has_just_been_used_is_not_closed() {
+    let (_, worker, others) = members();
+    let (first, more) = others.split_at(MAX_DATAGRAM_SESSIONS);
+    for other in first {
+        deliver(&worker, other).await;
+    }
+    for (oldest, new) in first.iter().zip(more) {
+        deliver(&worker, oldest).await;
+        let before = oldest.endpoint.handshakes();
+        deliver(&worker, new).await;
+        deliver(&worker, oldest).await;
+        assert_eq!(oldest.endpoint.handshakes(), before);
+    }
+}
+
+/// The bug: a node kept its session with every member that it had ever sent a datagram to.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_sends_to_all_keeps_few_sessions_and_those_with_calls() {
+    let (caller, worker, others) = members();
     caller.client(&worker).append_entries(message("first")).await.unwrap();
-    let mut inboxes: Vec<_> = others.iter().map(|node| node.endpoint.datagrams()).collect();
-    for round in ["one", "two"] {
-        for (other, inbox) in others.iter().zip(&mut inboxes) {
-            worker.endpoint.send_datagram(other.id(), Bytes::from_static(round.as_bytes()));
-            let (from, datagram) = bounded("the datagram", inbox.recv()).await.unwrap();
-            assert_eq!((from, &*datagram), (worker.id(), round.as_bytes()));
+    for _ in 0..2 {
+        for other in &others {
+            deliver(&worker, other).await;
         }
         until("the surplus is closed", async || {
             (worker.endpoint.sessions() <= MAX_DATAGRAM_SESSIONS + 1).then_some(())

@@ -36,6 +36,11 @@ impl Usage {
         self.counters = counters;
     }
 
+    /// Notes a datagram that is queued. The counters show it later, and closing would discard it.
+    pub(super) fn on_send(&mut self, now: Instant) {
+        self.changed = now;
+    }
+
     /// Returns the time of the latest datagram. `None` for a session that has or may soon have calls.
     fn idle_since(&self, now: Instant) -> Option<Instant> {
         let is_closable = self.is_between_workers || now >= self.changed + FIRST_CALL_TIME;

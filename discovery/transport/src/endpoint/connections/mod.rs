@@ -212,6 +212,8 @@ impl PeerConnections {
     /// Closes the sessions that are not in use, above their limit.
     fn close_idle(&self, now: Instant) {
         let live = self.entries.values().flat_map(|entry| &entry.live);
+        // A closed session is listed until its task has ended.
+        let live = live.filter(|live| live.is_usable());
         for link in idle::surplus(live.map(|live| (&live.link, live.usage)), now) {
             // A call may have begun since the last sample.
             if Counters::of(link.connection()).streams == 0 {
@@ -258,7 +260,9 @@ impl PeerConnections {
         now: Instant,
     ) -> Option<DialPlan> {
         let entry = self.entries.entry(peer).or_default();
-        if let Some(live) = entry.preferred(self.me < peer) {
+        let preferred = entry.preferred(self.me < peer).map(|live| live.id);
+        if let Some(live) = entry.live.iter_mut().find(|live| Some(live.id) == preferred) {
+            live.usage.on_send(now);
             send(live.link.connection(), datagram);
             return None;
         }
