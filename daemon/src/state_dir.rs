@@ -12,7 +12,7 @@ use muster_init::logs::{Log, LogConfig};
 use muster_state::feature_level::{SUPPORTED, too_old};
 use muster_types::error::chain;
 use muster_types::format::NewerFormat;
-use muster_types::{FeatureLevel, VERSION};
+use muster_types::{Epoch, FeatureLevel, VERSION};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tracing::warn;
@@ -30,6 +30,9 @@ const SUPPORTED_BY: &str = "musterd ";
 /// Name of the file that a running `musterd` holds locked.
 const LOCK: &str = "lock";
 
+/// Name of the file that keeps a node off once a recovery has removed it. Its text is for people.
+const FENCED: &str = "fenced";
+
 /// Entries allowed in a directory without `format`: from a new file system or an interrupted first
 /// start.
 const LEFT_BY_INTERRUPTED_START: [&str; 3] = ["lost+found", LOCK, ".format.new"];
@@ -44,6 +47,9 @@ pub struct StateDir {
 impl StateDir {
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), Fatal> {
+        if path.join(FENCED).exists() {
+            return Err(Fatal::Removed(path.to_owned()));
+        }
         let problem = |problem: String| Fatal::StateDir { path: path.to_owned(), problem };
         let failed = |what: &str, error: io::Error| failed(path, what, &error);
         let meta = match fs::symlink_metadata(path) {
@@ -146,6 +152,13 @@ impl StateDir {
             return Ok(());
         }
         muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
+    }
+
+    /// Keeps this node from starting again: with others that a recovery has removed, it could have a majority.
+    /// Blocks.
+    pub fn fence(path: &Path, epoch: Epoch) -> Result<(), muster_files::WriteError> {
+        let text = format!("This node is not a member of the cluster's epoch {epoch}.\n");
+        muster_files::replace(&path.join(FENCED), text.as_bytes(), muster_files::PRIVATE_MODE)
     }
 
     /// Returns true if a directory at this path is on a tmpfs, or would be.

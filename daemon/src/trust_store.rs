@@ -9,6 +9,7 @@ use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::Identity;
 use muster_pki::tls::Credentials;
 use muster_transport::endpoint::{Directory, Trust};
+use muster_types::Epoch;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -25,6 +26,7 @@ enum Update {
     Membership(Box<Membership>),
     Certificate(NodeCertificate),
     Directory(Directory),
+    Epoch(Epoch),
 }
 
 /// Handle: submits updates and reads the current trust.
@@ -32,6 +34,7 @@ enum Update {
 pub struct TrustStore {
     updates: mpsc::Sender<Update>,
     trust: watch::Receiver<Arc<Trust>>,
+    epoch: watch::Sender<Epoch>,
 }
 
 impl TrustStore {
@@ -53,6 +56,19 @@ impl TrustStore {
     /// Stores a changed registry.
     pub async fn set_directory(&self, directory: Directory) {
         self.send(Update::Directory(directory)).await;
+    }
+
+    /// The highest epoch that this node has seen. A node with a lower one was left behind by a recovery.
+    pub fn epoch(&self) -> Epoch {
+        *self.epoch.borrow()
+    }
+
+    /// Stores the epoch of a member, if it is higher.
+    pub async fn raise_epoch(&self, epoch: Epoch) {
+        if epoch > self.epoch() {
+            self.epoch.send_modify(|own| *own = epoch.max(*own));
+            self.send(Update::Epoch(epoch)).await;
+        }
     }
 
     async fn send(&self, update: Update) {
@@ -79,8 +95,9 @@ pub fn create(
     let derived = membership.as_ref().map(|mine| derive_trust(&identity, mine, &Trust::default()));
     let (trust, trusted) = watch::channel(Arc::new(derived.unwrap_or_default()));
     let (sender, updates) = mpsc::channel(QUEUE_CAPACITY);
+    let epoch = watch::Sender::new(membership.as_ref().map(|mine| mine.epoch).unwrap_or_default());
     (
-        TrustStore { updates: sender, trust: trusted },
+        TrustStore { updates: sender, trust: trusted, epoch },
         TrustStoreTask { identity, path, membership, updates, trust },
     )
 }
@@ -138,7 +155,8 @@ impl TrustStoreTask {
                     mine.set_certificate(&certificate);
                 }
                 (Update::Directory(directory), Some(mine)) => mine.set_peers(&directory),
-                (Update::Certificate(_) | Update::Directory(_), None) => {}
+                (Update::Epoch(epoch), Some(mine)) => mine.epoch = mine.epoch.max(epoch),
+                (Update::Certificate(_) | Update::Directory(_) | Update::Epoch(_), None) => {}
             }
         }
         let Some(membership) = self.membership.as_ref().filter(|m| before.as_ref() != Some(m))

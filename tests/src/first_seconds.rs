@@ -150,6 +150,7 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
         },
         name,
         known_to_cluster: false,
+        recovery: None,
         peer: address(2380),
         client: address(2379),
         tuning: Tuning::default(),

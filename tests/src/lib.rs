@@ -19,6 +19,7 @@ pub mod operator;
 pub mod outages;
 pub mod paused_etcd;
 pub mod power_cut;
+pub mod recovery;
 pub mod releases;
 pub mod report;
 pub mod resource_usage;

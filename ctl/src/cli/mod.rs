@@ -31,6 +31,7 @@ mod operator;
 mod parse;
 mod pki;
 mod probe;
+mod recover;
 mod release;
 mod rollout;
 mod service;
@@ -72,6 +73,7 @@ use self::node::NodeCommand;
 use self::operator::OperatorCommand;
 use self::pki::PkiCommand;
 use self::probe::{Ping, Probe};
+use self::recover::Recover;
 use self::release::ReleaseCommand;
 use self::rollout::{Reboot, Restart, Rollback, RolloutCommand};
 use self::service::{ServiceCommand, Services};
@@ -147,6 +149,7 @@ enum Command {
     Config(ConfigCommand),
     #[command(subcommand)]
     Node(NodeCommand),
+    Recover(Recover),
     #[command(subcommand)]
     Token(TokenCommand),
     #[command(subcommand)]
@@ -221,6 +224,7 @@ impl Command {
             | Self::Apply(_)
             | Self::Explain(_)
             | Self::Node(_)
+            | Self::Recover(_)
             | Self::Token(_)
             | Self::Operator(_)
             | Self::Audit(_)
@@ -309,6 +313,7 @@ async fn execute(
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
         Command::Config(config) => config.run(api, &global.endpoints, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
+        Command::Recover(recover) => recover.run(&mut api()?, out).await,
         Command::Token(token) => token.run(&mut api()?, out).await,
         Command::Operator(operator) => operator.run(|| context(global), api, out).await,
         Command::Pki(pki) => pki.run(&mut api()?, out).await,

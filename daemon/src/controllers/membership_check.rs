@@ -2,13 +2,21 @@
 //! a certificate if this node cannot issue its own. That is so on a worker, and on a founder that
 //! missed the installation of the authorities. It uses `muster-hello/1`, where the identity key is
 //! enough to authenticate. It trusts the control-plane members that it knows by key, and those with a
-//! certificate of the machine authority: the control plane may have been replaced while it was off.
+//! certificate of the machine authority: the control plane may have been replaced while it was off. It ignores those of an
+//! earlier epoch.
+//!
+//! The nodes that a recovery has removed may be a majority among themselves. So a control-plane node that misses
+//! another one asks too, although it has a leader. It is *fenced* if a later epoch has removed it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{RenewRequest, renew_reply};
 use muster_pki::CertificateDer;
@@ -16,7 +24,8 @@ use muster_pki::identity::node_id;
 use muster_pki::leaf::Leaf;
 use muster_transport::endpoint::{Directory, Endpoint, Peer, Trust};
 use muster_types::limits::MAX_ADDRESSES;
-use muster_types::{NodeId, PublicKey, Role, UnixMillis};
+use muster_types::{Epoch, NodeId, PublicKey, Role, UnixMillis};
+use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +34,7 @@ use tracing::{debug, error, info, warn};
 use crate::clock;
 use crate::membership::{Membership, NodeCertificate};
 use crate::raft::Group;
+use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
 
@@ -43,6 +53,9 @@ const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(30);
 /// Time limit for one peer's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Addresses of unknown nodes that one search for a later epoch asks. The survivors may have been replaced.
+const MAX_UNKNOWN_ASKED: usize = 4;
+
 /// Inputs and outputs of the membership check.
 #[derive(Debug)]
 pub struct MembershipCheck {
@@ -60,6 +73,10 @@ pub struct MembershipCheck {
     pub trust_store: TrustStore,
     /// Addresses of possible peers, in case all members have moved at once.
     pub hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    pub liveness: watch::Receiver<LivenessView>,
+    /// This node was a member before this start.
+    pub has_restarted: bool,
+    pub state_dir: PathBuf,
 }
 
 /// Result of asking the members.
@@ -67,15 +84,79 @@ enum MembershipAnswer {
     Confirmed(Box<Membership>),
     /// A member that cannot decide now answers at an unknown address; this directory has it.
     Moved(Directory),
-    Removed,
+    /// By a cluster of this epoch.
+    Removed(Epoch),
     Unknown,
 }
 
 impl MembershipCheck {
     /// Runs checks when needed, until `stop` or until this node is known to be removed.
     pub async fn run(self, stop: CancellationToken) {
+        let removal = async {
+            tokio::select! {
+                biased;
+                epoch = self.wait_for_fence() => epoch,
+                epoch = self.check_until_removed() => epoch,
+            }
+        };
+        let Some(epoch) = stop.run_until_cancelled(Box::pin(removal)).await else { return };
+        if epoch > self.trust_store.epoch() {
+            let state_dir = self.state_dir.clone();
+            let fenced = tokio::task::spawn_blocking(move || StateDir::fence(&state_dir, epoch));
+            if let Ok(Err(error)) = fenced.await {
+                warn!(error = muster_types::error::chain(&error), "cannot record the removal");
+            }
+        }
+        error!("this node was removed from the cluster; it has stopped serving");
+        self.status.set_removed();
+    }
+
+    /// Returns once a later epoch has removed this control-plane node.
+    async fn wait_for_fence(&self) -> Epoch {
+        if self.role == Role::Worker {
+            return std::future::pending().await;
+        }
+        if !self.has_restarted {
+            sleep(RETRY_DELAY).await;
+        }
+        loop {
+            let trust = Arc::clone(&self.trust.borrow());
+            let ask = |address| timeout(REPLY_TIMEOUT, self.query(&trust, address));
+            let mut answers: FuturesUnordered<_> =
+                self.missing_addresses(&trust).into_iter().map(ask).collect();
+            while let Some(answer) = answers.next().await {
+                if let Ok(Some(MembershipAnswer::Removed(epoch))) = answer
+                    && epoch > self.trust_store.epoch()
+                {
+                    return epoch;
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns the addresses of the control-plane members that gossip does not find alive. If there are any, also
+    /// some at which no member is.
+    fn missing_addresses(&self, trust: &Trust) -> BTreeSet<SocketAddr> {
+        let seen = Arc::clone(&self.liveness.borrow());
+        let is_alive = |id| seen.get(id).is_some_and(|peer| peer.state == LivenessState::Alive);
+        let missing = trust.control_plane().filter(|(id, _)| **id != self.me && !is_alive(*id));
+        let mut addresses: BTreeSet<_> =
+            missing.flat_map(|(_, peer)| peer.addresses.iter().copied()).collect();
+        if !addresses.is_empty() {
+            let known: BTreeSet<_> =
+                trust.directory.values().flat_map(|peer| peer.addresses.iter().copied()).collect();
+            let hints = Arc::clone(&self.hints.borrow());
+            addresses.extend(hints.difference(&known).sample(&mut rand::rng(), MAX_UNKNOWN_ASKED));
+        }
+        addresses
+    }
+
+    /// Asks whenever this node is out of touch or needs a certificate. Returns the epoch that has removed it.
+    async fn check_until_removed(&self) -> Epoch {
         let mut silent = Duration::ZERO;
-        while stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
+        loop {
+            sleep(CHECK_INTERVAL).await;
             silent = if self.is_connected() {
                 self.status.set_clock_problem(None);
                 Duration::ZERO
@@ -87,14 +168,9 @@ impl MembershipCheck {
             }
             let before = Arc::clone(&self.trust_store.trust().borrow());
             let mut pause = RETRY_DELAY;
-            match stop.run_until_cancelled(self.query_members()).await {
-                None => return,
-                Some(MembershipAnswer::Removed) => {
-                    error!("this node was removed from the cluster; it has stopped serving");
-                    self.status.set_removed();
-                    return;
-                }
-                Some(MembershipAnswer::Confirmed(membership)) => {
+            match self.query_members().await {
+                MembershipAnswer::Removed(epoch) => return epoch,
+                MembershipAnswer::Confirmed(membership) => {
                     info!("a member confirmed this node and renewed its certificate");
                     if let Some(certificate) = membership.certificate() {
                         let problem = self.store_certificate(certificate).await;
@@ -109,13 +185,13 @@ impl MembershipCheck {
                         self.trust_store.set_directory(membership.directory()).await;
                     }
                 }
-                Some(MembershipAnswer::Moved(directory)) if !self.has_new_members(&before) => {
+                MembershipAnswer::Moved(directory) if !self.has_new_members(&before) => {
                     info!("a member answers at another address");
                     self.trust_store.set_directory(directory).await;
                 }
-                Some(MembershipAnswer::Moved(_) | MembershipAnswer::Unknown) => {}
+                MembershipAnswer::Moved(_) | MembershipAnswer::Unknown => {}
             }
-            stop.run_until_cancelled(sleep(pause)).await;
+            sleep(pause).await;
         }
     }
 
@@ -208,7 +284,10 @@ impl MembershipCheck {
         if !is_known && !has_certificate(trust, &session.peer(), reply.certificate_chain) {
             return None;
         }
+        let epoch = Epoch(reply.epoch);
+        let is_left_behind = epoch < self.trust_store.epoch();
         match reply.outcome? {
+            renew_reply::Outcome::Renewed(_) if is_left_behind => None,
             renew_reply::Outcome::Renewed(admitted) => {
                 let mut membership = Membership::from_admission(&admitted, self.role).ok()?;
                 let mut directory = with_control_plane(&trust.directory, membership.directory());
@@ -219,7 +298,7 @@ impl MembershipCheck {
                 Some(MembershipAnswer::Confirmed(Box::new(membership)))
             }
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
-                Some(MembershipAnswer::Removed)
+                (!is_left_behind).then_some(MembershipAnswer::Removed(epoch))
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) => {

@@ -45,3 +45,9 @@ pub fn control_plane_hints(trust: &Trust) -> Vec<Hint> {
     };
     trust.control_plane().map(hint).collect()
 }
+
+/// Reads the end of a log. An id that is absent or invalid is the default one.
+pub fn log_end(end: &muster_messages::operator::LogEnd) -> muster_state::LogEnd {
+    let leader = NodeId::try_from(end.leader.as_slice()).unwrap_or_default();
+    muster_state::LogEnd { term: end.term, leader, index: end.index }
+}

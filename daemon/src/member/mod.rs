@@ -213,7 +213,7 @@ impl MemberRuntime {
             config: CurrentConfig::new(None),
         };
         let gossip = self.gossip(&mut member_tasks);
-        self.watch_membership(&mut member_tasks);
+        self.watch_membership(&mut member_tasks, &gossip);
         let trust = self.trust_store.trust();
         let me = (self.me(), self.node_calls.disruptions.instance);
         let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
@@ -321,7 +321,7 @@ impl MemberRuntime {
 
     /// Starts the membership check, and stops the member's tasks once this node is known to be
     /// removed.
-    fn watch_membership(&self, member_tasks: &mut MemberTasks) {
+    fn watch_membership(&self, member_tasks: &mut MemberTasks, gossip: &muster_gossip::Gossip) {
         let check = MembershipCheck {
             me: self.me(),
             role: self.prepared.config.role,
@@ -330,6 +330,9 @@ impl MemberRuntime {
             status: self.status.clone(),
             trust_store: self.trust_store.clone(),
             hints: self.sources.hints(),
+            liveness: gossip.liveness(),
+            has_restarted: self.prepared.membership.is_some(),
+            state_dir: self.prepared.state.path().to_owned(),
         };
         let stop = member_tasks.stop.clone();
         member_tasks.tasks.spawn("membership-check", async move {

@@ -15,6 +15,7 @@ fn membership() -> Membership {
     };
     Membership {
         format: FORMAT,
+        epoch: Epoch::default(),
         cluster_id: ClusterId::from_bytes([7; 32]),
         cluster_name: "demo".to_owned(),
         role: Role::Worker,
@@ -37,6 +38,17 @@ fn a_membership_is_read_as_it_was_written() {
         fs::write(&path, file).unwrap();
         assert_eq!(Membership::load(&path).unwrap(), Some(membership()));
     }
+}
+
+#[test]
+fn the_epoch_is_read_as_it_was_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("membership.json");
+    let recovered = Membership { epoch: Epoch(2), ..membership() };
+    recovered.save(&path).unwrap();
+    fs::write(&path, check("daemon/membership-with-epoch.json", &fs::read(&path).unwrap()))
+        .unwrap();
+    assert_eq!(Membership::load(&path).unwrap(), Some(recovered));
 }
 
 /// Advice to re-initialise the node would cost it its membership for nothing.

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub enum GroupError {
     #[error(
         "no leader answered within {} s; a majority of the control-plane nodes must be up and \
-         connected: see `musterctl status`",
+         connected: see `musterctl status`, and `musterctl recover` if they are lost",
         waited.as_secs()
     )]
     NoLeader { waited: Duration },

@@ -206,9 +206,6 @@ impl ClusterState {
                 let subject = format!("node {}", admit.name);
                 (Actor::Node(admit.verified_by), AuditAction::Admit, subject, true)
             }
-            Command::Remove(remove) => {
-                (remove.by, AuditAction::RemoveNode, node(remove.node), true)
-            }
             Command::CreateToken(create) => {
                 (create.by, AuditAction::CreateToken, format!("token {}", create.token), true)
             }
@@ -241,6 +238,8 @@ impl ClusterState {
             | Command::ApplyConfig(_)
             | Command::ConfirmConfig(_)
             | Command::EndTrial(_)
+            | Command::Remove(_)
+            | Command::Recover(_)
             | Command::AddRelease(_)
             | Command::RemoveRelease(_) => self.describe_change(command)?,
             Command::StartRollout(_) | Command::ControlRollout(_) | Command::StepRollout(_) => {
@@ -257,7 +256,7 @@ impl ClusterState {
         Some(AuditDraft { actor, actor_name, action, subject, record_refusals })
     }
 
-    /// Describes a change of the feature level, the configuration or the releases.
+    /// Describes a change of the feature level, the configuration or the releases, a removal or a recovery.
     fn describe_change(&self, command: &Command) -> Option<(Actor, AuditAction, String, bool)> {
         let config = |version| format!("config version {version}");
         let (actor, action, subject) = match command {
@@ -290,6 +289,12 @@ impl ClusterState {
             }
             Command::RemoveRelease(remove) => {
                 (remove.by, AuditAction::RemoveRelease, self.release_name(&remove.digest))
+            }
+            Command::Remove(remove) => {
+                (remove.by, AuditAction::RemoveNode, self.actor_name(&Actor::Node(remove.node)))
+            }
+            Command::Recover(recover) => {
+                (recover.by, AuditAction::Recover, self.describe_recovery(recover))
             }
             _ => return None,
         };

@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use muster_types::kubernetes::ClusterNetwork;
 use muster_types::{
-    ClusterId, ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeId, NodeName,
+    ClusterId, ConfigVersion, DurationMillis, Epoch, FeatureLevel, LogIndex, NodeId, NodeName,
     NodeSelector, OperatorKey, OperatorRole, PublicKey, Role, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,8 @@ pub enum Command {
     EnableKubernetes(Box<EnableKubernetes>),
     /// Adds an observation to the events. A repetition is harmless.
     RecordEvent(RecordEvent),
+    /// Continues the cluster without the nodes that it has lost. A repetition is harmless.
+    Recover(Recover),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),
@@ -249,6 +251,20 @@ pub struct Remove {
     pub by: Actor,
     /// Remove the node even if etcd may lose its quorum.
     pub force: bool,
+}
+
+/// The command of a [`RecoveryPlan`](crate::RecoveryPlan).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recover {
+    /// The cluster's epoch afterwards.
+    pub epoch: Epoch,
+    /// The control-plane nodes that remain.
+    pub survivors: BTreeSet<NodeId>,
+    /// All other control-plane nodes. They are removed.
+    pub lost: BTreeSet<NodeId>,
+    /// The survivor whose etcd continues as the only member; `None` if etcd has a majority.
+    pub etcd_source: Option<NodeId>,
+    pub by: Actor,
 }
 
 /// A member's report about itself. Proposed only if `ClusterState::would_change` is true.

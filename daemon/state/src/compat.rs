@@ -146,6 +146,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     commands.extend(crate::rollout::samples::commands());
     commands.extend(crate::rollout::samples::newer_starts());
     commands.extend(crate::tests::events::samples());
+    commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }
 
@@ -233,6 +234,7 @@ fn every_command_has_a_sample() {
         Command::RemoveRelease(_) => 25,
         Command::EnableKubernetes(_) => 26,
         Command::RecordEvent(_) => 27,
+        Command::Recover(_) => 28,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -240,7 +242,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..28).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..29).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

@@ -24,6 +24,9 @@ pub const EVENTS: FeatureLevel = FeatureLevel(3);
 /// The level of reboots, rollbacks, rotations, failure domains and programs as checks.
 pub const NEWER_ROLLOUTS: FeatureLevel = FeatureLevel(3);
 
+/// The level of [`Command::Recover`].
+pub const RECOVERY: FeatureLevel = FeatureLevel(3);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
@@ -43,6 +46,7 @@ impl Command {
             Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::StartRollout(start) => rollout_level(start),
             Self::RecordEvent(_) => EVENTS,
+            Self::Recover(_) => RECOVERY,
             Self::FoundCluster(_)
             | Self::InstallAuthorities(_)
             | Self::Admit(_)

@@ -33,6 +33,7 @@ pub mod permissions;
 #[cfg(test)]
 mod properties;
 mod quorum;
+mod recovery;
 mod releases;
 mod removal;
 mod report;
@@ -48,7 +49,7 @@ pub mod view;
 use std::collections::BTreeMap;
 
 use muster_pki::identity::node_id;
-use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, UnixMillis};
+use muster_types::{Epoch, FeatureLevel, LogIndex, NodeId, OperatorKey, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use admit::AdmissionEffect;
@@ -67,6 +68,7 @@ pub use founding::Birth;
 pub use members::{Member, Tombstone};
 pub use operators::OPERATOR_CHANGES;
 pub use outcome::{Outcome, Refusal, RefusalKind};
+pub use recovery::{LogEnd, RecoveryPlan, Survivor, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
 pub use reset::{PendingReset, RESET_WINDOW};
 pub use rollout::Rollout;
@@ -107,6 +109,8 @@ pub struct ClusterState {
     kubernetes: Option<command::KubernetesParameters>,
     #[serde(skip_serializing_if = "codec::is_default")]
     rotations: rotation::Rotations,
+    #[serde(skip_serializing_if = "Epoch::is_first")]
+    epoch: Epoch,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -172,6 +176,7 @@ impl ClusterState {
             Command::RemoveRelease(remove) => self.remove_release(remove),
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
             Command::RecordEvent(record) => Ok(self.record_event(at, record)),
+            Command::Recover(recover) => self.recover(at, recover),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),
         }

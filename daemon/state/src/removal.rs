@@ -129,12 +129,17 @@ impl ClusterState {
             if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
                 return Err(refusal);
             }
-            self.etcd.remove_node(&node);
-            self.checkpoints.remove(&node);
-            self.remove_from_rollout(at, &node);
-            self.members.remove(&node, at);
+            self.remove_member(at, &node);
         }
         Ok(Outcome::Removed { node, name })
+    }
+
+    /// Makes a member a tombstone, without any check.
+    pub(super) fn remove_member(&mut self, at: ApplyContext, node: &NodeId) {
+        self.etcd.remove_node(node);
+        self.checkpoints.remove(node);
+        self.remove_from_rollout(at, node);
+        self.members.remove(node, at);
     }
 
     /// Checks the author's role, and that the node is or was a member and not the last

@@ -194,6 +194,7 @@ impl TestCluster {
                 members: Vec::new(),
             },
             known_to_cluster: false,
+            recovery: None,
             peer,
             client,
             tuning: self.tuning.clone(),

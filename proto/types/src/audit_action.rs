@@ -41,6 +41,7 @@ actions! {
     CreateToken "create-token" "a join token was created";
     RevokeToken "revoke-token" "a join token was revoked";
     RemoveNode "remove-node" "a node was removed";
+    Recover "recover" "the cluster was continued without its majority";
     ApplyConfig "apply-config" "a new version of the configuration was made";
     ConfirmConfig "confirm-config" "a version on trial was confirmed";
     RevertConfig "revert-config" "a version on trial was not confirmed in time";

@@ -5,6 +5,7 @@ mod audited;
 mod moved_founder;
 mod moves;
 mod operators;
+mod recovery;
 mod restore;
 mod scheduled;
 mod versions;

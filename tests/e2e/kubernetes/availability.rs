@@ -4,6 +4,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, anyhow, ensure};
 use muster_tests::ctl::CommandOutput;
+use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
@@ -49,8 +50,19 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         set_manifests(&cluster, "", &[])?;
         kubectl.until("get configmap first --ignore-not-found -o name", "")?;
         // The cordon of a person stays.
-        kubectl.until("get node cp-3 -o jsonpath={.spec.unschedulable}", "true")
+        kubectl.until("get node cp-3 -o jsonpath={.spec.unschedulable}", "true")?;
+        one_control_plane_node_continues(&mut cluster, &embedded)
     });
+}
+
+fn one_control_plane_node_continues(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
+    ["cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.kill(name))?;
+    confirm(cluster, "cp-1", &plan_at(cluster, "cp-1")?)?;
+    let local = kubectl.on(&cluster.node("worker-1").host);
+    local.until("get nodes -o jsonpath={..metadata.name}", "cp-1 worker-1")?;
+    local.until_nodes("True True")?;
+    local.until("scale deployment web --replicas=1", "deployment.apps/web scaled")?;
+    local.until("get deployment web -o jsonpath={.status.replicas}", "1")
 }
 
 fn pods_reach_each_other(kubectl: &Kubectl) -> Result<()> {

@@ -20,7 +20,7 @@ use muster_pki::token::{Token, TokenId, Verifier};
 use muster_transport::endpoint::{Caller, Trust};
 use muster_transport::hello::{AuthenticatedPeer, HelloHandler, RejectReason, Rejection};
 use muster_types::address::address_strings;
-use muster_types::{ClusterId, Role, VERSION};
+use muster_types::{ClusterId, Epoch, Role, VERSION};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tracing::debug;
@@ -145,15 +145,19 @@ impl HelloService {
         refuse_renewal(Reason::Removed, "this node was removed from the cluster")
     }
 
-    /// Returns this node's certificate chain, for a caller that this cluster knows by its key.
-    fn own_chain(&self, outcome: &renew_reply::Outcome) -> Vec<Vec<u8>> {
-        let is_known = match outcome {
+    /// Adds this node's certificate chain and the epoch, for a caller that this cluster knows by its key.
+    fn renew_reply(&self, outcome: renew_reply::Outcome, epoch: Epoch) -> RenewReply {
+        let is_known = match &outcome {
             renew_reply::Outcome::Renewed(_) => true,
             renew_reply::Outcome::Refused(refusal) => refusal.reason() == Reason::Removed,
         };
         let trust = self.trust.borrow();
         let own = trust.credentials.iter().filter(|_| is_known).flat_map(|own| own.chain());
-        own.map(|der| der.to_vec()).collect()
+        RenewReply {
+            certificate_chain: own.map(|der| der.to_vec()).collect(),
+            epoch: if is_known { epoch.0 } else { 0 },
+            outcome: Some(outcome),
+        }
     }
 
     fn redirect(&self) -> Redirect {
@@ -273,18 +277,16 @@ impl HelloHandler for HelloService {
     }
 
     async fn renew(&self, caller: Caller) -> Result<RenewReply, Status> {
-        let outcome = match self.stage() {
+        let state = match self.stage() {
             // A node that has lost its group may not know yet that the caller was removed.
-            HelloStage::ControlPlane(group, _) => match group.recent_state().await {
-                Ok(state) => self.renew_member(&state, &caller),
-                Err(_) => refuse_renewal(Reason::NotNow, ""),
-            },
+            HelloStage::ControlPlane(group, _) => group.recent_state().await.ok(),
             // Reveals nothing of the cluster to an unauthenticated peer, not even hints.
-            HelloStage::Other | HelloStage::Forming | HelloStage::Removed => {
-                refuse_renewal(Reason::NotNow, "")
-            }
+            HelloStage::Other | HelloStage::Forming | HelloStage::Removed => None,
         };
-        Ok(RenewReply { certificate_chain: self.own_chain(&outcome), outcome: Some(outcome) })
+        Ok(match state {
+            Some(state) => self.renew_reply(self.renew_member(&state, &caller), state.epoch()),
+            None => self.renew_reply(refuse_renewal(Reason::NotNow, ""), Epoch::default()),
+        })
     }
 
     async fn anchor(&self, _peer: AuthenticatedPeer) -> Result<AnchorReply, Status> {

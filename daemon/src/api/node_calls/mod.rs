@@ -10,6 +10,7 @@ mod fuzz;
 mod kernel_log;
 mod logs;
 mod probe;
+mod recovery;
 mod reply;
 mod units;
 
@@ -121,6 +122,12 @@ impl NodeCalls {
             }
             Some(OperatorMethod::ApplyConfig) => {
                 unary(request, async |request| self.dry_run(request).await).await
+            }
+            Some(OperatorMethod::PlanRecovery) => {
+                unary(request, async |request| self.inventory(request).await).await
+            }
+            Some(OperatorMethod::Recover) => {
+                unary(request, async |request| self.take_over(request).await).await
             }
             Some(OperatorMethod::ListUnits) => {
                 unary(request, async |request| Ok(self.list_units(request))).await

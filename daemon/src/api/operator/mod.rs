@@ -19,6 +19,7 @@ mod machine;
 mod members;
 mod nodes;
 mod operators;
+mod recovery;
 mod releases;
 mod removal;
 mod rollout_request;

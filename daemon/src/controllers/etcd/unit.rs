@@ -172,6 +172,7 @@ impl EtcdUnitController {
             name: member.name.clone(),
             initial: InitialCluster { state: desired.state, token, members: desired.members },
             known_to_cluster: desired.known_to_cluster,
+            recovery: state.etcd().node(&member.id).and_then(|node_plan| node_plan.recovery),
             peer: SocketAddr::new(address, ETCD_PEER_PORT),
             client: SocketAddr::new(address, ETCD_CLIENT_PORT),
             tuning: Tuning::default(),

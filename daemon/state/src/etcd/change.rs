@@ -2,7 +2,7 @@
 //! fit the current phase is refused as stale; a repeated one changes nothing.
 
 use muster_types::NodeId;
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId, EtcdPeer};
+use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
 use serde::{Deserialize, Serialize};
 
 use super::{EtcdMemberPhase, EtcdPlan, EtcdReport, LeftoverMember, NodePlan};
@@ -155,11 +155,8 @@ impl NodePlan {
                 | EtcdMemberPhase::Voter { .. }
                 | EtcdMemberPhase::Lost { .. },
             ) => {
-                let Some(next) = self.generation.next() else {
-                    return Err(stale(change, "its generations are used up"));
-                };
-                self.generation = next;
-                self.peer = EtcdPeer::new(self.peer.name.clone(), &change.node(), next);
+                let next = self.start_over(at, &change.node());
+                next.ok_or_else(|| stale(change, "its generations are used up"))?;
                 EtcdMemberPhase::Waiting
             }
             (change, phase) if is_already_applied(change, phase) => return Ok(Outcome::Unchanged),

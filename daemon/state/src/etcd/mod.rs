@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer, InitialClusterState};
-use muster_types::{ETCD_PEER_PORT, LogIndex, NodeId};
+use muster_types::{ETCD_PEER_PORT, Epoch, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
@@ -79,13 +79,25 @@ pub struct NodePlan {
     /// The name and peer URL of its member in etcd, now or once it is added. Stored, so that a
     /// later version may form new URLs in another way.
     pub peer: EtcdPeer,
+    /// The last recovery in which etcd continued from the data of this generation alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Epoch>,
 }
 
 impl NodePlan {
     fn new(at: ApplyContext, phase: EtcdMemberPhase, member: &Member) -> Self {
         let generation = EtcdGeneration::FIRST;
         let peer = EtcdPeer::new(member.name.clone(), &member.id, generation);
-        Self { phase, generation, since_index: at.index, peer }
+        Self { phase, generation, since_index: at.index, peer, recovery: None }
+    }
+
+    /// Gives up the node's member and its data: it waits with the next generation. `None` if there is none.
+    fn start_over(&mut self, at: ApplyContext, node: &NodeId) -> Option<()> {
+        let generation = self.generation.next()?;
+        let (phase, peer) =
+            (EtcdMemberPhase::Waiting, EtcdPeer::new(self.peer.name.clone(), node, generation));
+        *self = Self { phase, generation, since_index: at.index, peer, recovery: None };
+        Some(())
     }
 }
 
@@ -241,6 +253,18 @@ impl EtcdPlan {
             learner: matches!(node_plan.phase, EtcdMemberPhase::Learner { .. }),
         };
         self.leftover_members.insert(*node, removal);
+    }
+
+    /// Makes the member of `source` the only one. The other nodes wait to be added again.
+    pub(super) fn recover(&mut self, at: ApplyContext, source: &NodeId, epoch: Epoch) {
+        self.leftover_members.clear();
+        for (node, node_plan) in &mut self.nodes {
+            if node == source {
+                node_plan.recovery = Some(epoch);
+            } else if node_plan.phase != EtcdMemberPhase::Waiting {
+                node_plan.start_over(at, node);
+            }
+        }
     }
 
     /// The voters by the plan. Lost members and those of removed nodes do not answer.

@@ -66,7 +66,7 @@ impl EtcdQuorum {
                 let silent: Vec<_> = silent.iter().map(|node| state.name_or_id(node)).collect();
                 Some(format!(
                     "etcd will have no majority until the return of {}; if that is impossible, \
-                     etcd's data is lost except for snapshots",
+                     it needs `musterctl recover` or a snapshot",
                     silent.join(", ")
                 ))
             }

@@ -344,8 +344,8 @@ fn etcd_is_stopped_only_by_force_and_the_cost_is_stated() {
     let forced = world.decide(2, true).unwrap();
     assert_eq!(
         forced.loss.unwrap(),
-        "etcd will have no majority until the return of node-3; if that is impossible, etcd's \
-         data is lost except for snapshots"
+        "etcd will have no majority until the return of node-3; if that is impossible, it needs \
+         `musterctl recover` or a snapshot"
     );
     world.silence(&BTreeSet::new());
     world.evidence.etcd_silent = [id(3)].into();

@@ -191,6 +191,13 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Pauses the rollout that is running, if any.
+    pub(crate) fn pause_rollout(&mut self, at: ApplyContext) {
+        let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
+        let paused = self.change_rollout(at, id, |one| one.control(at, &RolloutAction::Pause));
+        paused.ok(); // it may be aborted
+    }
+
     /// Frees the slot of a removed node.
     pub(crate) fn remove_from_rollout(&mut self, at: ApplyContext, node: &NodeId) {
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };

@@ -16,6 +16,7 @@ mod start_record;
 mod status;
 mod task;
 mod upgrade;
+mod wal;
 
 pub use binary::{Binary, LocateError, Tool, Version, locate, locate_blocking};
 pub use credentials::{Authorities, Credential, Credentials};
@@ -27,3 +28,4 @@ pub use start_record::{InitialCluster, StartRecord};
 pub use status::{EtcdStatus, NAME};
 pub use task::{EtcdUnitTask, policy};
 pub use upgrade::{VersionError, check_version};
+pub use wal::{WalEnd, WalError};

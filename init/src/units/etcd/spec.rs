@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_types::NodeName;
 use muster_types::etcd::{EtcdGeneration, InitialClusterState, initial_cluster, url};
+use muster_types::{Epoch, NodeName};
 
 use super::binary::{Binary, Version};
 use super::credentials::{CredentialPaths, Credentials};
@@ -56,6 +56,8 @@ pub struct EtcdSpec {
     /// The cluster knows that this generation has run. If nothing of it is on disk, its data is
     /// lost, and it must not start as if it were new.
     pub known_to_cluster: bool,
+    /// The last recovery in which this member became the only one. It drops the others once for each.
+    pub recovery: Option<Epoch>,
     /// Listen address for peers. They know the peer URL, and their relay this address.
     pub peer: SocketAddr,
     /// Listen address for clients, also advertised to them.

@@ -9,8 +9,9 @@ use tokio::sync::watch;
 use super::binary::{Binary, Tool, Version, locate_blocking};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::EtcdSpec;
-use super::start_record::StartRecord;
+use super::start_record::{RecoveryRecord, StartRecord};
 use super::upgrade::{VersionError, check_version};
+use super::wal::{WalEnd, WalError};
 use crate::supervisor::{Command, StartCheck, StartRefusal};
 
 /// Reason why a member must not start.
@@ -34,6 +35,8 @@ pub enum StartError {
     Version(#[from] VersionError),
     #[error(transparent)]
     EtcdDir(#[from] EtcdDirError),
+    #[error(transparent)]
+    Wal(#[from] WalError),
 }
 
 impl From<StartError> for StartRefusal {
@@ -45,6 +48,7 @@ impl From<StartError> for StartRefusal {
             | StartError::OtherCluster { .. }
             | StartError::Version(_)
             | StartError::EtcdDir(_) => Self::Forbidden(error.to_string()),
+            StartError::Wal(_) => Self::NotYet(chain(&error)),
         }
     }
 }
@@ -85,6 +89,32 @@ impl EtcdDir {
             }
         }
     }
+
+    /// Prepares a start in which the member drops all others, if its recovery is not over. Returns true then.
+    ///
+    /// A recovery is over once the term has risen: the member has been elected, and others may have been added
+    /// since. Dropping those would make two clusters. etcd syncs a new term before it serves.
+    fn prepare_recovery(&self, spec: &EtcdSpec) -> Result<bool, StartError> {
+        let (Some(epoch), GenerationState::Intact(mut record)) =
+            (spec.recovery, self.generation_state(spec.generation)?)
+        else {
+            return Ok(false);
+        };
+        let begun = record.recovery.filter(|begun| begun.epoch >= epoch);
+        if begun.is_some_and(|begun| begun.from_term.is_none()) {
+            return Ok(false);
+        }
+        let end = WalEnd::read(&self.data(spec.generation))?;
+        let term = end.current_term();
+        let begun = begun.unwrap_or(RecoveryRecord { epoch, from_term: Some(term) });
+        let from_term = begun.from_term.filter(|from| term <= *from);
+        record.recovery = Some(RecoveryRecord { from_term, ..begun });
+        self.write(spec.generation, &record)?;
+        if from_term.is_some() {
+            end.commit_all()?;
+        }
+        Ok(from_term.is_some())
+    }
 }
 
 /// The check that the supervisor runs before every start. `command` returns the command for the
@@ -105,6 +135,10 @@ pub(super) fn start_check(
         }
         dir.check_start(&EtcdSpec { binary: binary.clone(), ..spec.clone() })?;
         *next = command(binary);
+        if dir.prepare_recovery(&spec)? {
+            tracing::warn!("starting etcd as the only member of its cluster");
+            next.arguments.push("--force-new-cluster".into());
+        }
         started.send_replace(Some(version));
         Ok(())
     })

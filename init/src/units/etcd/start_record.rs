@@ -1,8 +1,8 @@
 //! First-start parameters of a member, and the record of them that outlives its data. Reads and
 //! writes no file: `dir` does.
 
-use muster_types::NodeName;
 use muster_types::etcd::{EtcdPeer, InitialClusterState};
+use muster_types::{Epoch, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::binary::Version;
@@ -46,6 +46,18 @@ pub struct StartRecord {
     /// Newest agreed version that this node has known (see `EtcdSpec`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agreed_version: Option<Version>,
+    /// The last recovery that has begun with this data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) recovery: Option<RecoveryRecord>,
+}
+
+/// Progress of a recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RecoveryRecord {
+    pub(super) epoch: Epoch,
+    /// etcd's term when the recovery began; `None` once a higher one was seen.
+    pub(super) from_term: Option<u64>,
 }
 
 impl StartRecord {
@@ -58,6 +70,7 @@ impl StartRecord {
             restored_from: None,
             version: None,
             agreed_version: None,
+            recovery: None,
         }
     }
 }

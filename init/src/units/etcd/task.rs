@@ -203,6 +203,10 @@ impl EtcdUnitTask {
             )),
         };
         self.supervisor.set_spec(desired).await.map_err(|_| EtcdUnitError::Stopped)?;
+        // The start check carries out a recovery.
+        if self.spec.as_ref().is_some_and(|before| before.recovery < spec.recovery) {
+            self.supervisor.restart().await.map_err(|_| EtcdUnitError::Stopped)?;
+        }
         // Only now: until here the old etcd keeps running and must be probed at its own address.
         if let Some(probe) = probe {
             (self.spec, self.probe) = (Some(spec), Some(probe));

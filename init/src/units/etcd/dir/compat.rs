@@ -3,10 +3,11 @@
 use std::fs;
 
 use muster_compat::{check, with_new_fields_json};
-use muster_types::NodeName;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
+use muster_types::{Epoch, NodeName};
 
 use super::{EtcdDir, EtcdDirError, GenerationState};
+use crate::units::etcd::start_record::RecoveryRecord;
 use crate::units::etcd::{InitialCluster, StartRecord};
 
 fn record() -> StartRecord {
@@ -29,9 +30,13 @@ fn a_start_record_is_read_as_it_was_written() {
     let mut versions = record();
     versions.version = "3.5.16".parse().ok();
     versions.agreed_version = "3.4.23".parse().ok();
-    for (name, record) in
-        [("etcd/g2.started.json", record()), ("etcd/g2.started-with-versions.json", versions)]
-    {
+    let mut recovered = record();
+    recovered.recovery = Some(RecoveryRecord { epoch: Epoch(1), from_term: Some(7) });
+    for (name, record) in [
+        ("etcd/g2.started.json", record()),
+        ("etcd/g2.started-with-versions.json", versions),
+        ("etcd/g2.started-with-recovery.json", recovered),
+    ] {
         dir.write(EtcdGeneration(2), &record).unwrap();
         let sample = check(name, &fs::read(&path).unwrap());
         let extended = with_new_fields_json(&sample, &[]);

@@ -29,6 +29,7 @@ pub(crate) fn spec(generation: u32) -> EtcdSpec {
             members: vec![own],
         },
         known_to_cluster: false,
+        recovery: None,
         peer,
         client: "127.0.0.1:2379".parse().unwrap(),
         tuning: Tuning::default(),

@@ -1,0 +1,289 @@
+//! `recover`: continues a cluster that has permanently lost the majority of its control plane, or of etcd.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::join_all;
+use muster_messages::operator::{
+    self as wire, PlanRecoveryRequest, RecoverRequest, VersionRequest,
+};
+use serde::Serialize;
+
+use super::failure::{CommandError, ExitCode, Failure};
+use crate::client::{Api, CallKind};
+use crate::clock;
+use crate::output::{Output, Render, non_empty, wide_table};
+
+/// Minimum timeout of a call. This program and the node that it asks both wait for the lost nodes.
+const MIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time limit for a lost node to answer this program.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Continue with the surviving control-plane nodes, after a majority is lost permanently
+///
+/// Without --confirm it changes nothing: it shows the logs of all survivors, a plan, and what the plan may lose.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl recover                       the survivors and the plan\n  \
+    musterctl recover --confirm 3fa90c1e    carry out the plan that has this code")]
+pub(crate) struct Recover {
+    /// Carry out the plan that has this code; the nodes that do not answer must be powered off
+    #[arg(long, value_name = "CODE")]
+    confirm: Option<String>,
+    /// Show the plan and change nothing; the default
+    #[arg(long, conflicts_with = "confirm")]
+    dry_run: bool,
+}
+
+/// A node that the survivors do not reach, and this program does.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot recover: {name} runs and answers at {address}, but the other nodes do not reach it\n\
+     a recovery would make two clusters, so nothing was changed\n\
+     try: repair the network between the nodes, or power {name} off"
+)]
+struct NotLost {
+    name: String,
+    address: String,
+}
+
+impl CommandError for NotLost {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+impl Recover {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        api.set_timeout(api.timeout().max(MIN_TIMEOUT));
+        let (what, request) = ("plan a recovery", PlanRecoveryRequest {});
+        let wire::PlanRecoveryReply { nodes, plan } = api
+            .call(CallKind::Idempotent, what, request, async |client, request| {
+                client.plan_recovery(request).await
+            })
+            .await?;
+        if plan.is_some() {
+            check_lost(api, &nodes).await?;
+        }
+        let Some(code) = self.confirm else {
+            let nodes = nodes.into_iter().map(Node::from).collect();
+            return Ok(out.show(&Inventory { nodes, plan: plan.map(Plan::from) })?);
+        };
+        let (what, request) = ("recover the cluster", RecoverRequest { code });
+        let reply = api
+            .call(CallKind::NonIdempotent, what, request, async |client, request| {
+                client.recover(request).await
+            })
+            .await?;
+        Ok(out.show(&Recovered { recovered: reply.plan.unwrap_or_default().into() })?)
+    }
+}
+
+/// Calls the nodes that count as lost. A survivor cannot tell a dead node from a partition.
+async fn check_lost(api: &Api, nodes: &[wire::NodeInventory]) -> Result<(), NotLost> {
+    let lost = nodes.iter().filter(|node| node.raft.is_none());
+    let addresses = lost.flat_map(|node| node.addresses.iter().map(|at| (&node.name, at)));
+    let probes = addresses.map(async |(name, address)| {
+        let mut api = api.clone();
+        api.use_endpoint(address.clone());
+        api.set_timeout(PROBE_TIMEOUT);
+        let (what, request) = ("reach a lost node", VersionRequest {});
+        let reply = api.call(CallKind::Idempotent, what, request, async |client, request| {
+            client.version(request).await
+        });
+        // Another member may have its address by now.
+        let answers = reply.await.is_ok_and(|reply| reply.node == *name);
+        answers.then(|| NotLost { name: name.clone(), address: address.clone() })
+    });
+    join_all(probes).await.into_iter().flatten().next().map_or(Ok(()), Err)
+}
+
+#[derive(Debug, Serialize)]
+struct Inventory {
+    nodes: Vec<Node>,
+    /// `None` if nothing needs a recovery.
+    plan: Option<Plan>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Node {
+    name: String,
+    /// The reason why it did not answer.
+    problem: Option<String>,
+    has_leader: bool,
+    raft: Option<LogEnd>,
+    etcd: Option<LogEnd>,
+    etcd_problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct LogEnd {
+    term: u64,
+    index: u64,
+    changed_at: Option<String>,
+    #[serde(skip)]
+    time_ms: i64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Plan {
+    code: String,
+    epoch: u64,
+    lost: Vec<String>,
+    survivors: Vec<String>,
+    raft_source: Option<String>,
+    etcd_source: Option<String>,
+    pauses_rollout: bool,
+}
+
+impl From<wire::NodeInventory> for Node {
+    fn from(node: wire::NodeInventory) -> Self {
+        let end = |wire::LogEnd { term, index, time_ms, .. }| LogEnd {
+            term,
+            index,
+            changed_at: clock::rfc3339(time_ms),
+            time_ms,
+        };
+        Self {
+            name: node.name,
+            problem: non_empty(node.problem),
+            has_leader: node.has_leader,
+            raft: node.raft.map(end),
+            etcd: node.etcd.map(end),
+            etcd_problem: non_empty(node.etcd_problem),
+        }
+    }
+}
+
+impl From<wire::RecoveryPlan> for Plan {
+    fn from(plan: wire::RecoveryPlan) -> Self {
+        Self {
+            code: plan.code,
+            epoch: plan.epoch,
+            lost: plan.lost,
+            survivors: plan.survivors,
+            raft_source: non_empty(plan.raft_source),
+            etcd_source: non_empty(plan.etcd_source),
+            pauses_rollout: plan.pauses_rollout,
+        }
+    }
+}
+
+impl Node {
+    fn row(&self) -> Vec<String> {
+        let state = match (&self.raft, self.has_leader) {
+            (None, _) => "no answer",
+            (Some(_), false) => "no leader",
+            (Some(_), true) => "has a leader",
+        };
+        let cells = |end: &Option<LogEnd>| match end {
+            None => ["-"; 3].map(str::to_owned),
+            Some(LogEnd { term, index, time_ms, .. }) => [
+                term.to_string(),
+                index.to_string(),
+                clock::format_relative(*time_ms, clock::now()),
+            ],
+        };
+        let node = [self.name.clone(), state.to_owned()];
+        node.into_iter().chain(cells(&self.raft)).chain(cells(&self.etcd)).collect()
+    }
+}
+
+impl Inventory {
+    /// Describes each step of the plan with what it may lose.
+    fn steps(&self, plan: &Plan) -> Vec<String> {
+        let since = |name: &str, log: fn(&Node) -> &Option<LogEnd>| {
+            let node = self.nodes.iter().find(|node| node.name == name);
+            let at = node.and_then(|node| log(node).as_ref()?.changed_at.as_deref());
+            at.map(|at| format!(" after {at}")).unwrap_or_default()
+        };
+        let removal = (!plan.lost.is_empty())
+            .then(|| format!("Remove {} permanently.", plan.lost.join(", ")));
+        let raft = plan.raft_source.iter().map(|name| {
+            format!(
+                "Continue Muster's state from {name}.\n  \
+                 Lost: any change{}, such as a join, a configuration, or a revoked token or operator.",
+                since(name, |node| &node.raft)
+            )
+        });
+        let etcd = plan.etcd_source.iter().map(|name| {
+            let others =
+                if plan.survivors.len() > 1 { " The other survivors copy it." } else { "" };
+            let since = since(name, |node| &node.etcd);
+            format!("Continue etcd from {name}.{others}\n  Lost: any write{since}.")
+        });
+        let rollout = plan.pauses_rollout.then(|| "Pause the running rollout.".to_owned());
+        removal.into_iter().chain(raft).chain(etcd).chain(rollout).collect()
+    }
+}
+
+impl Render for Inventory {
+    fn text(&self) -> String {
+        let heads =
+            ["NAME", "STATE", "RAFT TERM", "INDEX", "CHANGED", "ETCD TERM", "INDEX", "CHANGED"];
+        wide_table(heads.into(), self.nodes.iter().map(Node::row))
+    }
+
+    fn prose(&self) -> String {
+        let problems = self.nodes.iter().filter_map(|node| {
+            let of_etcd = node.etcd_problem.as_ref().map(|why| format!("{}: {why}", node.name));
+            node.problem.clone().or(of_etcd)
+        });
+        let mut lines: Vec<_> = problems.collect();
+        let Some(plan) = &self.plan else {
+            lines.push(
+                "Nothing to recover: Raft has a leader, and a majority of etcd has its data. For other \
+                 faults see `musterctl health`."
+                    .to_owned(),
+            );
+            return lines.join("\n");
+        };
+        lines.push("\nThe plan:".to_owned());
+        lines.extend(self.steps(plan).iter().map(|step| format!("- {step}")));
+        lines.push("\nNothing was changed.".to_owned());
+        if !plan.lost.is_empty() {
+            lines.push(String::from(
+                "If the lost nodes can be started again, do that instead: it loses nothing.\n\
+                 Otherwise make sure that they are powered off. Nodes that are only cut off would go on \
+                 serving.",
+            ));
+        }
+        lines.push(format!("To recover: musterctl recover --confirm {}", plan.code));
+        lines.join("\n")
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Recovered {
+    recovered: Plan,
+}
+
+impl Render for Recovered {
+    fn prose(&self) -> String {
+        let Plan { epoch, lost, survivors, raft_source, pauses_rollout, .. } = &self.recovered;
+        let mut lines = vec![
+            format!("Recovered with {} (epoch {epoch}). Next:", survivors.join(", ")),
+            "- `musterctl health --wait`".to_owned(),
+        ];
+        if !lost.is_empty() {
+            let lost = lost.join(", ");
+            lines.push(format!(
+                "- Join new control-plane nodes. Wipe {lost} before any further use."
+            ));
+        }
+        if raft_source.is_some() {
+            lines.push(
+                "- Compare `musterctl audit` with your last changes, and repeat the missing ones."
+                    .into(),
+            );
+        }
+        if *pauses_rollout {
+            lines.push("- `musterctl rollout resume`".to_owned());
+        }
+        lines.join("\n")
+    }
+}

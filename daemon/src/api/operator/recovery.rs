@@ -1,0 +1,148 @@
+//! Operator calls that plan and perform a recovery. They need no leader. [`decide_recovery`] decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_messages::node::{TakeOverReply, TakeOverRequest};
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_state::rollout::RolloutPhase;
+use muster_state::{ClusterState, Command, Member, RecoveryPlan, Survivor, decide_recovery};
+use muster_types::NodeId;
+use muster_types::address::address_strings;
+use muster_types::wire::SILENT_NODE_METADATA;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::{CallContext, refusal_status};
+use crate::convert;
+use crate::raft::codec::encode;
+
+/// Time limit for a node's inventory. It reads up to 64 MB of etcd's log.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time limit for a takeover.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The control plane as this node finds it, and the decision.
+struct Inventory {
+    state: Arc<ClusterState>,
+    nodes: Vec<wire::NodeInventory>,
+    survivors: BTreeMap<NodeId, Survivor>,
+    plan: Option<RecoveryPlan>,
+}
+
+impl OperatorContext {
+    pub(super) async fn plan_recovery(
+        &self,
+        caller: &CallContext,
+        _: wire::PlanRecoveryRequest,
+    ) -> Result<wire::PlanRecoveryReply, Status> {
+        let Inventory { state, nodes, plan, .. } = self.inventory(caller).await?;
+        Ok(wire::PlanRecoveryReply { nodes, plan: plan.map(|plan| plan_message(&state, &plan)) })
+    }
+
+    pub(super) async fn recover(
+        &self,
+        caller: &CallContext,
+        request: wire::RecoverRequest,
+    ) -> Result<wire::RecoverReply, Status> {
+        let Inventory { state, survivors, plan, .. } = self.inventory(caller).await?;
+        let Some(plan) = plan else {
+            return Err(Status::failed_precondition(
+                "Raft and etcd each have a majority, so nothing was changed; see `musterctl health`",
+            ));
+        };
+        let message = plan_message(&state, &plan);
+        if message.code != request.code {
+            return Err(Status::failed_precondition(
+                "this is not the code of the current plan, so nothing was changed; run `musterctl recover` \
+                 to see it",
+            ));
+        }
+        match plan.raft_source.and_then(|node| survivors.get_key_value(&node)) {
+            None => drop(self.propose(Command::Recover(plan.command)).await?),
+            Some((node, Survivor { raft, .. })) => {
+                let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index);
+                let request =
+                    TakeOverRequest { command: encode(&plan.command), term, leader, index };
+                let call = (OperatorMethod::Recover, &request);
+                let TakeOverReply {} =
+                    self.call_node_within(TAKEOVER_TIMEOUT, &caller.key, *node, call).await?;
+            }
+        }
+        Ok(wire::RecoverReply { plan: Some(message) })
+    }
+
+    async fn inventory(&self, caller: &CallContext) -> Result<Inventory, Status> {
+        let state = self.group.state_with_whole_log().await?;
+        let mut members: Vec<_> = state.members().filter(|m| m.is_control_plane()).collect();
+        members.sort_by_key(|member| &member.name);
+        let answers = join_all(members.iter().map(|member| self.ask(caller, member))).await;
+        let nodes = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let survivors = members.iter().zip(&nodes);
+        let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
+        let survivors = survivors.collect();
+        let plan = decide_recovery(&state, &self.group.voter_sets(), &survivors, caller.actor);
+        Ok(Inventory { plan: plan.map_err(refusal_status)?, state, nodes, survivors })
+    }
+
+    /// Asks a node for its inventory. A node that answers with an error is not lost, so there is no plan.
+    async fn ask(
+        &self,
+        caller: &CallContext,
+        member: &Member,
+    ) -> Result<wire::NodeInventory, Status> {
+        let call = (OperatorMethod::PlanRecovery, &wire::PlanRecoveryRequest {});
+        let found = match self
+            .call_node_within(INVENTORY_TIMEOUT, &caller.key, member.id, call)
+            .await
+        {
+            Ok(found) => found,
+            Err(error)
+                if error.metadata().contains_key(SILENT_NODE_METADATA)
+                    && member.id != self.group.me() =>
+            {
+                wire::NodeInventory { problem: error.message().to_owned(), ..Default::default() }
+            }
+            Err(error) => {
+                return Err(Status::failed_precondition(format!(
+                    "cannot take the inventory of {}; repair that node, or stop its musterd",
+                    error.message()
+                )));
+            }
+        };
+        let (name, addresses) = (member.name.to_string(), address_strings(&member.addresses));
+        Ok(wire::NodeInventory { name, addresses, ..found })
+    }
+}
+
+/// Returns the node as a survivor; `None` if it did not answer.
+fn survivor(node: &wire::NodeInventory) -> Option<Survivor> {
+    Some(Survivor {
+        leaderless_for: (!node.has_leader).then(|| Duration::from_millis(node.leaderless_ms)),
+        raft: convert::log_end(node.raft.as_ref()?),
+        etcd: node.etcd.as_ref().map(convert::log_end),
+        etcd_serves: node.etcd_serves,
+    })
+}
+
+fn plan_message(state: &ClusterState, plan: &RecoveryPlan) -> wire::RecoveryPlan {
+    let name = |node: &NodeId| state.name_or_id(node);
+    let names = |nodes: &std::collections::BTreeSet<NodeId>| {
+        let mut names: Vec<_> = nodes.iter().map(name).collect();
+        names.sort();
+        names
+    };
+    let command = &plan.command;
+    wire::RecoveryPlan {
+        code: plan.code(state),
+        epoch: command.epoch.0,
+        lost: names(&command.lost),
+        survivors: names(&command.survivors),
+        raft_source: plan.raft_source.as_ref().map(name).unwrap_or_default(),
+        etcd_source: command.etcd_source.as_ref().map(name).unwrap_or_default(),
+        pauses_rollout: state.rollout().is_some_and(|one| one.phase == RolloutPhase::Running),
+    }
+}

@@ -1,0 +1,120 @@
+//! Takeover of a group that has lost its majority: this node makes itself the only voter. It breaks Raft's
+//! rules on purpose, and only [`muster_state::decide_recovery`] may order it.
+//!
+//! The node sends itself an append from a leader that does not exist. So openraft does all writes, and nothing
+//! restarts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_state::command::Recover;
+use muster_state::{ClusterState, Command, LogEnd, Refusal, TimestampedCommand};
+use muster_types::{LogIndex, NodeId};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{Entry, EntryPayload, LogId, Membership, RaftLogReader as _, Vote};
+use tracing::warn;
+
+use super::group::Group;
+use super::types::TypeConfig;
+use crate::clock;
+
+/// A takeover that was not done.
+#[derive(Debug, thiserror::Error)]
+pub enum TakeoverError {
+    #[error("a leader has returned, so nothing was changed; run `musterctl recover` again")]
+    LeaderReturned,
+    #[error("{}", .0.message)]
+    Refused(Refusal),
+    #[error("this node's Raft has stopped: {0}")]
+    Stopped(String),
+}
+
+fn stopped(error: impl std::error::Error) -> TakeoverError {
+    TakeoverError::Stopped(muster_types::error::chain(&error))
+}
+
+impl Group {
+    /// The last entry of this node's log.
+    pub(crate) fn log_end(&self) -> LogEnd {
+        self.last_log_id().as_ref().map(log_end).unwrap_or_default()
+    }
+
+    fn last_log_id(&self) -> Option<LogId<NodeId>> {
+        self.raft.data_metrics().borrow().last_log
+    }
+
+    /// Raft's voters; two sets while a change is half done.
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        self.raft.metrics().borrow().membership_config.membership().get_joint_config().clone()
+    }
+
+    /// Returns the state that this node would have as the next leader: with the entries of its log that it does not
+    /// know to be committed.
+    pub(crate) async fn state_with_whole_log(&self) -> Result<Arc<ClusterState>, TakeoverError> {
+        // The state is read second, so it is not older.
+        let next = self.raft.metrics().borrow().last_applied.map_or(0, |id| id.index + 1);
+        let mut state = self.state();
+        for entry in self.entries_from(next).await? {
+            if let EntryPayload::Normal(stamped) = &entry.payload {
+                Arc::make_mut(&mut state).apply(LogIndex(entry.log_id.index), stamped);
+            }
+        }
+        Ok(state)
+    }
+
+    async fn entries_from(&self, index: u64) -> Result<Vec<Entry<TypeConfig>>, TakeoverError> {
+        self.channels.log.clone().try_get_log_entries(index..).await.map_err(stopped)
+    }
+
+    /// Appends the recovery to this node's log, if that still ends with `expected`. This node then elects itself
+    /// and commits its whole log. The other survivors follow as learners.
+    pub(crate) async fn take_over(
+        &self,
+        recover: Recover,
+        expected: LogEnd,
+    ) -> Result<(), TakeoverError> {
+        let _lock = self.membership_lock.lock().await;
+        let state = self.state_with_whole_log().await?;
+        state.check_recover(&recover).map_err(TakeoverError::Refused)?;
+        let last = self.last_log_id().filter(|last| log_end(last) == expected);
+        let last = last.filter(|_| !self.has_live_leader()).ok_or(TakeoverError::LeaderReturned)?;
+        // No node has this id, and each node derives another one.
+        let leader = NodeId::from_bytes(self.me.as_bytes().map(|byte| !byte));
+        let term = self.raft.metrics().borrow().vote.leader_id().get_term() + 1;
+        let vote = Vote::new_committed(term, leader);
+        // From here on the log changes only under a yet higher vote, which makes the second append fail.
+        self.append_to_self(vote, None, Vec::new()).await?;
+        if self.last_log_id() != Some(last) || !self.entries_from(last.index + 1).await?.is_empty()
+        {
+            return Err(TakeoverError::LeaderReturned);
+        }
+        warn!(epoch = %recover.epoch, index = last.index, "taking over the Raft group");
+        let members = Membership::new(vec![BTreeSet::from([self.me])], recover.survivors.clone());
+        let now = clock::cluster_now(&state);
+        let command = TimestampedCommand { now, command: Command::Recover(recover) };
+        let payloads = [EntryPayload::Membership(members), EntryPayload::Normal(command)];
+        let entries = (last.index + 1..).zip(payloads).map(|(index, payload)| Entry {
+            log_id: LogId::new(*vote.leader_id(), index),
+            payload,
+        });
+        self.append_to_self(vote, Some(last), entries.collect()).await?;
+        self.raft.trigger().elect().await.map_err(stopped)
+    }
+
+    async fn append_to_self(
+        &self,
+        vote: Vote<NodeId>,
+        prev_log_id: Option<LogId<NodeId>>,
+        entries: Vec<Entry<TypeConfig>>,
+    ) -> Result<(), TakeoverError> {
+        let append = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None };
+        match self.raft.append_entries(append).await.map_err(stopped)? {
+            AppendEntriesResponse::Success => Ok(()),
+            _ => Err(TakeoverError::LeaderReturned),
+        }
+    }
+}
+
+fn log_end(id: &LogId<NodeId>) -> LogEnd {
+    LogEnd { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
+}

@@ -1,0 +1,208 @@
+//! Recovery after the loss of a majority: the decision which survivors' logs continue, and the command that
+//! records it. docs/design/16-recovery.md has the reasons.
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use muster_messages::OperatorMethod;
+use muster_types::{Epoch, NodeId};
+use ring::digest::{SHA256, digest};
+
+use super::command::Recover;
+use super::etcd::EtcdMemberPhase;
+use super::quorum::Voters;
+use super::{Actor, ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, codec};
+
+/// Time that every survivor must have been without a leader: several elections.
+const MIN_LEADERLESS: Duration = Duration::from_secs(5);
+
+/// The last entry of a log. A log with a greater one has every committed entry of the other (Raft, section
+/// 5.4.1).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    pub term: u64,
+    /// openraft orders the leaders of one term by their ids. The default for etcd.
+    pub leader: NodeId,
+    pub index: u64,
+}
+
+/// A control-plane node that answers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Survivor {
+    /// Time without a leader; `None` if it has one.
+    pub leaderless_for: Option<Duration>,
+    pub raft: LogEnd,
+    /// `None` if its etcd has no log, or one that cannot be read.
+    pub etcd: Option<LogEnd>,
+    pub etcd_serves: bool,
+}
+
+/// A recovery that is needed and possible.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecoveryPlan {
+    pub command: Recover,
+    /// The node that appends the command to its own log, and then is the only voter. `None` if a leader can
+    /// commit it.
+    pub raft_source: Option<NodeId>,
+}
+
+impl RecoveryPlan {
+    /// Returns the code that confirms this plan in this cluster, whichever admin asks.
+    pub fn code(&self, state: &ClusterState) -> String {
+        let Recover { epoch, survivors, lost, etcd_source, .. } = &self.command;
+        let cluster = state.birth().map(|birth| birth.cluster_id);
+        let plan = (cluster, epoch, survivors, lost, etcd_source, self.raft_source);
+        let sum = digest(&SHA256, &codec::encode(&plan));
+        let start = sum.as_ref().first_chunk().copied().unwrap_or_default();
+        format!("{:08x}", u32::from_be_bytes(start))
+    }
+}
+
+/// Decides about a recovery. `voters` are Raft's, in two sets while they change. Every control-plane member
+/// that is not in `survivors` counts as lost. Returns `None` if Raft and etcd each have a majority.
+///
+/// # Errors
+/// An election may be under way, no survivor has etcd's data, or the cluster would refuse the command.
+pub fn decide_recovery(
+    state: &ClusterState,
+    voters: &[BTreeSet<NodeId>],
+    survivors: &BTreeMap<NodeId, Survivor>,
+    by: Actor,
+) -> Result<Option<RecoveryPlan>, Refusal> {
+    let raft_source = raft_source(voters, survivors)?;
+    let etcd_source = etcd_source(state, survivors, raft_source)?;
+    if raft_source.is_none() && etcd_source.is_none() {
+        return Ok(None);
+    }
+    let survivors: BTreeSet<_> = survivors.keys().copied().collect();
+    let lost = state.control_plane_ids().difference(&survivors).copied().collect();
+    let command = Recover { epoch: state.epoch().next(), survivors, lost, etcd_source, by };
+    state.check_recover(&command)?;
+    Ok(Some(RecoveryPlan { command, raft_source }))
+}
+
+/// Returns the survivor with the newest Raft log; `None` if Raft has a leader.
+fn raft_source(
+    voters: &[BTreeSet<NodeId>],
+    survivors: &BTreeMap<NodeId, Survivor>,
+) -> Result<Option<NodeId>, Refusal> {
+    let leaderless = survivors.values().map(|survivor| survivor.leaderless_for).min().flatten();
+    let Some(leaderless) = leaderless else { return Ok(None) };
+    let has_majority = |voters: &BTreeSet<NodeId>| {
+        let answers = voters.iter().map(|voter| (*voter, survivors.contains_key(voter)));
+        answers.collect::<Voters<_>>().has_quorum()
+    };
+    let not_now = |why: &str| Err(Refusal::new(RefusalKind::NotNow, why));
+    if voters.iter().all(has_majority) {
+        return not_now(
+            "a majority of the control-plane nodes answers, and has no leader yet; see `musterctl status`",
+        );
+    }
+    if leaderless < MIN_LEADERLESS {
+        return not_now("the cluster had a leader a moment ago; try again in a few seconds");
+    }
+    Ok(survivors.iter().max_by_key(|(_, survivor)| survivor.raft).map(|(node, _)| *node))
+}
+
+/// Returns the voter with the newest log of etcd; `None` if etcd has a majority once its members run.
+fn etcd_source(
+    state: &ClusterState,
+    survivors: &BTreeMap<NodeId, Survivor>,
+    raft_source: Option<NodeId>,
+) -> Result<Option<NodeId>, Refusal> {
+    let log = |node: &NodeId| survivors.get(node).and_then(|survivor| survivor.etcd);
+    let holders = |voters: Voters<NodeId>| -> Voters<NodeId> {
+        voters.all().map(|(node, is_planned)| (node, is_planned && log(&node).is_some())).collect()
+    };
+    let plan = state.etcd();
+    // etcd may have promoted the learner before the plan has it.
+    let with_learner = plan.learner().into_iter().fold(plan.voters(), |all, node| all.with(*node));
+    let serves = survivors.values().any(|survivor| survivor.etcd_serves);
+    let has_majority = holders(plan.voters()).has_quorum();
+    if (serves && raft_source.is_none())
+        || (has_majority && (serves || holders(with_learner).has_quorum()))
+    {
+        return Ok(None);
+    }
+    let candidates = holders(plan.voters()).all().filter(|(_, has_data)| *has_data);
+    let newest = candidates.map(|(node, _)| node);
+    match newest.max_by_key(|node| (log(node), Some(*node) == raft_source)) {
+        Some(node) => Ok(Some(node)),
+        None => Err(Refusal::new(
+            RefusalKind::QuorumAtRisk,
+            "no control-plane node that answers has the data of an etcd voter; start another one, or found \
+             a new cluster from a snapshot with `musterd --restore-etcd`",
+        )),
+    }
+}
+
+impl ClusterState {
+    /// The number of recoveries that this cluster has had.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Checks a recovery against this state, and changes nothing.
+    ///
+    /// # Errors
+    /// The refusal that `apply` would give.
+    pub fn check_recover(&self, recover: &Recover) -> Result<(), Refusal> {
+        self.authorize_actor(&recover.by, OperatorMethod::Recover)?;
+        if self.feature_level() < super::feature_level::RECOVERY {
+            return Err(Refusal::new(
+                RefusalKind::NotEnabled,
+                "the cluster's feature level has no recovery; if it has a leader, run `musterctl upgrade \
+                 finish`; otherwise found a new cluster from a snapshot with `musterd --restore-etcd`",
+            ));
+        }
+        let Recover { epoch, survivors, lost, etcd_source, .. } = recover;
+        let votes = |node: &NodeId| {
+            let phase = self.etcd.node(node).map(|plan| plan.phase);
+            matches!(phase, Some(EtcdMemberPhase::Founding | EtcdMemberPhase::Voter { .. }))
+        };
+        let is_current = *epoch == self.epoch.next()
+            && !survivors.is_empty()
+            && survivors.is_disjoint(lost)
+            && self.control_plane_ids() == survivors | lost
+            && etcd_source.is_none_or(|node| survivors.contains(&node) && votes(&node));
+        if is_current {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            RefusalKind::Stale,
+            "the control plane is not the one of this plan; run `musterctl recover` again, with the \
+             newest node as `--endpoint`",
+        ))
+    }
+
+    pub(super) fn recover(
+        &mut self,
+        at: ApplyContext,
+        recover: &Recover,
+    ) -> Result<Outcome, Refusal> {
+        if recover.epoch == self.epoch && recover.lost.iter().all(|node| self.is_removed(node)) {
+            return Ok(Outcome::Unchanged);
+        }
+        self.check_recover(recover)?;
+        self.epoch = recover.epoch;
+        self.pause_rollout(at);
+        for node in &recover.lost {
+            self.remove_member(at, node);
+        }
+        if let Some(source) = &recover.etcd_source {
+            self.etcd.recover(at, source, recover.epoch);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Describes a recovery for the audit log.
+    pub(super) fn describe_recovery(&self, recover: &Recover) -> String {
+        let lost: Vec<_> = recover.lost.iter().map(|node| self.name_or_id(node)).collect();
+        let lost = (!lost.is_empty()).then(|| format!(", without {}", lost.join(" ")));
+        let etcd = recover.etcd_source.map(|node| format!(", etcd of {}", self.name_or_id(&node)));
+        format!("epoch {}{}{}", recover.epoch, etcd.unwrap_or_default(), lost.unwrap_or_default())
+    }
+}

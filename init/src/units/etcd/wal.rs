@@ -1,0 +1,222 @@
+//! The end of etcd's write-ahead log. An etcd that has started without a majority answers no client, so a
+//! recovery reads the file.
+//!
+//! The format is that of etcd's package `wal` and its `walpb/record.proto`. A file is a sequence of frames:
+//! eight bytes of length, a record, padding. A record has the CRC-32C of all data up to its own.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use prost::Message;
+
+/// Kinds of records.
+const ENTRY: i64 = 2;
+const HARD_STATE: i64 = 3;
+const PREVIOUS_CRC: i64 = 4;
+
+/// Maximum size of a record in bytes. etcd limits a request to 1.5 MiB, and advises at most 10 MiB.
+const MAX_RECORD: u64 = 16 << 20;
+
+/// Bytes that a disk writes completely or not at all, as etcd assumes.
+const SECTOR: u64 = 512;
+
+/// Bytes of a frame's length; frames are aligned to it.
+const WORD: u64 = 8;
+
+/// `walpb.Record`.
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(int64, required, tag = "1")]
+    kind: i64,
+    #[prost(uint32, required, tag = "2")]
+    crc: u32,
+    #[prost(bytes = "vec", tag = "3")]
+    data: Vec<u8>,
+}
+
+/// `raftpb.Entry`, without its content.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Entry {
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+}
+
+/// `raftpb.HardState`.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct HardState {
+    #[prost(uint64, required, tag = "1")]
+    term: u64,
+    #[prost(uint64, required, tag = "2")]
+    vote: u64,
+    #[prost(uint64, required, tag = "3")]
+    commit: u64,
+}
+
+/// The log of etcd could not be read or written.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use etcd's write-ahead log {}", path.display())]
+pub struct WalError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// The end of a member's log.
+#[derive(Debug, Clone)]
+pub struct WalEnd {
+    /// Term and index of the last entry.
+    pub term: u64,
+    pub index: u64,
+    /// Time of the last write.
+    pub modified: SystemTime,
+    path: PathBuf,
+    records: Records,
+}
+
+/// The complete records of one file.
+#[derive(Debug, Clone, Default)]
+struct Records {
+    last: Option<Entry>,
+    state: HardState,
+    crc: u32,
+    /// Bytes of their frames.
+    length: u64,
+}
+
+impl WalEnd {
+    /// Reads the last file of the log in a data directory. Blocks. etcd may run meanwhile.
+    ///
+    /// # Errors
+    /// There is no log, or a record is damaged in a way that a power cut does not explain.
+    pub fn read(data: &Path) -> Result<Self, WalError> {
+        let directory = data.join("member/wal");
+        let found = last_file(&directory).map_err(|source| WalError { path: directory, source });
+        let (path, first_index) = found?;
+        let read = || {
+            let file = File::open(&path)?;
+            Ok((file.metadata()?.modified()?, Records::read(BufReader::new(file))?))
+        };
+        let (modified, records) =
+            read().map_err(|source| WalError { path: path.clone(), source })?;
+        // A new file has no entry yet, and a snapshot from the leader replaces entries.
+        let known = records.last.map_or(first_index.saturating_sub(1), |entry| entry.index);
+        let index = known.max(records.state.commit);
+        let last = records.last.filter(|entry| entry.index == index);
+        let term = last.map_or(records.state.term, |entry| entry.term);
+        Ok(Self { term, index, modified, path, records })
+    }
+
+    /// The member's current term. It rises with each election.
+    pub(super) fn current_term(&self) -> u64 {
+        self.records.state.term.max(self.term)
+    }
+
+    /// Marks every entry as committed, as this member would as the next leader. etcd must not run.
+    ///
+    /// `--force-new-cluster` discards the entries after the stored commit index. etcd does not sync that index,
+    /// so acknowledged writes are among them.
+    pub(super) fn commit_all(&self) -> Result<(), WalError> {
+        let Records { state, crc, length, .. } = self.records;
+        if state.commit >= self.index {
+            return Ok(());
+        }
+        let term = self.current_term();
+        let vote = if term == state.term { state.vote } else { 0 };
+        let data = HardState { term, vote, commit: self.index }.encode_to_vec();
+        let write = || {
+            let file = OpenOptions::new().write(true).open(&self.path)?;
+            // Removes what a power cut has left after the last record.
+            file.set_len(length)?;
+            file.sync_all()?;
+            file.write_all_at(&frame(HARD_STATE, crc, data), length)?;
+            file.sync_all()
+        };
+        write().map_err(|source| WalError { path: self.path.clone(), source })
+    }
+}
+
+/// Returns the last file, and the index of its first entry. A name is `SEQUENCE-INDEX.wal`, in hexadecimal.
+fn last_file(directory: &Path) -> io::Result<(PathBuf, u64)> {
+    let mut last = None;
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let numbers = name.to_str().and_then(|name| name.strip_suffix(".wal")?.split_once('-'));
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        let numbers = numbers.and_then(|(sequence, index)| number(sequence).zip(number(index)));
+        last = last.max(numbers.map(|numbers| (numbers, directory.join(&name))));
+    }
+    last.map(|((_, index), path)| (path, index)).ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// Encodes the frame that follows a record with this CRC.
+fn frame(kind: i64, previous_crc: u32, data: Vec<u8>) -> Vec<u8> {
+    let crc = crc32c::crc32c_append(previous_crc, &data);
+    let mut record = Record { kind, crc, data }.encode_to_vec();
+    let length = record.len() as u64;
+    record.resize(record.len().next_multiple_of(size_of::<u64>()), 0);
+    let padding = record.len() as u64 - length;
+    let flags = if padding == 0 { 0 } else { (0x80 | padding) << 56 };
+    [&(length | flags).to_le_bytes()[..], &record].concat()
+}
+
+impl Records {
+    /// Reads up to the end, or to a record that was not written completely.
+    fn read(mut file: impl Read) -> io::Result<Self> {
+        let mut records = Self::default();
+        loop {
+            let offset = records.length;
+            let damaged = || io::Error::other(format!("the record at byte {offset} is damaged"));
+            let Some(header) = next(&mut file, WORD)? else { return Ok(records) };
+            let header = u64::from_le_bytes(header.try_into().map_err(|_| damaged())?);
+            let length = header & (u64::MAX >> 8);
+            let padding = if header >> 63 == 1 { header >> 56 & 7 } else { 0 };
+            if length > MAX_RECORD {
+                return Err(damaged());
+            }
+            // etcd allocates a file ahead, with zeros.
+            let bytes = if header == 0 { None } else { next(&mut file, length + padding)? };
+            let Some(bytes) = bytes else { return Ok(records) };
+            let record = usize::try_from(length).ok().and_then(|length| bytes.get(..length));
+            if record.and_then(|record| records.add(record)).is_none() {
+                return if is_torn(offset + WORD, &bytes) { Ok(records) } else { Err(damaged()) };
+            }
+            records.length += WORD + length + padding;
+        }
+    }
+
+    /// Adds a record. `None` if it is invalid.
+    fn add(&mut self, record: &[u8]) -> Option<()> {
+        let Record { kind, crc, data } = Record::decode(record).ok()?;
+        let is_first = kind == PREVIOUS_CRC && self.length == 0;
+        if !is_first && crc != crc32c::crc32c_append(self.crc, &data) {
+            return None;
+        }
+        match kind {
+            ENTRY => self.last = Some(Entry::decode(data.as_slice()).ok()?),
+            HARD_STATE => self.state = HardState::decode(data.as_slice()).ok()?,
+            _ => {}
+        }
+        self.crc = crc;
+        Some(())
+    }
+}
+
+/// Reads this many bytes. `None` if the file ends before.
+fn next(file: &mut impl Read, length: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok((bytes.len() as u64 == length).then_some(bytes))
+}
+
+/// Returns true if these bytes of a file have only zeros in one sector. This is etcd's rule for a torn write.
+fn is_torn(offset: u64, bytes: &[u8]) -> bool {
+    let bytes: Vec<_> = (offset..).map(|at| at / SECTOR).zip(bytes).collect();
+    bytes.chunk_by(|a, b| a.0 == b.0).any(|sector| sector.iter().all(|(_, byte)| **byte == 0))
+}

@@ -1,0 +1,71 @@
+//! Tests with files that are made here. tests/e2e/etcd/recovery.rs has those of etcd itself.
+
+use muster_fuzz::{Verdict, refused, target};
+
+use super::*;
+
+/// A file with entries 7 to 9 of term 3, of which 7 is committed.
+fn file() -> Vec<u8> {
+    let entry = |index| (ENTRY, Entry { term: 3, index }.encode_to_vec());
+    let state = (HARD_STATE, HardState { term: 4, vote: 5, commit: 7 }.encode_to_vec());
+    let mut crc = 99;
+    let records = [(PREVIOUS_CRC, Vec::new()), entry(7), state, entry(8), entry(9)];
+    let frames = records.map(|(kind, data)| {
+        let previous = crc;
+        crc = crc32c::crc32c_append(crc, &data);
+        frame(kind, previous, data)
+    });
+    frames.concat()
+}
+
+fn directory(last: &[u8]) -> tempfile::TempDir {
+    let data = tempfile::tempdir().unwrap();
+    let wal = data.path().join("member/wal");
+    fs::create_dir_all(&wal).unwrap();
+    fs::write(wal.join("0000000000000009-0000000000000001.wal"), "not read").unwrap();
+    fs::write(wal.join("000000000000000a-0000000000000007.wal"), last).unwrap();
+    fs::write(wal.join("0.tmp"), "").unwrap();
+    data
+}
+
+#[test]
+fn a_log_that_is_cut_anywhere_ends_with_its_last_complete_entry_which_can_be_committed() {
+    let whole = file();
+    let mut indices = Vec::new();
+    for length in 0..=whole.len() {
+        let data = directory(&whole[..length]);
+        let end = WalEnd::read(data.path()).unwrap();
+        end.commit_all().unwrap();
+        let again = WalEnd::read(data.path()).unwrap();
+        assert_eq!((again.term, again.index), (end.term, end.index), "{length}");
+        assert_eq!(again.records.state.commit, end.index, "{length}");
+        assert_eq!(again.current_term(), end.current_term(), "{length}");
+        indices.push(end.index);
+    }
+    indices.dedup();
+    assert_eq!(indices, [6, 7, 8, 9]);
+}
+
+#[test]
+fn a_torn_write_is_the_end_and_a_changed_bit_is_an_error() {
+    let torn = [file(), 600_u64.to_le_bytes().to_vec(), vec![1; 20], vec![0; 2000]].concat();
+    let end = WalEnd::read(directory(&torn).path()).unwrap();
+    assert_eq!((end.term, end.index, end.current_term()), (3, 9, 4));
+
+    let mut damaged = file();
+    damaged[28] ^= 1;
+    let error = WalEnd::read(directory(&damaged).path()).unwrap_err();
+    assert_eq!(error.source.to_string(), "the record at byte 16 is damaged");
+}
+
+/// The fuzz target; `muster_fuzz` defines a target.
+#[test]
+fn etcd_wal() {
+    target("etcd_wal").seed(file()).run(|bytes| match Records::read(bytes) {
+        Ok(records) => {
+            assert!(records.length <= bytes.len() as u64);
+            Verdict::Accepted
+        }
+        Err(error) => refused(error),
+    });
+}

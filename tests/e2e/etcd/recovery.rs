@@ -1,0 +1,171 @@
+//! `musterctl recover`: a majority is lost for good, and the survivors continue.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::{HEALTHY, eventually};
+use muster_tests::recovery::{confirm, plan_at};
+use muster_tests::wait::always;
+use muster_tests::{Cluster, Lab, Plan, scenario};
+use serde_json::json;
+
+use crate::restore::kept_on;
+
+/// Time in which a node that is out of touch asks all others twice.
+const TWO_ROUNDS: Duration = Duration::from_secs(14);
+
+/// Waits until the cluster is healthy with exactly these voters of etcd.
+fn until_voters(cluster: &Cluster, voters: &[&str]) -> Result<()> {
+    eventually("the voters of etcd", || {
+        let listed = cluster.ctl_at(voters[0], &["etcd", "members", "-o", "json"])?.json()?;
+        let members = listed["members"].as_array().context("members")?;
+        let mut names: Vec<_> = members.iter().filter_map(|one| one["name"].as_str()).collect();
+        names.sort_unstable();
+        ensure!(names == voters && members.len() == voters.len(), "{listed}");
+        cluster.ctl_at(voters[0], &["health"])?.success().map(drop)
+    })
+}
+
+/// Writes the key `kept`, and waits until this node's etcd has it.
+fn keep(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
+    cluster.etcd_put("kept", value)?;
+    until_kept(cluster, name, value)
+}
+
+fn until_kept(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
+    eventually("the value", || {
+        let found = kept_on(cluster, name)?;
+        ensure!(found == value, "{name} has {found}");
+        Ok(())
+    })
+}
+
+fn until_removed(cluster: &mut Cluster, name: &str) -> Result<()> {
+    let mut process = cluster.node_mut(name).process.take().context("a process")?;
+    let status = process.wait_exit(HEALTHY)?;
+    ensure!(status.code() == Some(78), "{name} ended with {status}");
+    cluster.node(name).host.kill_all()
+}
+
+fn cut(lab: &Lab, cluster: &Cluster, left: &[&str], right: &[&str]) -> Result<()> {
+    let hosts =
+        |names: &[&str]| names.iter().map(|name| &cluster.node(name).host).collect::<Vec<_>>();
+    lab.partition(&hosts(left), &hosts(right))
+}
+
+#[test]
+fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
+    scenario("recover-one", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.until_shown("recover", "Nothing to recover")?;
+        cut(lab, &cluster, &["cp-1"], &["cp-2", "cp-3"])?;
+        eventually("the refusal in a partition", || {
+            let error = cluster.ctl_at("cp-1", &["recover"])?.failure(1)?;
+            ensure!(error.contains("would make two clusters"), "{error}");
+            Ok(())
+        })?;
+        lab.heal()?;
+        cluster.until_healthy()?;
+
+        // No later write follows, so the disk does not have this one as committed.
+        keep(&cluster, "cp-1", "last")?;
+        ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        cluster.start("cp-1")?;
+        let plan = plan_at(&cluster, "cp-1")?;
+        ensure!(plan["lost"] == json!(["cp-2", "cp-3"]) && plan["etcdSource"] == "cp-1", "{plan}");
+        let error = cluster.ctl_at("cp-1", &["recover", "--confirm", "0"])?.failure(1)?;
+        ensure!(error.contains("nothing was changed"), "{error}");
+        confirm(&cluster, "cp-1", &plan)?;
+        until_voters(&cluster, &["cp-1"])?;
+        until_kept(&cluster, "cp-1", "last")?;
+        cluster.until_shown("audit", "epoch 1, etcd of cp-1, without cp-")?;
+
+        the_lost_nodes_return(lab, &mut cluster)?;
+
+        fs::remove_dir_all(cluster.node("cp-2").host.dir().join("state"))?;
+        cluster.start("cp-2")?;
+        until_voters(&cluster, &["cp-1", "cp-2"])?;
+        cluster.kill("cp-1")?;
+        cluster.start("cp-1")?;
+        until_voters(&cluster, &["cp-1", "cp-2"])?;
+        keep(&cluster, "cp-2", "new")?;
+        let log = fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
+        ensure!(log.matches("starting etcd as the only member").count() == 1, "{log}");
+        Ok(())
+    });
+}
+
+/// They have a majority among themselves, and at first they reach the worker only.
+fn the_lost_nodes_return(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let membership = cluster.node("worker-1").host.dir().join("state/membership.json");
+    cut(lab, cluster, &["cp-1"], &["cp-2", "cp-3", "worker-1"])?;
+    cluster.stop("worker-1")?;
+    ["cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
+    eventually("the old majority", || cluster.ctl_at("cp-2", &["token", "list"])?.success())?;
+    cluster.start("worker-1")?;
+    always("the worker stays with the survivor", TWO_ROUNDS, || {
+        let known = fs::read_to_string(&membership).map_err(|error| error.to_string())?;
+        if known.contains("cp-2") { Err(known) } else { Ok(()) }
+    })?;
+    lab.heal()?;
+    ["cp-2", "cp-3"].into_iter().try_for_each(|name| until_removed(cluster, name))?;
+
+    cut(lab, cluster, &["cp-1"], &["cp-2", "cp-3"])?;
+    cluster.start("cp-3")?;
+    until_removed(cluster, "cp-3")?;
+    lab.heal()
+}
+
+#[test]
+fn of_two_survivors_the_newer_continues_whichever_is_asked() {
+    scenario("recover-two", |lab| {
+        let names = &["cp-1", "cp-2", "cp-3", "cp-4", "cp-5"];
+        let mut cluster = Cluster::plan(lab, &Plan::of(5).newer_etcd(names))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        keep(&cluster, "cp-1", "old")?;
+        cluster.kill("cp-1")?;
+        keep(&cluster, "cp-2", "new")?;
+        let create = ["token", "create", "--role", "worker", "--description", "after cp-1"];
+        eventually("a token", || cluster.ctl_at("cp-2", &create)?.success())?;
+        cluster.ctl_at("cp-2", &["token", "list"])?.success()?;
+        names[2..].iter().try_for_each(|name| cluster.kill(name))?;
+        cluster.start("cp-1")?;
+
+        let plan = plan_at(&cluster, "cp-1")?;
+        ensure!(plan["raftSource"] == "cp-2" && plan["etcdSource"] == "cp-2", "{plan}");
+        confirm(&cluster, "cp-1", &plan)?;
+        until_voters(&cluster, &["cp-1", "cp-2"])?;
+        until_kept(&cluster, "cp-1", "new")?;
+        let tokens = cluster.ctl_at("cp-1", &["token", "list", "-o", "json"])?.success()?;
+        ensure!(tokens.contains("after cp-1"), "{tokens}");
+        keep(&cluster, "cp-1", "newer")
+    });
+}
+
+#[test]
+fn etcd_continues_from_the_only_node_that_has_its_data() {
+    scenario("recover-etcd", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        keep(&cluster, "cp-3", "only here")?;
+        for name in ["cp-1", "cp-2"] {
+            cluster.kill(name)?;
+            fs::remove_dir_all(cluster.node(name).host.dir().join("state/etcd/g0"))?;
+        }
+        ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.start(name))?;
+        let plan = eventually("a plan with all nodes", || {
+            let plan = plan_at(&cluster, "cp-1")?;
+            ensure!(plan["lost"] == json!([]), "{plan}");
+            Ok(plan)
+        })?;
+        ensure!(plan["raftSource"].is_null() && plan["etcdSource"] == "cp-3", "{plan}");
+        confirm(&cluster, "cp-1", &plan)?;
+        until_voters(&cluster, &["cp-1", "cp-2", "cp-3"])?;
+        until_kept(&cluster, "cp-1", "only here")
+    });
+}
