@@ -23,6 +23,7 @@ mod get;
 mod health;
 mod init;
 mod kubeconfig;
+mod kubernetes;
 mod logs;
 mod machine;
 mod members;
@@ -66,6 +67,7 @@ use self::get::GetCommand;
 use self::health::Health;
 use self::init::Init;
 use self::kubeconfig::Kubeconfig;
+use self::kubernetes::KubernetesCommand;
 use self::logs::Logs;
 use self::machine::MachineCommand;
 use self::members::Members;
@@ -127,6 +129,8 @@ enum Command {
     Status(Status),
     Health(Health),
     Kubeconfig(Kubeconfig),
+    #[command(subcommand)]
+    Kubernetes(KubernetesCommand),
     Describe(Describe),
     #[command(subcommand)]
     Get(GetCommand),
@@ -198,6 +202,7 @@ impl Command {
     fn takes_node(&self) -> bool {
         match self {
             Self::Status(_)
+            | Self::Kubernetes(_)
             | Self::Services(_)
             | Self::Service(_)
             | Self::Logs(_)
@@ -302,6 +307,7 @@ async fn execute(
         Command::Kubeconfig(kubeconfig) => {
             kubeconfig.run(&mut api()?, &global.endpoints, out).await
         }
+        Command::Kubernetes(kubernetes) => kubernetes.run(&mut api()?, out).await,
         Command::Describe(describe) => describe.run(&mut api()?, out).await,
         Command::Services(services) => services.run(&mut api()?, out).await,
         Command::Service(service) => service.run(&mut api()?, out).await,

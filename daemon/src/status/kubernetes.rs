@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_init::units::UnitName;
+use muster_init::units::etcd::Version;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::kubernetes::Flags;
 use muster_types::{NodeId, NodeName, UnixMillis};
@@ -31,6 +32,8 @@ pub struct KubernetesStatus {
     pub waiting_for: BTreeMap<KubernetesPart, String>,
     /// The operator's flags that each unit was started with.
     pub started_flags: BTreeMap<UnitName, Flags>,
+    /// The version that each unit was started with; `None` before its first start.
+    pub versions: BTreeMap<UnitName, Option<Version>>,
     /// On a control-plane node: the holders of the disruption slot that must be drained.
     pub drains: Drains,
     /// On a control-plane node: the Nodes that take no new pods.
@@ -60,6 +63,10 @@ impl StatusWriter {
     pub fn set_started_flags(&self, unit: UnitName, flags: Option<Flags>) {
         let Some(flags) = flags else { return };
         self.set(|node| node.kubernetes.started_flags.entry(unit).or_default(), flags);
+    }
+
+    pub fn set_started_version(&self, unit: UnitName, version: Option<Version>) {
+        self.set(|node| node.kubernetes.versions.entry(unit).or_default(), version);
     }
 
     pub fn set_drains(&self, drains: Drains) {

@@ -9,6 +9,7 @@ use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
 use super::manifests::{config_map, set_manifests};
+use super::status;
 
 #[test]
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
@@ -18,6 +19,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         let kubectl = until_ready(&cluster)?;
         kubectl.until_nodes("True True True True")?;
         kubectl.run("cordon cp-3")?.success()?;
+        status::agrees_with_kubectl(&cluster, &kubectl)?;
         set_manifests(&cluster, &config_map("name: first", "b"), &[])?;
         pods_reach_each_other(&kubectl)?;
         kubectl.until("get configmap first -o name", "configmap/first")?;
@@ -38,6 +40,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
             local.until_served()?;
             local.until_nodes("True True Unknown True")?;
         }
+        status::shows_a_lost_node(&cluster)?;
 
         for name in ["cp-1", "cp-2", "worker-1"] {
             cluster.kill(name)?;

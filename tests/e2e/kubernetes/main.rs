@@ -7,3 +7,4 @@ mod lifecycle;
 mod machine;
 mod manifests;
 mod one_node;
+mod status;

@@ -107,6 +107,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::EtcdClientConfig, "etcd client-config --out OUT/client", 0, &[0]),
     // These clusters run no Kubernetes.
     row(OperatorMethod::Kubeconfig, "kubeconfig OUT/kubeconfig", 1, &[1]),
+    row(OperatorMethod::KubernetesStatus, "kubernetes status", 1, &[1]),
     row(OperatorMethod::ListUnits, "services", 0, &[0]),
     row(OperatorMethod::ListUnits, "service list", 0, &[0]),
     row(OperatorMethod::ListUnits, "get services", 0, &[0]),

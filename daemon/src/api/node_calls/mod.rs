@@ -8,6 +8,7 @@ mod files;
 #[cfg(test)]
 mod fuzz;
 mod kernel_log;
+mod kubernetes;
 mod logs;
 mod probe;
 mod recovery;
@@ -148,6 +149,9 @@ impl NodeCalls {
             }
             Some(OperatorMethod::Logs) => {
                 streamed(request, async |request| self.read_log(&request).await).await
+            }
+            Some(OperatorMethod::KubernetesStatus) => {
+                unary(request, async |request| Ok(self.kubernetes_status(request))).await
             }
             _ => Err(Status::unimplemented(format!(
                 "this node's musterd does not answer {method}; it may be older than the one that asks"

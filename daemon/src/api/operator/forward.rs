@@ -109,6 +109,13 @@ impl NodeFailure {
 
     /// Returns the error of a call that the node answered with an error, or that did not reach it.
     fn describe(&self, status: &Status) -> Status {
+        // With this code `musterctl` would blame the node that has taken the call.
+        if status.code() == Code::Unimplemented {
+            return Status::failed_precondition(format!(
+                "{}: its musterd is too old for this call; `musterctl members` shows the versions",
+                self.name
+            ));
+        }
         let why = in_plain_words(status.message());
         let failed = Status::new(status.code(), format!("{}: {why}", self.name));
         match status.code() {
@@ -155,6 +162,14 @@ mod tests {
                    certificate: UnknownIssuer";
         assert!(in_plain_words(tls).starts_with("answers, but shows no certificate"));
         assert_eq!(in_plain_words("no route to host"), "no route to host");
+    }
+
+    #[test]
+    fn an_older_node_is_named_as_the_one_that_lacks_a_call() {
+        let failure = NodeFailure { name: "worker-1".to_owned(), is_this_node: false };
+        let described = failure.describe(&Status::unimplemented("unknown call"));
+        assert_eq!(described.code(), Code::FailedPrecondition);
+        assert!(described.message().starts_with("worker-1: its musterd is too old"));
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod forward;
 mod fuzz;
 mod health;
 mod kubernetes;
+mod kubernetes_status;
 mod machine;
 mod members;
 mod nodes;

@@ -49,6 +49,7 @@ impl UnitController {
             let status = statuses.borrow_and_update().clone();
             self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
             self.status.set_started_flags(name, unit.started_flags());
+            self.status.set_started_version(name, unit.started_version());
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,
                 (true, false) => unit.supervisor.stop().await?,

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use muster_types::Subnet;
-use muster_types::text::sanitize;
+use muster_types::limits::MAX_VERSION;
+use muster_types::name::is_operator_name;
+use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
-use super::client::{items, text};
+use super::client::{ApiError, Client, items, text};
 use super::watch::Resource;
 
 /// Path of the collection.
@@ -24,7 +26,10 @@ const MAX_LABELS: usize = 100;
 
 /// Annotations that are there while the taint, or the cordon, is Muster's.
 const OWN_TAINT: &str = "muster.internal/tainted";
-const OWN_CORDON: &str = "muster.internal/cordoned";
+pub(super) const OWN_CORDON: &str = "muster.internal/cordoned";
+
+/// Annotation with the name of the operator that has cordoned the node.
+pub(super) const CORDONED_BY: &str = "muster.internal/cordoned-by";
 
 /// A node, as Kubernetes knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,18 +46,72 @@ impl Resource for KubernetesNode {
     const PATHS: &[&str] = &[PATH];
 
     fn read(object: &Value) -> Self {
-        let ready =
-            items(&object["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
-        let problem = match ready {
-            Some(ready) if ready["status"] == "True" => None,
-            Some(ready) => Some(sanitize(text(&ready["message"]))),
-            None => Some("it has no status yet".to_owned()),
-        };
         Self {
             created: text(&object["metadata"]["creationTimestamp"]).to_owned(),
             pods: text(&object["spec"]["podCIDR"]).parse().ok(),
-            problem,
+            problem: problem(object),
         }
+    }
+}
+
+/// Returns the reason why a Node is not ready.
+fn problem(node: &Value) -> Option<String> {
+    match items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready") {
+        Some(ready) if ready["status"] == "True" => None,
+        Some(ready) => Some(sanitize(text(&ready["message"]))),
+        None => Some("it has no status yet".to_owned()),
+    }
+}
+
+/// The part of a Node that operators are shown. Its kubelet may have written any of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeSummary {
+    /// Reason why it is not ready.
+    pub problem: Option<String>,
+    pub cordon: Option<Cordon>,
+    pub kubelet_version: String,
+    pub runtime_version: String,
+}
+
+/// Returns the summary of each Node by its name.
+pub async fn summaries(client: &mut Client) -> Result<BTreeMap<String, NodeSummary>, ApiError> {
+    let mut all = BTreeMap::new();
+    let keep = |node: &Value| {
+        let version =
+            |field: &str| sanitize_within(text(&node["status"]["nodeInfo"][field]), MAX_VERSION);
+        let summary = NodeSummary {
+            problem: problem(node),
+            cordon: Cordon::of(node),
+            kubelet_version: version("kubeletVersion"),
+            runtime_version: version("containerRuntimeVersion"),
+        };
+        all.insert(text(&node["metadata"]["name"]).to_owned(), summary);
+    };
+    client.list(PATH, keep).await?;
+    Ok(all)
+}
+
+/// The owner of a cordon.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cordon {
+    /// The only one that Muster undoes by itself.
+    Rollout,
+    /// The operator of this name.
+    Operator(String),
+    /// Another client of the API, such as kubectl.
+    Other,
+}
+
+impl Cordon {
+    /// Returns `None` for a Node that takes new pods.
+    pub fn of(node: &Value) -> Option<Self> {
+        let annotations = &node["metadata"]["annotations"];
+        let operator = text(&annotations[CORDONED_BY]);
+        is_cordoned(node).then(|| match annotations.get(OWN_CORDON) {
+            Some(_) => Self::Rollout,
+            None if is_operator_name(operator) => Self::Operator(operator.to_owned()),
+            None => Self::Other,
+        })
     }
 }
 

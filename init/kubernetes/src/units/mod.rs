@@ -20,6 +20,7 @@ use muster_types::kubernetes::ClusterNetwork;
 pub use definition::{Definition, Dependency};
 pub use unit::Unit;
 pub(crate) use version::skew_problems;
+pub use version::{RunningUnit, skew_warnings};
 
 /// Returns the units of a node.
 pub fn of_node(

@@ -1,9 +1,9 @@
 use std::fmt::Write as _;
 
 use muster_types::Role;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER};
 
-use super::version::{MINORS, check_upgrade, parse, skew_problems};
+use super::version::{MINORS, RunningUnit, check_upgrade, parse, skew_problems, skew_warnings};
 use crate::host::Host;
 use crate::spec::{KeyFile, NodeSpec};
 
@@ -89,4 +89,36 @@ fn versions_that_do_not_work_are_refused_with_the_one_to_install() {
         2
     );
     assert!(skew_problems(&[(KUBELET, old), (API_SERVER, next)].into()).is_empty());
+}
+
+#[test]
+fn a_unit_outside_the_skew_policy_is_named_with_the_api_server_that_it_does_not_fit() {
+    let unit = |node, name, minor: u32| RunningUnit {
+        node,
+        name,
+        version: format!("1.{minor}.0").parse().unwrap(),
+    };
+    let with = |servers: [u32; 2], name, minor| {
+        let [one, other] = servers;
+        skew_warnings(&[
+            unit("a", API_SERVER, one),
+            unit("b", API_SERVER, other),
+            unit("c", name, minor),
+        ])
+    };
+    for (servers, name, fits, does_not) in [
+        ([33, 34], KUBELET, 33, 34),
+        ([33, 34], KUBELET, 31, 30),
+        ([27, 27], PROXY, 25, 24),
+        ([33, 34], SCHEDULER, 33, 32),
+        ([34, 34], API_SERVER, 33, 32),
+    ] {
+        assert_eq!(with(servers, name, fits), [""; 0], "{name} 1.{fits}");
+        assert_eq!(with(servers, name, does_not).len(), 1, "{name} 1.{does_not}");
+    }
+    assert_eq!(with([34, 34], CONTAINERD, 6), [""; 0]);
+    assert_eq!(
+        with([34, 33], KUBELET, 34),
+        ["kubelet 1.34.0 of c is newer than kube-apiserver 1.33.0 of b: upgrade that first"]
+    );
 }

@@ -7,6 +7,7 @@ use muster_init::logs::{Log, LogConfig};
 use muster_init::supervisor::{
     Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };
+use muster_init::units::etcd::Version;
 use muster_init::units::{UnitHealth, UnitStatus};
 use muster_types::kubernetes::Flags;
 use muster_types::text::sanitize;
@@ -80,6 +81,11 @@ impl Unit {
             .borrow()
             .as_ref()
             .map(|(_, spec)| spec.flags.get(unit.name.as_str()).cloned().unwrap_or_default())
+    }
+
+    /// Returns the version of the program at its last start; `None` before the first.
+    pub fn started_version(&self) -> Option<Version> {
+        self.launcher.started.borrow().as_ref().map(|(version, _)| *version)
     }
 
     /// Keeps the status and the keys current, until the supervisor has ended.

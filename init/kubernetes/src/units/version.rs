@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use muster_init::units::etcd::Version;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
 use muster_types::text::quoted;
 
 /// Minor versions of Kubernetes whose flags this build knows.
@@ -49,6 +49,45 @@ pub(crate) fn skew_problems(versions: &BTreeMap<&str, Version>) -> Vec<String> {
         }));
     }
     found
+}
+
+/// A unit of any node, with the version that it runs.
+#[derive(Debug, Clone, Copy)]
+pub struct RunningUnit<'a> {
+    pub node: &'a str,
+    pub name: &'a str,
+    pub version: Version,
+}
+
+/// Returns a warning for each unit that does not work with every API server. Any of them may get its requests.
+pub fn skew_warnings(units: &[RunningUnit<'_>]) -> Vec<String> {
+    let servers = || units.iter().filter(|unit| unit.name == API_SERVER);
+    let (Some(oldest), Some(newest)) =
+        (servers().min_by_key(|unit| unit.version), servers().max_by_key(|unit| unit.version))
+    else {
+        return Vec::new();
+    };
+    let shown = |unit: &RunningUnit<'_>| format!("{} {} of {}", unit.name, unit.version, unit.node);
+    let warning = |unit: &RunningUnit<'_>| {
+        let (minor, this) = (unit.version.minor, shown(unit));
+        let allowed = match unit.name {
+            CONTAINERD => return None,
+            KUBELET | PROXY if minor >= 25 => 3,
+            KUBELET | PROXY => 2,
+            _ => 1,
+        };
+        if unit.name != API_SERVER && minor > oldest.version.minor {
+            return Some(format!("{this} is newer than {}: upgrade that first", shown(oldest)));
+        }
+        let behind = newest.version.minor.saturating_sub(minor);
+        (behind > allowed).then(|| {
+            let server = shown(newest);
+            format!(
+                "{this} is {behind} minor versions behind {server}, at most {allowed}: upgrade it"
+            )
+        })
+    };
+    units.iter().filter_map(warning).collect()
 }
 
 /// Rejects an API server that would skip a minor version. `last` has served on this node before.

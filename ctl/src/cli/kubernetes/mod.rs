@@ -1,0 +1,22 @@
+//! Commands about the nodes of Kubernetes. They need no kubectl.
+
+mod status;
+
+use clap::Subcommand;
+
+use super::failure::Failure;
+use crate::client::Api;
+use crate::output::Output;
+
+/// Show Kubernetes on the nodes
+#[derive(Debug, Subcommand)]
+pub(crate) enum KubernetesCommand {
+    Status(status::Status),
+}
+
+impl KubernetesCommand {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self::Status(status) = self;
+        status.run(api, out).await
+    }
+}

@@ -1,0 +1,130 @@
+//! The status of Kubernetes: the units as each node reports them, and the Nodes as the API has them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_kubernetes::api::Client;
+use muster_kubernetes::api::nodes::{self, Cordon, NodeSummary};
+use muster_kubernetes::spec::KeyFile;
+use muster_kubernetes::units::{RunningUnit, skew_warnings};
+use muster_messages::hello::NodeRole;
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_state::Member;
+use muster_types::kubernetes::API_SERVER;
+use muster_types::limits::MAX_VERSION;
+use muster_types::text::{sanitize, sanitize_within};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::CallContext;
+use crate::kubernetes_keys::NOT_ENABLED;
+
+/// Time limit for the list of Nodes. With that of the nodes' own answers it is less than an operator waits.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Units that are taken from one node's answer: more than any version has.
+const MAX_UNITS: usize = 16;
+
+impl OperatorContext {
+    pub(super) async fn kubernetes_status(
+        &self,
+        caller: &CallContext,
+        _: wire::KubernetesStatusRequest,
+    ) -> Result<wire::KubernetesStatusReply, Status> {
+        let state = self.group.state();
+        state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
+        let mut asked = Vec::new();
+        for member in state.members() {
+            asked.push(self.kubernetes_of(caller, member));
+        }
+        let mut nodes = join_all(asked).await;
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        // Without a server, the API endpoint would hold the request until the time limit.
+        let listed = if nodes.iter().any(may_serve_api) {
+            Box::pin(self.node_summaries()).await
+        } else {
+            Err("no API server is ready".to_owned())
+        };
+        let api_problem = listed.as_ref().err().cloned().unwrap_or_default();
+        let mut summaries = listed.unwrap_or_default();
+        for node in &mut nodes {
+            node.object = summaries.remove(&node.name).map(object_message);
+        }
+        Ok(wire::KubernetesStatusReply { warnings: warnings(&nodes), nodes, api_problem })
+    }
+
+    /// Returns a client of the API; `None` while this node runs no Kubernetes.
+    pub(super) fn kubernetes_client(&self) -> Option<Client> {
+        let specs = self.node_calls.status.status.get(|node| node.kubernetes.specs.clone())?;
+        Some(Client::local(&specs, KeyFile::AdminClient))
+    }
+
+    async fn node_summaries(&self) -> Result<BTreeMap<String, NodeSummary>, String> {
+        let mut client =
+            self.kubernetes_client().ok_or("the node that answers runs no Kubernetes")?;
+        let listed = timeout(LIST_TIMEOUT, nodes::summaries(&mut client)).await;
+        let listed = listed.map_err(|_| format!("no answer within {LIST_TIMEOUT:?}"))?;
+        listed.map_err(|error| error.to_string())
+    }
+
+    async fn kubernetes_of(&self, caller: &CallContext, member: &Member) -> wire::KubernetesNode {
+        let (call, request) = (OperatorMethod::KubernetesStatus, wire::KubernetesStatusRequest {});
+        let answer: Result<wire::KubernetesNode, _> =
+            self.call_node(&caller.key, member.id, call, &request).await;
+        let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
+        let wire::KubernetesNode { units, waiting_for, .. } = answer.unwrap_or_default();
+        // One node must not make the reply about all too large.
+        let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
+            name: sanitize_within(&unit.name, MAX_VERSION),
+            phase: unit.phase,
+            version: sanitize_within(&unit.version, MAX_VERSION),
+            waiting_for: sanitize(&unit.waiting_for),
+        });
+        wire::KubernetesNode {
+            name: member.name.to_string(),
+            role: NodeRole::from(member.role).into(),
+            unreachable: unreachable.unwrap_or_default(),
+            waiting_for: sanitize(&waiting_for),
+            units: units.collect(),
+            object: None,
+        }
+    }
+}
+
+/// Returns true for a control-plane node whose API server is ready, or may be.
+fn may_serve_api(node: &wire::KubernetesNode) -> bool {
+    let is_ready =
+        |unit: &wire::KubernetesUnit| unit.name == API_SERVER && unit.waiting_for.is_empty();
+    node.role() == NodeRole::ControlPlane
+        && (!node.unreachable.is_empty() || node.units.iter().any(is_ready))
+}
+
+fn warnings(nodes: &[wire::KubernetesNode]) -> Vec<String> {
+    let units = nodes.iter().flat_map(|node| {
+        node.units.iter().filter_map(|unit| {
+            let version = unit.version.parse().ok()?;
+            Some(RunningUnit { node: &node.name, name: &unit.name, version })
+        })
+    });
+    skew_warnings(&units.collect::<Vec<_>>())
+}
+
+fn object_message(summary: NodeSummary) -> wire::NodeObject {
+    let NodeSummary { problem, cordon, kubelet_version, runtime_version } = summary;
+    wire::NodeObject {
+        problem,
+        cordon: cordon.map(cordon_message),
+        kubelet_version,
+        runtime_version,
+    }
+}
+
+pub(super) fn cordon_message(cordon: Cordon) -> wire::Cordon {
+    match cordon {
+        Cordon::Rollout => wire::Cordon { by_rollout: true, operator: String::new() },
+        Cordon::Operator(operator) => wire::Cordon { by_rollout: false, operator },
+        Cordon::Other => wire::Cordon::default(),
+    }
+}
