@@ -67,7 +67,7 @@ use self::get::GetCommand;
 use self::health::Health;
 use self::init::Init;
 use self::kubeconfig::Kubeconfig;
-use self::kubernetes::KubernetesCommand;
+use self::kubernetes::{KubernetesCommand, SchedulingCommand};
 use self::logs::Logs;
 use self::machine::MachineCommand;
 use self::members::Members;
@@ -131,6 +131,8 @@ enum Command {
     Kubeconfig(Kubeconfig),
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
+    #[command(flatten)]
+    Scheduling(SchedulingCommand),
     Describe(Describe),
     #[command(subcommand)]
     Get(GetCommand),
@@ -224,6 +226,7 @@ impl Command {
             | Self::Members(_)
             | Self::Health(_)
             | Self::Kubeconfig(_)
+            | Self::Scheduling(_)
             | Self::Describe(_)
             | Self::Get(_)
             | Self::Apply(_)
@@ -308,6 +311,7 @@ async fn execute(
             kubeconfig.run(&mut api()?, &global.endpoints, out).await
         }
         Command::Kubernetes(kubernetes) => kubernetes.run(&mut api()?, out).await,
+        Command::Scheduling(scheduling) => scheduling.run(&mut api()?, out).await,
         Command::Describe(describe) => describe.run(&mut api()?, out).await,
         Command::Services(services) => services.run(&mut api()?, out).await,
         Command::Service(service) => service.run(&mut api()?, out).await,

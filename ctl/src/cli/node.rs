@@ -4,7 +4,8 @@ use clap::{Args, Subcommand};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::member::State;
 use muster_messages::operator::{
-    PlanRemovalReply, PlanRemovalRequest, RemoveNodeReply, RemoveNodeRequest,
+    KubernetesStatusRequest, PlanRemovalReply, PlanRemovalRequest, RemoveNodeReply,
+    RemoveNodeRequest,
 };
 use serde::Serialize;
 
@@ -34,6 +35,7 @@ pub(crate) enum NodeCommand {
 #[command(after_help = "Examples:\n  \
     musterctl node remove worker-2              a machine that is gone for good\n  \
     musterctl node remove cp-3 --dry-run        what its removal would leave\n  \
+    musterctl drain worker-1                    first, if it still runs pods\n  \
     musterctl node remove cp-3 --yes            a healthy member, in a script")]
 pub(crate) struct Remove {
     /// Name or node id of the member
@@ -72,6 +74,9 @@ impl Remove {
             })
             .await?;
         let plan = Plan::from(reply);
+        if let Some(advice) = advice_to_drain(api, &plan).await {
+            out.note(&advice);
+        }
         if dry_run {
             return Ok(out.show(&plan)?);
         }
@@ -88,6 +93,23 @@ impl Remove {
         let failure_tolerance = plan.failure_tolerance;
         Ok(out.show(&Removed { removed: RemovedNode { name, id }, failure_tolerance })?)
     }
+}
+
+/// Returns advice about a running member that takes pods. A cluster that cannot say so gets none.
+async fn advice_to_drain(api: &Api, plan: &Plan) -> Option<String> {
+    let Plan { name, state, .. } = plan;
+    if *state != State::Alive.word() {
+        return None;
+    }
+    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest {});
+    let mut api = api.clone();
+    let status = api.call(CallKind::Idempotent, what, request, async |client, request| {
+        client.kubernetes_status(request).await
+    });
+    let node = status.await.ok()?.nodes.into_iter().find(|node| node.name == *name)?;
+    node.object?.cordon.is_none().then(|| {
+        format!("The removal kills the pods of {name}. Move them first: `musterctl drain {name}`.")
+    })
 }
 
 /// A removal that the cluster would allow.

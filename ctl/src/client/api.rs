@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_types::wire::NODE_METADATA;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::classify::{NextStep, classify};
 use super::error::{Attempt, CallError, CallKind, FailureKind};
@@ -100,6 +100,15 @@ impl Api {
         let (endpoint, why) = (self.endpoint().to_owned(), why.to_owned());
         let refusal = Attempt { endpoint, why, failure: FailureKind::Rejected };
         CallError::Refused { what, refusals: vec![refusal] }
+    }
+
+    /// Error for a stream whose action has failed, or that has broken.
+    pub(crate) fn stream_failure(&self, what: &'static str, status: &Status) -> CallError {
+        let (endpoint, message) = (self.endpoint().to_owned(), status.message().to_owned());
+        match status.code() {
+            Code::FailedPrecondition => CallError::Failed { what, endpoint, message },
+            _ => CallError::of_stream(what, &endpoint, status),
+        }
     }
 
     /// Error for a reply that no correct node sends.

@@ -66,6 +66,9 @@ actions! {
     EtcdForfeitLeadership "etcd-forfeit-leadership" "etcd's leadership was to be moved";
     EtcdClientCertificate "etcd-client-certificate" "a client certificate for etcd was requested";
     KubernetesCertificate "kubernetes-certificate" "a client certificate for Kubernetes was requested";
+    CordonNode "cordon-node" "a node was to take no new pods";
+    UncordonNode "uncordon-node" "a node was to take new pods again";
+    DrainNode "drain-node" "a node was to be cordoned, and its pods evicted";
     FoundCluster "found-cluster" "the cluster was founded";
     InstallAuthorities "install-authorities" "the first leader generated the authorities";
     EnableKubernetes "enable-kubernetes" "the networks and the encryption key of Kubernetes were set";

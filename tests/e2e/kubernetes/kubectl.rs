@@ -30,6 +30,16 @@ pub(super) fn configure(cluster: &Cluster, text: &str) -> Result<()> {
     })
 }
 
+/// Returns the outcomes in the audit log of an action whose subject has this text, without `begun`.
+pub(super) fn audited(cluster: &Cluster, action: &str, subject: &str) -> Result<Vec<String>> {
+    let audit = cluster.run(&format!("audit --action {action} -o json"))?.json()?;
+    let entries = audit["entries"].as_array().context("no entries")?.iter();
+    let about =
+        entries.filter(|entry| entry["subject"].as_str().is_some_and(|s| s.contains(subject)));
+    let outcomes = about.filter_map(|entry| entry["outcome"].as_str());
+    Ok(outcomes.filter(|outcome| *outcome != "begun").map(str::to_owned).collect())
+}
+
 /// kubectl on a host.
 #[derive(Clone)]
 pub(super) struct Kubectl {

@@ -7,6 +7,7 @@ use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
 use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
+use super::cordons;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
 use super::manifests::{config_map, set_manifests, until_applied};
@@ -67,6 +68,7 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         kubectl
             .run("create poddisruptionbudget both --selector=app=web --min-available=2")?
             .success()?;
+        cordons::a_budget_ends_a_drain_at_its_deadline(&cluster, &kubectl)?;
         a_budget_holds_a_reboot_back_unless_it_is_forced(&mut cluster)?;
         eventually("the budget to be named", || {
             let (status, answer) = ask_fleet_lock(&cluster, "worker-1", "pre-reboot")?;
@@ -82,6 +84,7 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         let conditions =
             r#"get nodes -o jsonpath={..conditions[?(@.reason=="MusterRollout")].type}"#;
         kubectl.until(conditions, "MaintenanceInProgress DrainInProgress")?;
+        cordons::a_rollout_keeps_its_cordon(&cluster, &kubectl)?;
         kubectl.run("delete poddisruptionbudget both")?.success()?;
         until_allowed(&cluster, "worker-1", "pre-reboot")?;
         let left =
@@ -92,21 +95,26 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         cluster.start("worker-1")?;
         until_allowed(&cluster, "worker-1", "steady-state")?;
         kubectl.until(conditions, "")?;
+        cordons::an_operators_cordon_outlasts_the_rollout(&cluster, &kubectl)?;
         // The second pod fits on no other node.
         kubectl.deploy::<2>()?;
-
-        ensure!(pod_routes(&cluster)?.lines().count() == 1, "{}", pod_routes(&cluster)?);
-        let remains =
-            || shell(&cluster.node("worker-1").host, "pgrep -lx httpd; ls kubelet/*-client.pem");
-        ensure!(remains()?.out.lines().count() == 2, "{:?}", remains());
-        cluster.ctl(&["node", "remove", "worker-1", "--yes"])?.success()?;
-        kubectl.until("get nodes -o name", "node/cp-1")?;
-        eventually("its route, containers and keys to go", || {
-            ensure!(remains()?.out.is_empty(), "{:?}", remains());
-            ensure!(pod_routes(&cluster)?.is_empty());
-            Ok(())
-        })
+        cordons::a_drain_moves_the_pods_that_have_a_controller(&cluster, &kubectl)?;
+        a_removed_worker_leaves_nothing(&cluster, &kubectl)
     });
+}
+
+fn a_removed_worker_leaves_nothing(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    ensure!(pod_routes(cluster)?.lines().count() == 1, "{}", pod_routes(cluster)?);
+    let remains =
+        || shell(&cluster.node("worker-1").host, "pgrep -lx httpd; ls kubelet/*-client.pem");
+    ensure!(remains()?.out.lines().count() == 2, "{:?}", remains());
+    cluster.ctl(&["node", "remove", "worker-1", "--yes"])?.success()?;
+    kubectl.until("get nodes -o name", "node/cp-1")?;
+    eventually("its route, containers and keys to go", || {
+        ensure!(remains()?.out.is_empty(), "{:?}", remains());
+        ensure!(pod_routes(cluster)?.is_empty());
+        Ok(())
+    })
 }
 
 #[test]

@@ -108,6 +108,9 @@ pub(super) const CALLS: &[Row] = &[
     // These clusters run no Kubernetes.
     row(OperatorMethod::Kubeconfig, "kubeconfig OUT/kubeconfig", 1, &[1]),
     row(OperatorMethod::KubernetesStatus, "kubernetes status", 1, &[1]),
+    row(OperatorMethod::CordonNode, "cordon cp-1", 1, &[1]),
+    row(OperatorMethod::UncordonNode, "uncordon cp-1", 1, &[1]),
+    row(OperatorMethod::DrainNode, "drain cp-1", 1, &[1]),
     row(OperatorMethod::ListUnits, "services", 0, &[0]),
     row(OperatorMethod::ListUnits, "service list", 0, &[0]),
     row(OperatorMethod::ListUnits, "get services", 0, &[0]),

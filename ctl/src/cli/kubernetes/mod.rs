@@ -1,9 +1,11 @@
 //! Commands about the nodes of Kubernetes. They need no kubectl.
 
+mod scheduling;
 mod status;
 
 use clap::Subcommand;
 
+pub(crate) use self::scheduling::SchedulingCommand;
 use super::failure::Failure;
 use crate::client::Api;
 use crate::output::Output;

@@ -8,6 +8,7 @@ mod audit_outcome;
 mod blocked_ports;
 mod config;
 mod context;
+mod cordon;
 mod etcd;
 mod files;
 mod forward;

@@ -89,7 +89,9 @@ impl HealthInputs {
             checks.push(warning(
                 "every node takes pods",
                 "rollout status",
-                self.cordoned.iter().map(|node| format!("{node} is cordoned (`kubectl uncordon`)")),
+                self.cordoned
+                    .iter()
+                    .map(|node| format!("{node} is cordoned (`musterctl uncordon {node}`)")),
             ));
         }
         checks

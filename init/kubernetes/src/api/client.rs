@@ -52,7 +52,7 @@ impl ApiError {
     }
 
     /// Returns true if another client was faster.
-    pub(crate) fn is_conflict(&self) -> bool {
+    pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::CONFLICT, .. })
     }
 

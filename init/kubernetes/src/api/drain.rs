@@ -1,4 +1,4 @@
-//! Eviction of the pods of a node before its machine restarts. Disruption budgets are respected.
+//! Eviction of the pods of a node, for a rollout or an operator. Disruption budgets are respected.
 
 use muster_types::NodeName;
 use serde_json::{Value, json};
@@ -8,25 +8,46 @@ use super::{nodes, watch};
 
 /// Evicts the pods of a cordoned node, without waiting. Returns the first reason why it is not drained yet.
 pub async fn run(client: &mut Client, node: &NodeName) -> Option<String> {
-    let reasons = evict(client, node)
-        .await
-        .unwrap_or_else(|error| vec![format!("the API does not serve: {error}")]);
-    reasons.first().map(|reason| format!("{node} is not drained: {reason}"))
+    let reason = match pass(client, node).await {
+        Some(left) => left.waiting.into_iter().next()?,
+        None => "it is not cordoned yet".to_owned(),
+    };
+    Some(format!("{node} is not drained: {reason}"))
 }
 
-async fn evict(client: &mut Client, node: &NodeName) -> Result<Vec<String>, ApiError> {
+/// The pods that are still on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodsLeft {
+    /// The reasons why it is not drained yet. Refusals come first: they name the disruption budget.
+    pub waiting: Vec<String>,
+    /// Running pods that no drain evicts, each with the reason. Those that belong to the node are left out.
+    pub staying: Vec<String>,
+}
+
+/// Evicts the pods of a node once, without waiting. Evicts none and returns `None` if it is not cordoned.
+pub async fn pass(client: &mut Client, node: &NodeName) -> Option<PodsLeft> {
+    evict(client, node).await.unwrap_or_else(|error| {
+        let waiting = vec![format!("the API does not serve: {error}")];
+        Some(PodsLeft { waiting, staying: Vec::new() })
+    })
+}
+
+async fn evict(client: &mut Client, node: &NodeName) -> Result<Option<PodsLeft>, ApiError> {
     let object = match client.get(&format!("{}/{node}", nodes::PATH)).await {
-        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        Err(error) if error.is_not_found() => return Ok(Some(PodsLeft::default())),
         object => object?,
     };
     if !nodes::is_cordoned(&object) {
-        return Ok(vec!["it is not cordoned yet".to_owned()]);
+        return Ok(None);
     }
-    let mut pods = Vec::new();
+    let (mut pods, mut staying) = (Vec::new(), Vec::new());
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
     let keep = |pod: &Value| {
         if must_leave(pod) {
             pods.push((watch::key(pod), pod["metadata"]["uid"].clone(), ignores_cordon(pod)));
+        } else if controller(pod).is_none() && !has_ended(pod) {
+            let (namespace, name) = watch::key(pod);
+            staying.push(format!("pod {namespace}/{name} has no controller"));
         }
     };
     client.list(&path, keep).await?;
@@ -45,7 +66,7 @@ async fn evict(client: &mut Client, node: &NodeName) -> Result<Vec<String>, ApiE
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
         match client.change(Verb::Create, &path, &eviction).await {
-            Ok(()) if stays => {}
+            Ok(()) if stays => staying.push(format!("pod {namespace}/{name} tolerates the cordon")),
             Ok(()) => stopping.push(format!("pod {namespace}/{name} is stopping")),
             Err(error) if error.is_not_found() => {}
             Err(ApiError::Refused { message, .. }) => {
@@ -54,18 +75,24 @@ async fn evict(client: &mut Client, node: &NodeName) -> Result<Vec<String>, ApiE
             Err(error) => return Err(error),
         }
     }
-    Ok([refused, stopping].concat())
+    Ok(Some(PodsLeft { waiting: [refused, stopping].concat(), staying }))
+}
+
+fn controller(pod: &Value) -> Option<&Value> {
+    items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true)
+}
+
+fn has_ended(pod: &Value) -> bool {
+    ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]))
 }
 
 /// Returns true for a running pod that its controller replaces on another node. A pod without a controller
 /// stays: an eviction would delete it, and kubelet starts it again after the boot.
 fn must_leave(pod: &Value) -> bool {
-    let controller =
-        items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true);
     // An evicted pod has its last phase before it is deleted, and a StatefulSet replaces it only afterwards.
     let is_being_deleted = pod["metadata"]["deletionTimestamp"].is_string();
-    controller.is_some_and(|owner| !["DaemonSet", "Node"].contains(&text(&owner["kind"])))
-        && (is_being_deleted || !["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])))
+    controller(pod).is_some_and(|owner| !["DaemonSet", "Node"].contains(&text(&owner["kind"])))
+        && (is_being_deleted || !has_ended(pod))
 }
 
 /// Returns true for a pod whose replacement may be put on the same node, again and again. It stays, but its

@@ -2,6 +2,7 @@
 
 mod client;
 pub mod conditions;
+pub mod cordon;
 pub mod drain;
 pub mod nodes;
 pub mod rbac;

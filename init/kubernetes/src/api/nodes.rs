@@ -40,6 +40,8 @@ pub struct KubernetesNode {
     pub(crate) pods: Option<Subnet>,
     /// Reason why it is not ready.
     pub(crate) problem: Option<String>,
+    /// It is kept so that a change wakes the controller of Nodes.
+    pub(crate) is_cordoned: bool,
 }
 
 impl Resource for KubernetesNode {
@@ -50,6 +52,7 @@ impl Resource for KubernetesNode {
             created: text(&object["metadata"]["creationTimestamp"]).to_owned(),
             pods: text(&object["spec"]["podCIDR"]).parse().ok(),
             problem: problem(object),
+            is_cordoned: is_cordoned(object),
         }
     }
 }
@@ -153,6 +156,10 @@ impl DesiredNode {
             patch["metadata"]["annotations"][OWN_CORDON] =
                 json!(self.is_cordoned.then_some("true"));
             patch["spec"]["unschedulable"] = self.is_cordoned.into();
+        }
+        // Otherwise the next cordon by kubectl would be shown as that operator's.
+        if !is_cordoned(node) && metadata["annotations"].get(CORDONED_BY).is_some() {
+            patch["metadata"]["annotations"][CORDONED_BY] = Value::Null;
         }
         let taint = json!({"key": CONTROL_PLANE, "effect": "NoSchedule"});
         let is_it =

@@ -154,6 +154,7 @@ mod tests {
                     created: times.next().unwrap().to_string(),
                     pods: pods.parse().ok(),
                     problem: None,
+                    is_cordoned: false,
                 },
             )
         });
