@@ -21,6 +21,7 @@ mod files;
 mod follow;
 mod get;
 mod health;
+mod image;
 mod init;
 mod kubeconfig;
 mod kubernetes;
@@ -65,6 +66,7 @@ pub(crate) use self::failure::{ExitCode, Failure};
 use self::files::{Ls, Read};
 use self::get::GetCommand;
 use self::health::Health;
+use self::image::ImageCommand;
 use self::init::Init;
 use self::kubeconfig::Kubeconfig;
 use self::kubernetes::{KubernetesCommand, SchedulingCommand};
@@ -133,6 +135,8 @@ enum Command {
     Kubernetes(KubernetesCommand),
     #[command(flatten)]
     Scheduling(SchedulingCommand),
+    #[command(subcommand, alias = "images")]
+    Image(ImageCommand),
     Describe(Describe),
     #[command(subcommand)]
     Get(GetCommand),
@@ -205,6 +209,7 @@ impl Command {
         match self {
             Self::Status(_)
             | Self::Kubernetes(_)
+            | Self::Image(_)
             | Self::Services(_)
             | Self::Service(_)
             | Self::Logs(_)
@@ -312,6 +317,7 @@ async fn execute(
         }
         Command::Kubernetes(kubernetes) => kubernetes.run(&mut api()?, out).await,
         Command::Scheduling(scheduling) => scheduling.run(&mut api()?, out).await,
+        Command::Image(image) => image.run(&mut api()?, out).await,
         Command::Describe(describe) => describe.run(&mut api()?, out).await,
         Command::Services(services) => services.run(&mut api()?, out).await,
         Command::Service(service) => service.run(&mut api()?, out).await,

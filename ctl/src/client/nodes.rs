@@ -31,6 +31,13 @@ impl Api {
         self.selectors = vec![NodeArgument::Node(node)];
     }
 
+    /// Selects all nodes, unless `--node` is given.
+    pub(crate) fn select_all_by_default(&mut self) {
+        if self.selectors.is_empty() {
+            self.selectors = vec![NodeArgument::All];
+        }
+    }
+
     /// Returns the names of the nodes that `--node` selects; `None` without `--node`. `what` completes
     /// "could not …".
     pub(crate) async fn selected_nodes(
@@ -70,7 +77,8 @@ impl Api {
         self.call_nodes(&nodes, nodes.len() == 1, &call).await
     }
 
-    async fn call_nodes<T>(
+    /// Makes a call about each of these nodes, in parallel. With `is_only` a failure is the error.
+    pub(crate) async fn call_nodes<T>(
         &self,
         nodes: &[String],
         is_only: bool,

@@ -1,9 +1,11 @@
 //! The status of Kubernetes on this node, apart from its units.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use muster_init::units::UnitName;
 use muster_init::units::etcd::Version;
+use muster_kubernetes::runtime::Runtime;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::kubernetes::Flags;
 use muster_types::{NodeId, NodeName, UnixMillis};
@@ -28,6 +30,8 @@ pub type Drains = BTreeMap<(NodeId, UnixMillis), Option<String>>;
 pub struct KubernetesStatus {
     /// `None` until the units are started.
     pub specs: Option<SpecReceiver>,
+    /// `None` until the units are started.
+    pub runtime: Option<Arc<Runtime>>,
     /// The condition that each part waits for. Reads well after "waits for …".
     pub waiting_for: BTreeMap<KubernetesPart, String>,
     /// The operator's flags that each unit was started with.
@@ -45,6 +49,10 @@ pub struct KubernetesStatus {
 impl StatusWriter {
     pub fn set_kubernetes_specs(&self, specs: SpecReceiver) {
         self.node.send_modify(|node| node.kubernetes.specs = Some(specs));
+    }
+
+    pub fn set_container_runtime(&self, runtime: Arc<Runtime>) {
+        self.node.send_modify(|node| node.kubernetes.runtime = Some(runtime));
     }
 
     /// Sets the condition that a part waits for, and logs a new one.

@@ -15,6 +15,9 @@ pub(crate) const RUN_DIR: &str = "/run/muster";
 /// Socket of this node's containerd.
 pub(crate) const CONTAINERD_SOCKET: &str = "/run/muster/containerd/containerd.sock";
 
+/// Mirrors and certificates of registries.
+pub(crate) const REGISTRY_CONFIG_DIR: &str = "/etc/containerd/certs.d";
+
 /// Configuration of the built-in pod network.
 pub(crate) const CNI_CONFIG_DIR: &str = "/run/muster/cni";
 

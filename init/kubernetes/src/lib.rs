@@ -13,5 +13,6 @@ pub mod network;
 pub mod preflight;
 mod program;
 pub mod removal;
+pub mod runtime;
 pub mod spec;
 pub mod units;

@@ -1,5 +1,6 @@
 //! Short runs of other programs.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
@@ -16,6 +17,20 @@ pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/
 /// Time limit of a run. The longest one imports an image.
 const TIMEOUT: Duration = Duration::from_mins(5);
 
+/// Variables of `musterd` that containerd and `ctr` get, for their downloads.
+pub(crate) fn proxy_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let names = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter();
+    names.filter_map(|name| Some((name.into(), std::env::var_os(name)?)))
+}
+
+/// Returns a command without input and without the environment of `musterd`. Dropping its process kills it.
+pub(crate) fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", SYSTEM_PATH).current_dir("/");
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
 /// Runs a program and returns its output. The error of a failed one has its last line.
 pub(crate) async fn run(program: &Path, arguments: &[&str]) -> io::Result<String> {
     run_with(Privileges::Inherited, program, arguments).await
@@ -27,14 +42,8 @@ pub(crate) async fn run_with(
     program: &Path,
     arguments: &[&str],
 ) -> io::Result<String> {
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env_clear()
-        .env("PATH", SYSTEM_PATH)
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
+    let mut command = command(program);
+    command.args(arguments);
     privileges.apply_to(command.as_std_mut());
     let (kind, why) = match timeout(TIMEOUT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => {

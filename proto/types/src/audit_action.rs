@@ -69,6 +69,8 @@ actions! {
     CordonNode "cordon-node" "a node was to take no new pods";
     UncordonNode "uncordon-node" "a node was to take new pods again";
     DrainNode "drain-node" "a node was to be cordoned, and its pods evicted";
+    PullImage "pull-image" "a node was to pull an image";
+    ImportImages "import-images" "a node was to import an archive of images, which is named by its SHA-256";
     FoundCluster "found-cluster" "the cluster was founded";
     InstallAuthorities "install-authorities" "the first leader generated the authorities";
     EnableKubernetes "enable-kubernetes" "the networks and the encryption key of Kubernetes were set";

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,12 @@ pub const SCHEDULER: &str = "kube-scheduler";
 
 /// Units that workers run too.
 pub const WORKER_UNITS: [&str; 3] = [CONTAINERD, KUBELET, PROXY];
+
+/// Time limit for a node to pull an image: some gigabytes on a slow link.
+pub const PULL_TIMEOUT: Duration = Duration::from_mins(30);
+
+/// Time limit for a node to import an archive of images. It unpacks them twice.
+pub const IMPORT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Values of command-line flags, by their names without `--`.
 pub type Flags = BTreeMap<String, String>;

@@ -84,3 +84,9 @@ pub const MAX_COMPONENT_NAME: usize = 32;
 
 /// Versions from which a release refuses an upgrade.
 pub const MAX_BLOCKED: usize = 64;
+
+/// Bytes of an archive of images. A node needs three times as much on its disk.
+pub const MAX_IMAGE_ARCHIVE: u64 = 16 << 30;
+
+/// Bytes of one chunk of it: the window of a call between nodes.
+pub const MAX_IMAGE_CHUNK: usize = 1 << 20;

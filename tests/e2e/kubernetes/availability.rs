@@ -9,7 +9,7 @@ use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
 use super::manifests::{config_map, set_manifests};
-use super::status;
+use super::{images, status};
 
 #[test]
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
@@ -22,6 +22,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         status::agrees_with_kubectl(&cluster, &kubectl)?;
         set_manifests(&cluster, &config_map("name: first", "b"), &[])?;
         pods_reach_each_other(&kubectl)?;
+        images::one_upload_reaches_all_nodes(&cluster, &kubectl)?;
         kubectl.until("get configmap first -o name", "configmap/first")?;
         let embedded = Kubectl::new(&cluster, &["--embed"])?;
         under_load(&cluster, &embedded, "restart kube-apiserver --settle 2s --watch")?.success()?;
@@ -41,6 +42,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
             local.until_nodes("True True Unknown True")?;
         }
         status::shows_a_lost_node(&cluster)?;
+        images::a_lost_node_does_not_stop_an_import(&cluster)?;
 
         for name in ["cp-1", "cp-2", "worker-1"] {
             cluster.kill(name)?;

@@ -3,6 +3,7 @@
 
 mod availability;
 mod cordons;
+mod images;
 mod kubectl;
 mod lifecycle;
 mod machine;

@@ -11,7 +11,7 @@ use muster_tests::{Cluster, Host, Plan, eventually, exclusive_scenario};
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{pid, shell};
-use super::{manifests, status};
+use super::{images, manifests, status};
 
 /// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
 const LAST_SECONDS: u16 = 7 * 60;
@@ -53,6 +53,8 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         units_have_no_privileges(&host)?;
         secrets_are_protected(&cluster, &kubectl, &host)?;
         manifests::are_applied_once_and_pruned(&cluster, &kubectl)?;
+        images::a_damaged_archive_changes_no_image(&cluster)?;
+        images::an_image_is_pulled_from_a_registry(lab, &cluster, &kubectl)?;
         a_wrong_flag_is_shown_and_undone(&cluster, &kubectl)?;
         names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)?;
         status::shows_the_units_without_the_api(&cluster)

@@ -37,6 +37,9 @@ const IMPORT: &str = concat!(
     "/compat/samples/release/muster.release"
 );
 
+/// No node has a containerd that would read the file.
+const IMPORT_IMAGES: &str = concat!("image import ", env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+
 /// Every command that calls the cluster. A call without a row fails the tests.
 pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Version, "version", 0, &[0]),
@@ -111,6 +114,10 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::CordonNode, "cordon cp-1", 1, &[1]),
     row(OperatorMethod::UncordonNode, "uncordon cp-1", 1, &[1]),
     row(OperatorMethod::DrainNode, "drain cp-1", 1, &[1]),
+    row(OperatorMethod::ListImages, "image list", 1, &[1]),
+    row(OperatorMethod::PullImage, "image pull localhost/web:1", 1, &[1]),
+    row(OperatorMethod::UploadImageChunk, IMPORT_IMAGES, 1, &[1]),
+    row(OperatorMethod::ImportImages, IMPORT_IMAGES, 1, &[1]),
     row(OperatorMethod::ListUnits, "services", 0, &[0]),
     row(OperatorMethod::ListUnits, "service list", 0, &[0]),
     row(OperatorMethod::ListUnits, "get services", 0, &[0]),

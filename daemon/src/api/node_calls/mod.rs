@@ -7,6 +7,7 @@ mod dry_run;
 mod files;
 #[cfg(test)]
 mod fuzz;
+mod images;
 mod kernel_log;
 mod kubernetes;
 mod logs;
@@ -152,6 +153,18 @@ impl NodeCalls {
             }
             Some(OperatorMethod::KubernetesStatus) => {
                 unary(request, async |request| Ok(self.kubernetes_status(request))).await
+            }
+            Some(OperatorMethod::ListImages) => {
+                unary(request, async |request| self.list_images(request).await).await
+            }
+            Some(OperatorMethod::PullImage) => {
+                unary(request, async |request| self.pull_image(request).await).await
+            }
+            Some(OperatorMethod::UploadImageChunk) => {
+                unary(request, async |request| self.store_image_chunk(request).await).await
+            }
+            Some(OperatorMethod::ImportImages) => {
+                unary(request, async |request| self.import_images(request).await).await
             }
             _ => Err(Status::unimplemented(format!(
                 "this node's musterd does not answer {method}; it may be older than the one that asks"

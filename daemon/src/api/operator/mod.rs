@@ -15,6 +15,7 @@ mod forward;
 #[cfg(test)]
 mod fuzz;
 mod health;
+mod images;
 mod kubernetes;
 mod kubernetes_status;
 mod machine;

@@ -17,6 +17,7 @@ use muster_kubernetes::api::watch::Cache;
 use muster_kubernetes::api::{self, Client};
 use muster_kubernetes::balancer::Balancer;
 use muster_kubernetes::host::Host;
+use muster_kubernetes::runtime::Runtime;
 use muster_kubernetes::spec::{KeyFile, NodeSpec, SpecReceiver};
 use muster_kubernetes::units::{self, Unit};
 use muster_kubernetes::{preflight, removal};
@@ -80,6 +81,9 @@ impl KubernetesController {
         controllers.spawn("api-endpoint", shared.balancer.clone().serve(listener));
         self.start_controllers(&shared, &mut controllers);
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
+        let runtime = Arc::new(Runtime::new(&shared.host));
+        self.status.set_container_runtime(Arc::clone(&runtime));
+        controllers.spawn("runtime", async move { runtime.clean_up().await });
         self.status.set_kubernetes_specs(shared.specs.clone());
         self.status.set_kubernetes_waiting(KubernetesPart::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {

@@ -6,7 +6,9 @@ use muster_types::kubernetes::CONTAINERD;
 use serde_json::json;
 
 use super::definition::{Definition, Dependency, Renderer, UnitProbe};
-use crate::host::{CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, RUN_DIR};
+use crate::host::{
+    CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, REGISTRY_CONFIG_DIR, RUN_DIR,
+};
 use crate::images::SANDBOX_IMAGE;
 
 pub(super) static UNIT: Definition = Definition {
@@ -45,7 +47,7 @@ restrict_oom_score_adj = {restricts_oom_score}
 bin_dir = "{plugins}"
 conf_dir = "{networks}"
 [plugins."io.containerd.grpc.v1.cri".registry]
-config_path = "/etc/containerd/certs.d"
+config_path = "{REGISTRY_CONFIG_DIR}"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::definition::Definition;
 use super::version::check_upgrade;
 use crate::host::{Host, RUN_DIR, make_directory};
+use crate::program::proxy_variables;
 use crate::spec::{NodeSpec, SpecReceiver};
 
 /// Mode of a unit's files: its group reads them, and only root changes them.
@@ -21,9 +22,6 @@ const FILE_MODE: u32 = 0o640;
 
 /// Mode of its directory. New files get the group of the directory.
 const DIRECTORY_MODE: u32 = 0o2750;
-
-/// Variables of `musterd` that containerd gets, for its downloads.
-const PROXY_VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
 /// Prepares the starts of one unit. Its methods block.
 #[derive(Debug)]
@@ -67,11 +65,7 @@ impl Launcher {
             privileges: self.unit.privileges,
         };
         if self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD {
-            command.environment.extend(
-                PROXY_VARIABLES
-                    .iter()
-                    .filter_map(|name| Some((name.into(), std::env::var_os(name)?))),
-            );
+            command.environment.extend(proxy_variables());
         }
         let this = Arc::clone(self);
         let prepare = move |command: &mut Command| {

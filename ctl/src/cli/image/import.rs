@@ -1,0 +1,195 @@
+//! `image import`: sends an archive once. The node that takes a chunk passes it on to all selected nodes.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use muster_messages::operator::{ImportImagesRequest, UploadImageChunkRequest};
+use muster_types::kubernetes::IMPORT_TIMEOUT;
+use muster_types::limits::{MAX_IMAGE_ARCHIVE, MAX_IMAGE_CHUNK};
+use ring::digest::{Context, SHA256};
+
+use super::view::ImagesView;
+use crate::cli::answers::show_answers;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::parse;
+use crate::client::{Api, CALL_TIMEOUT, CallError, CallKind};
+use crate::output::{Output, Progress, format_size};
+
+/// Time limit for all nodes to take one chunk.
+const CHUNK_WAIT: Duration = Duration::from_mins(2);
+
+/// Time limit for an import. The node's own error comes before it.
+const IMPORT_WAIT: Duration = IMPORT_TIMEOUT.saturating_add(CALL_TIMEOUT);
+
+/// The first bytes of files of gzip and zstd.
+const COMPRESSED: [&[u8]; 2] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd"];
+
+/// Give the images of an archive to the nodes, without a registry
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl image import web.tar                   after: docker save -o web.tar web:1\n  \
+    musterctl image import web.tar -n role=worker")]
+pub(crate) struct Import {
+    /// A tar file in the format of OCI or of `docker save`
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ArchiveError {
+    #[error("cannot read {}", .0.display())]
+    Read(PathBuf, #[source] io::Error),
+    #[error("cannot import {}: it is empty, or no regular file\ntry: `docker save -o FILE IMAGE`", .0.display())]
+    NoFile(PathBuf),
+    #[error(
+        "cannot import {}: it has more than {}\ntry: an archive for each image",
+        .0.display(), format_size(MAX_IMAGE_ARCHIVE)
+    )]
+    TooLarge(PathBuf),
+    #[error("cannot import {}: it is compressed\ntry: decompress it first", .0.display())]
+    Compressed(PathBuf),
+}
+
+impl CommandError for ArchiveError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+/// An archive on this machine.
+#[derive(Debug)]
+struct Archive {
+    path: PathBuf,
+    file: File,
+    size: u64,
+    digest: Vec<u8>,
+}
+
+impl Archive {
+    /// Opens the file, and reads it once for its digest.
+    fn open(path: &Path) -> Result<Self, ArchiveError> {
+        let unreadable = |error| ArchiveError::Read(path.to_owned(), error);
+        let found = path.metadata().map_err(unreadable)?;
+        if !found.is_file() || found.len() == 0 {
+            return Err(ArchiveError::NoFile(path.to_owned()));
+        }
+        if found.len() > MAX_IMAGE_ARCHIVE {
+            return Err(ArchiveError::TooLarge(path.to_owned()));
+        }
+        let file = File::open(path).map_err(unreadable)?;
+        let mut archive =
+            Self { path: path.to_owned(), file, size: found.len(), digest: Vec::new() };
+        let mut hash = Context::new(&SHA256);
+        for offset in archive.offsets() {
+            let chunk = archive.read(offset)?;
+            if offset == 0 && COMPRESSED.iter().any(|start| chunk.starts_with(start)) {
+                return Err(ArchiveError::Compressed(archive.path));
+            }
+            hash.update(&chunk);
+        }
+        archive.file.rewind().map_err(unreadable)?;
+        archive.digest = hash.finish().as_ref().to_vec();
+        Ok(archive)
+    }
+
+    fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
+        (0..self.size).step_by(MAX_IMAGE_CHUNK)
+    }
+
+    /// Reads the next chunk, which has this offset.
+    fn read(&mut self, offset: u64) -> Result<Vec<u8>, ArchiveError> {
+        let left = usize::try_from(self.size - offset).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; left.min(MAX_IMAGE_CHUNK)];
+        let read = self.file.read_exact(&mut chunk);
+        read.map(|()| chunk).map_err(|error| ArchiveError::Read(self.path.clone(), error))
+    }
+
+    /// Sends it to the nodes. Removes those that fail from the list, and returns their errors.
+    async fn upload(
+        &mut self,
+        api: &mut Api,
+        nodes: &mut Vec<String>,
+        progress: &mut Progress,
+    ) -> Result<Vec<(String, CallError)>, Failure> {
+        let (what, size, mut failures) = ("send the archive", self.size, Vec::new());
+        for offset in self.offsets() {
+            let (archive, body) = (self.digest.clone(), self.read(offset)?);
+            let sent = offset + body.len() as u64;
+            let request =
+                UploadImageChunkRequest { archive, size, offset, body, nodes: nodes.clone() };
+            let reply = api
+                .call(CallKind::Idempotent, what, request, async |client, request| {
+                    client.upload_image_chunk(request).await
+                })
+                .await?;
+            for failure in reply.failures {
+                let (endpoint, message) = (api.endpoint().to_owned(), failure.reason);
+                let error = if failure.silent {
+                    CallError::SilentNode { what, message }
+                } else {
+                    CallError::Failed { what, endpoint, message }
+                };
+                nodes.retain(|node| *node != failure.node);
+                failures.push((failure.node, error));
+            }
+            if nodes.is_empty() {
+                break;
+            }
+            // One plain line for each tenth.
+            let text = format!("{} of {} sent", format_size(sent), format_size(size));
+            progress.update_keyed("archive", &(sent * 10 / size).to_string(), &text);
+        }
+        Ok(failures)
+    }
+}
+
+impl Import {
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let what = "import the images";
+        let mut archive = Archive::open(&self.file)?;
+        let mut nodes = api.fix_selected_nodes(what).await?;
+        let mut progress = Progress::new();
+        api.set_timeout(api.timeout().max(CHUNK_WAIT));
+        let failures = archive.upload(api, &mut nodes, &mut progress).await?;
+        if !nodes.is_empty() {
+            progress.update("archive", "the nodes import it");
+        }
+        api.set_timeout(api.timeout().max(IMPORT_WAIT));
+        let request = ImportImagesRequest { archive: archive.digest };
+        // A node discards the archive with the first call.
+        let import = async |api: &mut Api| {
+            api.call(CallKind::NonIdempotent, what, request.clone(), async |client, request| {
+                client.import_images(request).await
+            })
+            .await
+        };
+        let mut answered = api.call_nodes(&nodes, false, &import).await?;
+        progress.finish();
+        answered.failures.extend(failures);
+        show_answers(answered, out, ImagesView::of)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_no_node_would_take_is_not_sent() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web.tar");
+        let open = |start: &[u8], size| {
+            std::fs::write(&path, start).unwrap();
+            File::options().write(true).open(&path).unwrap().set_len(size).unwrap();
+            Archive::open(&path)
+        };
+        assert!(matches!(open(b"", 0), Err(ArchiveError::NoFile(_))));
+        assert!(matches!(open(b"", MAX_IMAGE_ARCHIVE + 1), Err(ArchiveError::TooLarge(_))));
+        assert!(matches!(open(b"\x1f\x8b", 512), Err(ArchiveError::Compressed(_))));
+        assert!(matches!(Archive::open(directory.path()), Err(ArchiveError::NoFile(_))));
+        assert_eq!(open(b"layer.tar", 512).unwrap().size, 512);
+    }
+}

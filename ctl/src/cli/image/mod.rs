@@ -1,0 +1,84 @@
+//! `image`: the images of the nodes' containerd. The commands apply to all nodes, unless `--node` selects some.
+
+mod import;
+mod view;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use muster_messages::operator::{ListImagesRequest, PullImageRequest};
+use muster_types::kubernetes::PULL_TIMEOUT;
+
+use self::import::Import;
+use self::view::ImagesView;
+use super::answers::show_answers;
+use super::failure::Failure;
+use crate::client::{Api, CALL_TIMEOUT, CallKind};
+use crate::output::{Output, Progress};
+
+/// Time limit for a pull. The node's own error comes before it.
+const PULL_WAIT: Duration = PULL_TIMEOUT.saturating_add(CALL_TIMEOUT);
+
+/// List, pull and import container images, on all nodes or those of -n
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImageCommand {
+    /// List the images that the nodes have
+    #[command(alias = "ls", after_help = "Examples:\n  musterctl image list -n worker-1")]
+    List,
+    Pull(Pull),
+    Import(Import),
+}
+
+/// Let the nodes pull an image from its registry
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl image pull nginx:1.27\n  \
+    musterctl image pull registry.example.com/team/web:1.2 -n role=worker")]
+pub(crate) struct Pull {
+    /// Name of the image, as in a pod
+    #[arg(value_name = "IMAGE")]
+    image: String,
+}
+
+impl ImageCommand {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        api.select_all_by_default();
+        match self {
+            Self::List => list(api, out).await,
+            Self::Pull(pull) => pull.run(api, out).await,
+            Self::Import(import) => import.run(api, out).await,
+        }
+    }
+}
+
+async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    let what = "list the images";
+    let answered = api
+        .on_each_node(what, async |api| {
+            api.call(CallKind::Idempotent, what, ListImagesRequest {}, async |client, request| {
+                client.list_images(request).await
+            })
+            .await
+        })
+        .await?;
+    show_answers(answered, out, ImagesView::of)
+}
+
+impl Pull {
+    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let (what, request) = ("pull the image", PullImageRequest { image: self.image });
+        let mut progress = Progress::new();
+        progress.update("image", "the nodes pull it");
+        let answered = api
+            .on_each_node(what, async |api| {
+                api.set_timeout(api.timeout().max(PULL_WAIT));
+                api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
+                    client.pull_image(request).await
+                })
+                .await
+            })
+            .await;
+        progress.finish();
+        show_answers(answered?, out, ImagesView::of)
+    }
+}

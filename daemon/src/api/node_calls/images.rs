@@ -1,0 +1,73 @@
+//! Calls about the images of this node.
+
+use std::io;
+use std::sync::Arc;
+
+use muster_kubernetes::runtime::{ArchiveDigest, Chunk, Image, Runtime};
+use muster_messages::operator as wire;
+use tonic::Status;
+
+use super::NodeCalls;
+
+/// Images in a reply. With the longest names they fit into one message.
+const MAX_IMAGES: usize = 5_000;
+
+impl NodeCalls {
+    pub(super) fn runtime(&self) -> Result<Arc<Runtime>, Status> {
+        self.status.status.get(|node| node.kubernetes.runtime.clone()).ok_or_else(|| {
+            Status::failed_precondition(
+                "it runs no containerd; set machine.kubernetes.binaries, or see what it waits for in `musterctl status`",
+            )
+        })
+    }
+
+    pub(super) async fn list_images(
+        &self,
+        _: wire::ListImagesRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        reply(self.runtime()?.images.list().await)
+    }
+
+    pub(super) async fn pull_image(
+        &self,
+        request: wire::PullImageRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        let name = request.image.parse().map_err(Status::invalid_argument)?;
+        reply(Box::pin(self.runtime()?.images.pull(&name)).await.map(|image| vec![image]))
+    }
+
+    pub(super) async fn store_image_chunk(
+        &self,
+        request: wire::UploadImageChunkRequest,
+    ) -> Result<wire::UploadImageChunkReply, Status> {
+        let wire::UploadImageChunkRequest { archive, size, offset, body, .. } = request;
+        let chunk = Chunk { archive: digest(&archive)?, size, offset, body };
+        self.runtime()?.images.upload(chunk).await.map_err(|error| failure(&error))?;
+        Ok(wire::UploadImageChunkReply::default())
+    }
+
+    pub(super) async fn import_images(
+        &self,
+        request: wire::ImportImagesRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        reply(Box::pin(self.runtime()?.images.import(digest(&request.archive)?)).await)
+    }
+}
+
+fn digest(bytes: &[u8]) -> Result<ArchiveDigest, Status> {
+    bytes.try_into().map_err(Status::invalid_argument)
+}
+
+pub(super) fn failure(error: &io::Error) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+fn reply(images: io::Result<Vec<Image>>) -> Result<wire::ImagesReply, Status> {
+    let images = images.map_err(|error| failure(&error))?;
+    let left_out = u32::try_from(images.len().saturating_sub(MAX_IMAGES)).unwrap_or(u32::MAX);
+    let message = |Image { name, digest, size }| wire::Image { name, digest, size };
+    Ok(wire::ImagesReply {
+        images: images.into_iter().take(MAX_IMAGES).map(message).collect(),
+        left_out,
+    })
+}

@@ -1,0 +1,102 @@
+//! Operator calls about the images of nodes. The nodes themselves answer them. This node keeps nothing of an upload,
+//! so any other can continue it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use muster_kubernetes::runtime::{ArchiveDigest, ImageReference};
+use muster_messages::operator::upload_image_chunk_reply::Failure;
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_state::AuditAction;
+use muster_state::limits::MAX_MEMBERS;
+use muster_types::kubernetes::{IMPORT_TIMEOUT, PULL_TIMEOUT};
+use muster_types::limits::MAX_IMAGE_CHUNK;
+use muster_types::text::sanitize;
+use muster_types::wire::SILENT_NODE_METADATA;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::audit::subject_on;
+use super::context::{CallContext, refusal_status};
+
+/// Time limit for a node to list its images: less than an operator waits.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Nodes to which a chunk is sent at a time. Each call holds a copy of it.
+const MAX_SENDS: usize = 16;
+
+/// Time limit for a node to take a chunk. Together they need about 10 Mbit/s.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl OperatorContext {
+    pub(super) async fn list_images(
+        &self,
+        caller: &CallContext,
+        request: wire::ListImagesRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        let call = (OperatorMethod::ListImages, &request);
+        self.call_node_within(LIST_TIMEOUT, &caller.key, self.target(caller)?, call).await
+    }
+
+    pub(super) async fn pull_image(
+        &self,
+        caller: &CallContext,
+        request: wire::PullImageRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        let node = self.target(caller)?;
+        let image: ImageReference = request.image.parse().map_err(Status::invalid_argument)?;
+        let subject = subject_on(image.as_str(), &self.name(&node));
+        let action = self.record_audit(caller, AuditAction::PullImage, &subject).await?;
+        let call = (OperatorMethod::PullImage, &request);
+        action.finish(self.call_node_within(PULL_TIMEOUT, &caller.key, node, call).await).await
+    }
+
+    pub(super) async fn upload_image_chunk(
+        &self,
+        caller: &CallContext,
+        mut request: wire::UploadImageChunkRequest,
+    ) -> Result<wire::UploadImageChunkReply, Status> {
+        let nodes: BTreeSet<_> = std::mem::take(&mut request.nodes).into_iter().collect();
+        if request.body.len() > MAX_IMAGE_CHUNK || nodes.len() > MAX_MEMBERS {
+            return Err(Status::invalid_argument("the chunk or its list of nodes is too large"));
+        }
+        let mut sends = Vec::new();
+        for node in nodes {
+            sends.push(Box::pin(self.send_chunk(caller, node, &request)));
+        }
+        let failures: Vec<_> = stream::iter(sends).buffer_unordered(MAX_SENDS).collect().await;
+        Ok(wire::UploadImageChunkReply { failures: failures.into_iter().flatten().collect() })
+    }
+
+    async fn send_chunk(
+        &self,
+        caller: &CallContext,
+        node: String,
+        request: &wire::UploadImageChunkRequest,
+    ) -> Option<Failure> {
+        let found = self.group.state().find(&node).map(|member| member.id);
+        let call = (OperatorMethod::UploadImageChunk, request);
+        let sent: Result<wire::UploadImageChunkReply, _> = match found {
+            Ok(id) => self.call_node_within(CHUNK_TIMEOUT, &caller.key, id, call).await,
+            Err(refusal) => Err(refusal_status(refusal)),
+        };
+        let status = sent.err()?;
+        let silent = status.metadata().contains_key(SILENT_NODE_METADATA);
+        Some(Failure { node, reason: sanitize(status.message()), silent })
+    }
+
+    pub(super) async fn import_images(
+        &self,
+        caller: &CallContext,
+        request: wire::ImportImagesRequest,
+    ) -> Result<wire::ImagesReply, Status> {
+        let node = self.target(caller)?;
+        let archive =
+            ArchiveDigest::try_from(&request.archive[..]).map_err(Status::invalid_argument)?;
+        let subject = subject_on(&archive.to_string(), &self.name(&node));
+        let action = self.record_audit(caller, AuditAction::ImportImages, &subject).await?;
+        let call = (OperatorMethod::ImportImages, &request);
+        action.finish(self.call_node_within(IMPORT_TIMEOUT, &caller.key, node, call).await).await
+    }
+}

@@ -1,0 +1,213 @@
+//! The images of this node: list, pull and import.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use muster_types::kubernetes::{IMPORT_TIMEOUT, PULL_TIMEOUT};
+use muster_types::text::{quoted, sanitize, sanitize_within};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::info;
+
+use super::ctr::{Ctr, KUBERNETES, finish};
+use super::reference::{ImageReference, is_digest};
+use super::uploads::{ArchiveDigest, Chunk, Uploads};
+use crate::host::{Host, REGISTRY_CONFIG_DIR, failed};
+use crate::images::SANDBOX_IMAGE;
+use crate::program::proxy_variables;
+
+/// The namespace of containerd in which an archive is tried.
+const TRIAL: &str = "muster-import";
+
+/// Pulls at a time. Others wait.
+const MAX_PULLS: usize = 4;
+
+/// Images that one run of `ctr` removes. Their names are its arguments.
+const MAX_REMOVED: usize = 100;
+
+/// Bytes of a digest as text: one of SHA-512.
+const MAX_DIGEST: usize = 135;
+
+/// Interval at which abandoned uploads and trials are removed.
+const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// An image under one of its names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Image {
+    pub name: String,
+    pub digest: String,
+    /// Bytes, as `ctr` has rounded them; 0 if unknown.
+    pub size: u64,
+}
+
+/// The images that kubelet can use.
+#[derive(Debug)]
+pub struct Images {
+    ctr: Ctr,
+    trial: Ctr,
+    uploads: Arc<Mutex<Uploads>>,
+    /// Held during an import. True while the namespace of trials may have images.
+    has_trial: tokio::sync::Mutex<bool>,
+    pulls: Semaphore,
+}
+
+impl Images {
+    pub(super) fn new(host: &Host) -> Self {
+        Self {
+            ctr: Ctr::new(host, KUBERNETES),
+            trial: Ctr::new(host, TRIAL),
+            uploads: Arc::new(Mutex::new(Uploads::new(&host.state_dir))),
+            has_trial: true.into(),
+            pulls: Semaphore::new(MAX_PULLS),
+        }
+    }
+
+    /// Returns the images by their names. containerd also lists each under its id.
+    pub async fn list(&self) -> io::Result<Vec<Image>> {
+        let mut images = list(&self.ctr).await?;
+        images.retain(|image| !is_digest(&image.name));
+        Ok(images)
+    }
+
+    /// Pulls an image, through the mirrors and the proxy that containerd uses.
+    pub async fn pull(&self, name: &ImageReference) -> io::Result<Image> {
+        let _permit = self.pulls.acquire().await;
+        let mut pull = self.ctr.command(&[
+            "images",
+            "pull",
+            "--hosts-dir",
+            REGISTRY_CONFIG_DIR,
+            name.as_str(),
+        ]);
+        // It prints its progress ten times a second.
+        pull.envs(proxy_variables()).stdout(Stdio::null());
+        finish(&mut pull, PULL_TIMEOUT).await.map_err(failed(format!("pull {name}")))?;
+        info!(image = %name, "image pulled");
+        let pulled = self.list().await?.into_iter().find(|image| image.name == name.as_str());
+        pulled.ok_or_else(|| io::Error::other(format!("{name} was deleted right after its pull")))
+    }
+
+    /// Stores a chunk of an archive.
+    pub async fn upload(&self, chunk: Chunk) -> io::Result<()> {
+        self.with_uploads(move |uploads| uploads.write(&chunk, Instant::now())).await?
+    }
+
+    /// Imports an uploaded archive, and returns its images.
+    ///
+    /// `ctr` names an image before it unpacks it, so a damaged one would replace a good one. Therefore the archive is
+    /// first imported into a namespace that kubelet does not see.
+    pub async fn import(&self, archive: ArchiveDigest) -> io::Result<Vec<Image>> {
+        let mut file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
+        let mut has_trial = self.has_trial.lock().await;
+        *has_trial = true;
+        self.end_trial().await?;
+        let tried = async {
+            import(&self.trial, &mut file).await?;
+            let images = list(&self.trial).await?;
+            check_names(&images).map(|()| images).map_err(io::Error::other)
+        };
+        let tried = tried.await;
+        *has_trial = self.end_trial().await.is_err();
+        let images = tried.map_err(failed("use the archive, and no image was changed"))?;
+        import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
+        info!(%archive, images = images.len(), "images imported");
+        Ok(images)
+    }
+
+    /// Removes abandoned uploads, and the images of an interrupted trial. Runs until it is dropped.
+    pub(super) async fn clean_up(&self) {
+        loop {
+            sleep(CLEAN_UP_INTERVAL).await;
+            self.with_uploads(|uploads| uploads.expire(Instant::now())).await.ok();
+            if let Ok(mut has_trial) = self.has_trial.try_lock()
+                && *has_trial
+            {
+                *has_trial = self.end_trial().await.is_err();
+            }
+        }
+    }
+
+    async fn end_trial(&self) -> io::Result<()> {
+        let listed = self.trial.run(&["images", "list", "--quiet"]).await?;
+        for names in listed.lines().collect::<Vec<_>>().chunks(MAX_REMOVED) {
+            self.trial.run(&[&["images", "remove", "--sync", "--"], names].concat()).await?;
+        }
+        Ok(())
+    }
+
+    async fn with_uploads<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Uploads) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let uploads = Arc::clone(&self.uploads);
+        let locked = move || work(&mut uploads.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(spawn_blocking(locked).await?)
+    }
+}
+
+async fn list(ctr: &Ctr) -> io::Result<Vec<Image>> {
+    Ok(parse_list(&ctr.run(&["images", "list"]).await.map_err(failed("list the images"))?))
+}
+
+async fn import(ctr: &Ctr, archive: &mut File) -> io::Result<()> {
+    archive.rewind()?;
+    let mut import = ctr.command(&["images", "import", "-"]);
+    import.stdin(archive.try_clone()?).stdout(Stdio::null());
+    finish(&mut import, IMPORT_TIMEOUT / 2).await.map(drop)
+}
+
+/// Rejects the images of an archive if no pod could name one of them, or if every pod would get one.
+fn check_names(images: &[Image]) -> Result<(), String> {
+    let advice = "save it under a full name, such as docker.io/library/web:1";
+    let is_full = |name: &str| name.parse().is_ok_and(|full: ImageReference| full.as_str() == name);
+    if let Some(Image { name, .. }) = images.iter().find(|image| !is_full(&image.name)) {
+        return Err(format!("no pod could use the name {}; {advice}", quoted(name)));
+    }
+    if images.iter().any(|image| image.name == SANDBOX_IMAGE) {
+        return Err(format!("it would replace {SANDBOX_IMAGE}, which every pod needs"));
+    }
+    if images.is_empty() { Err(format!("it has no image with a name; {advice}")) } else { Ok(()) }
+}
+
+/// Reads the table of `ctr images list`. Its first columns are name, type, digest, and size with a unit.
+pub(super) fn parse_list(table: &str) -> Vec<Image> {
+    let image = |line: &str| {
+        let mut cells = line.split_whitespace();
+        let (name, digest) = (sanitize(cells.next()?), sanitize_within(cells.nth(1)?, MAX_DIGEST));
+        let size =
+            cells.next().zip(cells.next()).and_then(|(number, unit)| parse_size(number, unit));
+        Some(Image { name, digest, size: size.unwrap_or_default() })
+    };
+    table.lines().skip(1).filter_map(image).collect()
+}
+
+/// Reads a number with one decimal. Rounds up, so that it is shown as the same number again.
+fn parse_size(number: &str, unit: &str) -> Option<u64> {
+    let power = ["B", "KiB", "MiB", "GiB", "TiB"].iter().position(|known| *known == unit)?;
+    let (whole, tenth) = number.split_once('.')?;
+    let tenths = whole.parse::<u64>().ok()?.checked_mul(10)?.checked_add(tenth.parse().ok()?)?;
+    Some(tenths.checked_mul(1 << (10 * power))?.div_ceil(10))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_needs_full_names_and_may_not_have_the_sandbox_image() {
+        let check = |rows: &str| check_names(&parse_list(&format!("REF TYPE DIGEST SIZE\n{rows}")));
+        assert_eq!(check("a.b/web:1 type sha256:1 2.5 KiB linux/amd64 -"), Ok(()));
+        for (rows, reason) in [
+            ("", "no image with a name"),
+            ("a.b/web:1 t d\nimport-2026-01-01:latest t d", "no pod could use"),
+            ("muster.internal/pause:1 t d", "every pod needs"),
+        ] {
+            assert!(check(rows).unwrap_err().contains(reason), "{rows}");
+        }
+        assert_eq!((parse_size("2.5", "KiB"), parse_size("-", "-")), (Some(2560), None));
+    }
+}

@@ -1,0 +1,173 @@
+//! `musterctl image`, in the clusters of the other tests. The registry is the one of the Distribution project.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::output_of;
+use muster_tests::lab::Lab;
+use muster_tests::machines::in_workspace;
+use muster_tests::{Cluster, Host, eventually};
+use serde_json::{Value, json};
+
+use super::kubectl::{Kubectl, audited};
+use super::machine::shell;
+
+/// Unpacks the image of the workload, and adds the same image in the layout of OCI, with its name in `$1`.
+const UNPACK: &str = r#"
+    rm -rf image && mkdir -p image/blobs/sha256 && cd image && tar -xf "$0"
+    blob() {
+      digest=$(sha256sum "$1" | cut -d' ' -f1) && cp "$1" "blobs/sha256/$digest"
+      printf '"mediaType": "application/vnd.oci.image.%s", "digest": "sha256:%s", "size": %s' "$2" "$digest" "$(wc -c <"$1")"
+    }
+    sed -i "s|muster.internal/busybox:1|$1|" manifest.json
+    echo "{\"schemaVersion\": 2, \"config\": {$(blob config.json config.v1+json)}, \"layers\": [{$(blob layer.tar layer.v1.tar)}]}" >oci.json
+    echo "{\"schemaVersion\": 2, \"manifests\": [{$(blob oci.json manifest.v1+json),
+      \"annotations\": {\"org.opencontainers.image.ref.name\": \"$1\"}}]}" >index.json
+    echo '{"imageLayoutVersion": "1.0.0"}' >oci-layout
+"#;
+
+const AS_DOCKER: &str = "tar -cf ../image.tar layer.tar config.json manifest.json";
+const AS_OCI: &str = "tar -cf ../image.tar oci-layout index.json blobs";
+
+/// Runs a script in the directory of an image of this name. Returns the path of the archive that it may write.
+fn with_image(host: &Host, name: &str, script: &str) -> Result<String> {
+    let mut command = host.command("sh");
+    command.arg("-ec").arg(format!("cd {}\n{UNPACK}\n{script}", host.dir().display()));
+    output_of(command.arg(in_workspace("target/kubernetes/images/busybox.tar")).arg(name))?
+        .success()?;
+    Ok(host.dir().join("image.tar").display().to_string())
+}
+
+/// Returns a field of each image of this name in the output of a command.
+fn field(printed: &Value, name: &str, field: &str) -> Value {
+    let images = printed["images"].as_array().into_iter().flatten();
+    images.filter(|image| image["name"] == name).map(|image| image[field].clone()).collect()
+}
+
+fn listed(cluster: &Cluster, name: &str, which: &str) -> Result<Value> {
+    Ok(field(&cluster.run("image list -o json")?.json()?, name, which))
+}
+
+/// Waits until a pod of this image has run on a node. kubelet may not pull it.
+fn run_pod(kubectl: &Kubectl, pod: &str, image: &str, node: &str) -> Result<()> {
+    let place = format!(r#"--overrides={{"spec":{{"nodeName":"{node}"}}}}"#);
+    let options = "--image-pull-policy=Never --restart=Never --command -- true";
+    kubectl.run(&format!("run {pod} --image={image} {place} {options}"))?.success()?;
+    kubectl.until(&format!("get pod {pod} -o jsonpath={{.status.phase}}"), "Succeeded")
+}
+
+/// For three control-plane nodes and a worker.
+pub(super) fn one_upload_reaches_all_nodes(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    let (host, name) = (&cluster.operator, "docker.io/library/imported:1");
+    let archive = with_image(host, "imported:1", AS_DOCKER)?;
+    let sent = || -> Result<u64> {
+        let links = output_of(host.command("ip").args(["-json", "-stats", "link"]))?.json()?;
+        let links = links.as_array().context("no links")?.iter();
+        Ok(links.filter_map(|link| link["stats64"]["tx"]["bytes"].as_u64()).sum())
+    };
+    let (before, size) = (sent()?, fs::metadata(&archive)?.len());
+    let imported = cluster.run(&format!("image import {archive} -o json"))?.json()?;
+    let sent = sent()? - before;
+    ensure!((size..2 * size).contains(&sent), "{sent} bytes were sent for {size}");
+    let all = json!(["cp-1", "cp-2", "cp-3", "worker-1"]);
+    ensure!(
+        field(&imported, name, "node") == all && listed(cluster, name, "node")? == all,
+        "{imported}"
+    );
+    run_pod(kubectl, "imported", "imported:1", "worker-1")?;
+    kubectl.run("delete pod imported --wait=false")?.success()?;
+    let digest = output_of(host.command("sha256sum").arg(&archive))?.success()?;
+    let outcomes = audited(cluster, "import-images", &format!("{} of worker-1", &digest[..64]))?;
+    ensure!(outcomes == ["ok"], "{outcomes:?}");
+
+    let name = "lab.example/oci:1";
+    let archive = with_image(host, name, AS_OCI)?;
+    cluster.run(&format!("image import {archive} -n cp-2,worker-1"))?.success()?;
+    ensure!(listed(cluster, name, "node")? == json!(["cp-2", "worker-1"]));
+    Ok(())
+}
+
+/// The same cluster, while cp-3 is off.
+pub(super) fn a_lost_node_does_not_stop_an_import(cluster: &Cluster) -> Result<()> {
+    let name = "lab.example/late:1";
+    let archive = with_image(&cluster.operator, name, AS_DOCKER)?;
+    let output = cluster.run(&format!("image import {archive} -n cp-3,worker-1 -o json"))?;
+    ensure!(
+        field(&serde_json::from_str(&output.out)?, name, "node") == json!(["worker-1"]),
+        "{output:?}"
+    );
+    let error = output.failure(4)?;
+    ensure!(error.contains("1 of 2 nodes failed") && error.contains("cp-3"), "{error}");
+    Ok(())
+}
+
+/// For one node.
+pub(super) fn a_damaged_archive_changes_no_image(cluster: &Cluster) -> Result<()> {
+    let (host, name) = (&cluster.operator, "muster.internal/busybox:1");
+    let before = listed(cluster, name, "digest")?;
+    ensure!(before[0].is_string(), "{before}");
+    for (name, script, reason) in [
+        // containerd notices this one only after it has given the name to the new image.
+        (name, format!("sed -i 's/BusyBox/Damaged/' layer.tar; {AS_DOCKER}"), "diff id"),
+        (name, format!("{AS_DOCKER}; truncate -s 1000000 ../image.tar"), "EOF"),
+        ("latest", AS_OCI.to_owned(), "full name"),
+    ] {
+        let archive = with_image(host, name, &script)?;
+        let error = cluster.run(&format!("image import {archive}"))?.failure(1)?;
+        ensure!(error.contains(reason) && error.contains("no image was changed"), "{error}");
+    }
+    ensure!(listed(cluster, name, "digest")? == before);
+    let trial =
+        "ctr --address containerd/containerd.sock --namespace muster-import content list --quiet";
+    let left = shell(&cluster.node("cp-1").host, trial)?.success()?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
+}
+
+/// For one node. It finds the registry by the file of a mirror.
+pub(super) fn an_image_is_pulled_from_a_registry(
+    lab: &Lab,
+    cluster: &Cluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    let host = lab.host("registry")?;
+    let (config, url) = (host.dir().join("config.yaml"), format!("http://{}:5000", host.address()));
+    let storage = json!({"filesystem": {"rootdirectory": host.dir().join("data")}});
+    fs::write(
+        &config,
+        json!({"version": "0.1", "storage": storage, "http": {"addr": ":5000"}}).to_string(),
+    )?;
+    let mut serve = host.command("docker-registry");
+    serve.arg("serve").arg(&config);
+    let _registry = host.spawn(serve, "registry")?;
+    let push = format!(
+        r#"send() {{ curl -fsS --noproxy '*' "$@"; }}
+        for file in layer.tar config.json; do
+          upload=$(send -X POST -w '%header{{location}}' {url}/v2/web/blobs/uploads/)
+          send -T $file "$upload&digest=sha256:$(sha256sum $file | cut -d' ' -f1)"
+        done
+        send -T oci.json -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' {url}/v2/web/manifests/1"#
+    );
+    eventually("the push", || with_image(&host, "web", &push))?;
+    let digest =
+        output_of(host.command("sha256sum").arg(host.dir().join("image/oci.json")))?.success()?;
+
+    let mirror = "/etc/containerd/certs.d/lab.example";
+    let hosts = format!("server = \"{url}\"\n[host.\"{url}\"]");
+    let configure = format!("mkdir -p {mirror} && echo '{hosts}' >{mirror}/hosts.toml");
+    shell(&cluster.node("cp-1").host, &configure)?.success()?;
+    let name = "lab.example/web:1";
+    let pulled = cluster.run(&format!("image pull {name} -o json"))?.json()?;
+    ensure!(
+        field(&pulled, name, "digest") == json!([format!("sha256:{}", &digest[..64])]),
+        "{pulled}"
+    );
+    run_pod(kubectl, "pulled", name, "cp-1")?;
+    let error = cluster.run("image pull lab.example/web:2")?.failure(1)?;
+    ensure!(
+        error.contains("cannot pull lab.example/web:2") && error.contains("not found"),
+        "{error}"
+    );
+    ensure!(audited(cluster, "pull-image", "web:1 of cp-1")? == ["ok"]);
+    Ok(())
+}
