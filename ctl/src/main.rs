@@ -49,6 +49,7 @@ fn main() -> ExitCode {
 
 /// Reads the output format without the parser, whose own errors need it.
 fn asks_for_json(words: &[OsString]) -> bool {
+    let words = words.split(|word| word == "--").next().unwrap_or_default();
     words.iter().any(|word| ["-ojson", "-o=json", "--output=json"].iter().any(|form| word == form))
         || words.windows(2).any(|two| (two[0] == "-o" || two[0] == "--output") && two[1] == "json")
 }

@@ -22,7 +22,9 @@ const WITH_VALUE: [&str; 10] = [
 
 /// Returns the command line in this program's words. The error is advice about a command that has no equivalent.
 pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'static str> {
-    let texts: Vec<_> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    // The rest is the command of a container.
+    let own = line.iter().take_while(|word| *word != "--");
+    let texts: Vec<_> = own.map(|word| word.to_string_lossy().into_owned()).collect();
     let is_command =
         |at: &usize| !texts[*at].starts_with('-') && !WITH_VALUE.contains(&texts[at - 1].as_str());
     let places: Vec<_> = (1..texts.len()).filter(is_command).collect();
@@ -115,6 +117,7 @@ mod tests {
             "service restrat etcd",
             "operator add a --nodes b",
             "logs support",
+            "debug a --image b -- sinfo --nodes c",
             "release build dist -o json",
         ] {
             assert_eq!(translate(words(own)), Ok(words(own)));

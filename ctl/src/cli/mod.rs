@@ -177,7 +177,6 @@ enum Command {
     Rollout(RolloutCommand),
     #[command(subcommand)]
     Release(ReleaseCommand),
-    #[command(subcommand)]
     Debug(DebugCommand),
     Upgrade(Upgrade),
     #[command(subcommand)]

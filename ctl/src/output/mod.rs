@@ -104,6 +104,11 @@ impl<'a> Output<'a> {
         Self { has_prose: true, ..Self::new(format, out) }
     }
 
+    /// Returns true if the output is for people.
+    pub(crate) fn is_table(&self) -> bool {
+        self.format == Format::Table
+    }
+
     /// Writes the whole output in the selected format. One that is repeated is an item of a stream.
     pub(crate) fn show<V: Render>(&mut self, view: &V) -> io::Result<()> {
         if self.repetition != Repetition::Never && self.format != Format::Table {

@@ -28,6 +28,9 @@ pub const PULL_TIMEOUT: Duration = Duration::from_mins(30);
 /// Time limit for a node to import an archive of images. It unpacks them twice.
 pub const IMPORT_TIMEOUT: Duration = Duration::from_hours(1);
 
+/// Longest time limit of a debug container: a forgotten one ends within a day.
+pub const MAX_DEBUG_TTL: Duration = Duration::from_hours(24);
+
 /// Values of command-line flags, by their names without `--`.
 pub type Flags = BTreeMap<String, String>;
 

@@ -90,3 +90,6 @@ pub const MAX_IMAGE_ARCHIVE: u64 = 16 << 30;
 
 /// Bytes of one chunk of it: the window of a call between nodes.
 pub const MAX_IMAGE_CHUNK: usize = 1 << 20;
+
+/// Bytes of one piece of the input or the output of a debug container: the capacity of a pipe.
+pub const MAX_DEBUG_PIECE: usize = 64 << 10;

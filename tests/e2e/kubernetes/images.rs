@@ -9,6 +9,7 @@ use muster_tests::machines::in_workspace;
 use muster_tests::{Cluster, Host, eventually};
 use serde_json::{Value, json};
 
+use super::debug;
 use super::kubectl::{Kubectl, audited};
 use super::machine::shell;
 
@@ -169,5 +170,5 @@ pub(super) fn an_image_is_pulled_from_a_registry(
         "{error}"
     );
     ensure!(audited(cluster, "pull-image", "web:1 of cp-1")? == ["ok"]);
-    Ok(())
+    debug::a_missing_image_is_pulled(cluster, &format!("lab.example/web@sha256:{}", &digest[..64]))
 }

@@ -7,10 +7,10 @@ use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
 use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
-use super::cordons;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
 use super::manifests::{config_map, set_manifests, until_applied};
+use super::{cordons, debug};
 
 #[test]
 fn all_problems_of_a_machine_are_reported_at_once() {
@@ -60,7 +60,8 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
 
         let line = "get pods -o jsonpath={..containerID}";
         let containers = kubectl.run(line)?.success()?;
-        cluster.ctl(&["restart", "-n", "worker-1", "--settle", "1s", "--watch"])?.success()?;
+        debug::a_container_gets_its_input_and_ends_with_its_caller(&cluster)?;
+        debug::no_container_outlives_musterd(&cluster, "restart -n worker-1 --settle 1s --watch")?;
         kubectl.until(line, &containers)?;
         keys_are_rotated_while_the_pods_run(&cluster)?;
         kubectl.until(line, &containers)?;

@@ -3,6 +3,7 @@
 
 mod availability;
 mod cordons;
+mod debug;
 mod images;
 mod kubectl;
 mod lifecycle;

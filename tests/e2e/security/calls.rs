@@ -118,6 +118,8 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::PullImage, "image pull localhost/web:1", 1, &[1]),
     row(OperatorMethod::UploadImageChunk, IMPORT_IMAGES, 1, &[1]),
     row(OperatorMethod::ImportImages, IMPORT_IMAGES, 1, &[1]),
+    row(OperatorMethod::RunDebugContainer, "debug cp-1 --image localhost/web:1", 1, &[1]),
+    row(OperatorMethod::WriteDebugInput, "debug cp-1 --image localhost/web:1 --stdin", 1, &[1]),
     row(OperatorMethod::ListUnits, "services", 0, &[0]),
     row(OperatorMethod::ListUnits, "service list", 0, &[0]),
     row(OperatorMethod::ListUnits, "get services", 0, &[0]),

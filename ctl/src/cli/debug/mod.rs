@@ -4,19 +4,37 @@ mod age;
 mod archive;
 mod bundle;
 mod capture;
+mod container;
 mod contents;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use self::bundle::Bundle;
 pub(crate) use self::capture::{Capture, Captured, RunLine};
+use self::container::Container;
 use super::failure::Failure;
 use crate::client::Api;
 use crate::output::Output;
 
-/// Collect what is needed to judge a cluster
+/// Run a privileged container on a node, or collect what is needed to judge a cluster
+#[derive(Debug, Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    arg_required_else_help = true,
+    after_help = "Examples:\n  \
+    musterctl debug worker-1 --image busybox -- ls /host/etc\n  \
+    musterctl debug worker-1 --image busybox --stdin -- chroot /host sh\n  \
+    musterctl debug bundle"
+)]
+pub(crate) struct DebugCommand {
+    #[command(flatten)]
+    container: Container,
+    #[command(subcommand)]
+    other: Option<Other>,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum DebugCommand {
+enum Other {
     Bundle(Bundle),
 }
 
@@ -37,7 +55,12 @@ impl DebugCommand {
         out: &mut Output<'_>,
         run: RunLine,
     ) -> Result<(), Failure> {
-        let Self::Bundle(bundle) = self;
-        bundle.run(api, out, run).await
+        match self.other {
+            Some(Other::Bundle(bundle)) if self.container.is_absent() => {
+                bundle.run(api, out, run).await
+            }
+            Some(_) => Err(container::DebugError::Usage.into()),
+            None => self.container.run(api, out).await,
+        }
     }
 }

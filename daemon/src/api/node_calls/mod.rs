@@ -1,7 +1,8 @@
 //! Operators' calls about this node, which it answers itself, in either role. They come from the
 //! operator API of this node, or from another one over the node API. The caller's role was checked
-//! before. Only a dry run of flags runs a program.
+//! before. Only a dry run of flags, and the calls about images and debug containers, run a program.
 
+mod debug;
 mod disruption;
 mod dry_run;
 mod files;
@@ -165,6 +166,12 @@ impl NodeCalls {
             }
             Some(OperatorMethod::ImportImages) => {
                 unary(request, async |request| self.import_images(request).await).await
+            }
+            Some(OperatorMethod::RunDebugContainer) => {
+                streamed(request, async |request| self.run_debug_container(request)).await
+            }
+            Some(OperatorMethod::WriteDebugInput) => {
+                unary(request, async |request| self.write_debug_input(request).await).await
             }
             _ => Err(Status::unimplemented(format!(
                 "this node's musterd does not answer {method}; it may be older than the one that asks"

@@ -9,6 +9,7 @@ mod blocked_ports;
 mod config;
 mod context;
 mod cordon;
+mod debug;
 mod etcd;
 mod files;
 mod forward;

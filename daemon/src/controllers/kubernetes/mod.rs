@@ -83,7 +83,8 @@ impl KubernetesController {
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = Arc::new(Runtime::new(&shared.host));
         self.status.set_container_runtime(Arc::clone(&runtime));
-        controllers.spawn("runtime", async move { runtime.clean_up().await });
+        let cleaned = Arc::clone(&runtime);
+        controllers.spawn("runtime", async move { cleaned.clean_up().await });
         self.status.set_kubernetes_specs(shared.specs.clone());
         self.status.set_kubernetes_waiting(KubernetesPart::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
@@ -91,6 +92,9 @@ impl KubernetesController {
             _ => supervisors.drain().await,
         }
         drop(controllers);
+        if let Err(error) = runtime.debug.kill_all().await {
+            error!(%error, "a debug container keeps running until the next start");
+        }
         if self.status.reader().get(|node| node.stage == Stage::Removed) {
             let spec = Arc::clone(&shared.specs.borrow());
             for error in removal::clean_up(&shared.host, &spec).await {

@@ -1,0 +1,167 @@
+//! `debug NODE`: a privileged container on a node, for as long as this command runs.
+
+use std::io::{self, Read as _, Write as _};
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::{FutureExt as _, LocalBoxFuture, pending};
+use muster_messages::operator::run_debug_container_reply::Event;
+use muster_messages::operator::{RunDebugContainerRequest, WriteDebugInputRequest};
+use muster_types::limits::MAX_DEBUG_PIECE;
+use muster_types::text::sanitize_lines;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::streams::LinePrinter;
+use crate::cli::{candidates, parse};
+use crate::client::{Api, CallError, CallKind};
+use crate::output::{Output, Render, is_terminal};
+
+#[derive(Debug, Args)]
+pub(super) struct Container {
+    /// Name or node id of the member. The container has its network and processes, and its root at /host
+    #[arg(value_name = "NODE", required = true, value_parser = parse::node, add = candidates::members())]
+    name: Option<String>,
+    /// Image of the container; the node pulls it if it lacks it
+    #[arg(long, value_name = "IMAGE", required = true)]
+    image: Option<String>,
+    /// Time after which the container is killed; at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration)]
+    ttl: Duration,
+    /// Pass standard input to the container; it gets no terminal
+    #[arg(short = 'i', long)]
+    stdin: bool,
+    /// Program and arguments [default: those of the image]
+    #[arg(value_name = "COMMAND", last = true)]
+    command: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DebugError {
+    #[error(
+        "`debug` takes a node and --image, or `bundle`\ntry: `--` before the command of a container"
+    )]
+    Usage,
+    #[error("the container on {node} has ended with exit code {code}")]
+    Exited { node: String, code: i32 },
+    #[error("cannot read standard input")]
+    Input(#[source] io::Error),
+}
+
+impl CommandError for DebugError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Usage => ExitCode::Usage,
+            Self::Exited { .. } | Self::Input(_) => ExitCode::Failed,
+        }
+    }
+}
+
+impl Container {
+    pub(super) fn is_absent(&self) -> bool {
+        self.name.is_none() && self.image.is_none()
+    }
+
+    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let Self { name, image, ttl, stdin, command } = self;
+        let (what, (name, image)) =
+            ("run the container", name.zip(image).ok_or(DebugError::Usage)?);
+        api.select_node(name);
+        let node = api.fix_target_node(what).await?;
+        let request =
+            RunDebugContainerRequest { image, command, ttl_ms: parse::milliseconds(ttl), stdin };
+        let mut replies = api
+            .call(CallKind::NonIdempotent, what, request, async |client, request| {
+                client.run_debug_container(request).await
+            })
+            .await?;
+        // Only a terminal needs protection from the output.
+        let mut printer = (is_terminal() || !out.is_table()).then(|| LinePrinter::new(false));
+        let mut input: LocalBoxFuture<'_, Failure> = pending().boxed_local();
+        let mut exit_code = None;
+        let ended = loop {
+            let reply = tokio::select! {
+                reply = replies.message() => reply,
+                failure = &mut input => break Err(failure),
+            };
+            let event = match reply {
+                Ok(Some(reply)) => reply.event,
+                Ok(None) => break Ok(()),
+                Err(status) => break Err(api.stream_failure(what, &status).into()),
+            };
+            match (event, &mut printer) {
+                (Some(Event::Pulling(image)), _) => out.note(&format!("{node} pulls {image}.")),
+                (Some(Event::Session(session)), _) if stdin => {
+                    input = pass_input(api.clone(), session, ttl).boxed_local();
+                }
+                (Some(Event::Stdout(piece)), None) => out.raw(&piece)?,
+                (Some(Event::Stdout(piece)), Some(printer)) => printer.add(out, &node, &piece)?,
+                (Some(Event::Stderr(piece)), _) => {
+                    write!(io::stderr(), "{}", sanitize_lines(&String::from_utf8_lossy(&piece)))
+                        .ok();
+                }
+                (Some(Event::ExitCode(code)), _) => exit_code = Some(code),
+                (Some(Event::Session(_)) | None, _) => {}
+            }
+        };
+        printer.map_or(Ok(()), |printer| printer.finish(out))?;
+        ended?;
+        let message = "the node has stopped".to_owned();
+        let code = exit_code.ok_or(CallError::Interrupted { what, message })?;
+        if !out.is_table() {
+            out.item(&Exited { node: &node, exit_code: code })?;
+        }
+        if code == 0 { Ok(()) } else { Err(DebugError::Exited { node, code }.into()) }
+    }
+}
+
+/// Sends standard input to the container. Returns only if a part of it may be lost.
+async fn pass_input(mut api: Api, session: Vec<u8>, ttl: Duration) -> Failure {
+    api.set_timeout(api.timeout().saturating_add(ttl));
+    let mut pieces = read_input();
+    while let Some(piece) = pieces.recv().await {
+        let request = match piece {
+            Ok(body) => WriteDebugInputRequest { session: session.clone(), body },
+            Err(error) => return DebugError::Input(error).into(),
+        };
+        let sent = api.call(
+            CallKind::NonIdempotent,
+            "send the input",
+            request,
+            async |client, request| client.write_debug_input(request).await,
+        );
+        match sent.await {
+            Ok(_) => {}
+            // The container has ended, and its stream has the reason.
+            Err(CallError::Failed { .. }) => break,
+            Err(error) => return error.into(),
+        }
+    }
+    pending().await
+}
+
+/// Reads standard input up to an empty piece. A thread does it: a read cannot be cancelled, and the runtime would wait.
+fn read_input() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+    let (sender, pieces) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; MAX_DEBUG_PIECE];
+        loop {
+            let piece = io::stdin().read(&mut buffer).map(|length| buffer[..length].to_vec());
+            let is_last = piece.as_ref().map_or(true, Vec::is_empty);
+            if sender.blocking_send(piece).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    pieces
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Exited<'a> {
+    node: &'a str,
+    exit_code: i32,
+}
+
+impl Render for Exited<'_> {}

@@ -1,0 +1,60 @@
+//! Debug containers on this node. The node that took the call has recorded it in the audit log.
+
+use std::time::Duration;
+
+use futures::{Stream, stream};
+use muster_kubernetes::runtime::{DebugEvent, DebugRequest};
+use muster_messages::operator as wire;
+use muster_messages::operator::run_debug_container_reply::Event;
+use muster_types::kubernetes::MAX_DEBUG_TTL;
+use muster_types::limits::MAX_DEBUG_PIECE;
+use tonic::Status;
+
+use super::NodeCalls;
+use super::images::failure;
+
+impl NodeCalls {
+    pub(super) fn run_debug_container(
+        &self,
+        request: wire::RunDebugContainerRequest,
+    ) -> Result<impl Stream<Item = Result<wire::RunDebugContainerReply, Status>> + use<>, Status>
+    {
+        let wire::RunDebugContainerRequest { image, command, ttl_ms, stdin } = request;
+        let ttl = Duration::from_millis(ttl_ms);
+        if ttl.is_zero() || ttl > MAX_DEBUG_TTL {
+            return Err(Status::invalid_argument("the time limit must be from 1ms to 24h"));
+        }
+        let image = image.parse().map_err(Status::invalid_argument)?;
+        let permit = self.stream_permit()?;
+        let session =
+            self.runtime()?.debug.start(DebugRequest { image, command, ttl, has_input: stdin });
+        let session = session.map_err(|error| failure(&error))?;
+        Ok(stream::unfold((session, permit), async |(mut session, permit)| {
+            let reply = session.next().await?.map(reply).map_err(|error| failure(&error));
+            Some((reply, (session, permit)))
+        }))
+    }
+
+    pub(super) async fn write_debug_input(
+        &self,
+        request: wire::WriteDebugInputRequest,
+    ) -> Result<wire::WriteDebugInputReply, Status> {
+        let wire::WriteDebugInputRequest { session, body } = request;
+        if body.len() > MAX_DEBUG_PIECE {
+            return Err(Status::invalid_argument("the piece of input is too large"));
+        }
+        self.runtime()?.debug.write(&session, body).await.map_err(|error| failure(&error))?;
+        Ok(wire::WriteDebugInputReply {})
+    }
+}
+
+fn reply(event: DebugEvent) -> wire::RunDebugContainerReply {
+    let event = match event {
+        DebugEvent::Pulling(image) => Event::Pulling(image.to_string()),
+        DebugEvent::Starting(secret) => Event::Session(secret),
+        DebugEvent::Output(piece) => Event::Stdout(piece),
+        DebugEvent::Errors(piece) => Event::Stderr(piece),
+        DebugEvent::Exited(code) => Event::ExitCode(code),
+    };
+    wire::RunDebugContainerReply { event: Some(event) }
+}
