@@ -40,6 +40,8 @@ pub struct Host {
     pub(crate) has_systemd: bool,
     /// Processes may lower their OOM score. Those in a container often may not.
     pub(crate) may_lower_oom_score: bool,
+    /// kube-proxy could use nftables. That takes runs of `nft`, so only the start of kube-proxy finds it out.
+    pub(crate) has_nftables: bool,
     /// The resolver's configuration for pods, which cannot reach the stub of systemd-resolved.
     pub(crate) resolv_conf: &'static str,
 }
@@ -58,6 +60,7 @@ impl Host {
             has_systemd: Path::new("/run/systemd/system").is_dir(),
             may_lower_oom_score: capabilities(None)
                 .is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE)),
+            has_nftables: false,
             resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
         }
     }

@@ -10,4 +10,5 @@ mod lifecycle;
 mod machine;
 mod manifests;
 mod one_node;
+mod proxy;
 mod status;

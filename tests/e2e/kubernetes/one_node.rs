@@ -11,7 +11,7 @@ use muster_tests::{Cluster, Host, Plan, eventually, exclusive_scenario};
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{pid, shell};
-use super::{debug, images, manifests, status};
+use super::{debug, images, manifests, proxy, status};
 
 /// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
 const LAST_SECONDS: u16 = 7 * 60;
@@ -56,6 +56,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         images::a_damaged_archive_changes_no_image(&cluster)?;
         images::an_image_is_pulled_from_a_registry(lab, &cluster, &kubectl)?;
         a_wrong_flag_is_shown_and_undone(&cluster, &kubectl)?;
+        proxy::the_mode_follows_the_version_and_the_flag(&cluster, &kubectl)?;
         names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)?;
         status::shows_the_units_without_the_api(&cluster)?;
         debug::a_container_has_the_machine_for_a_limited_time(&cluster)?;

@@ -8,10 +8,11 @@ use std::{fs, io};
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::supervisor::{Command, Privileges, ProcessSpec, StartRefusal};
 use muster_init::units::etcd::Version;
-use muster_types::kubernetes::API_SERVER;
+use muster_types::kubernetes::{API_SERVER, PROXY};
 use tokio::sync::watch;
 
 use super::definition::Definition;
+use super::proxy::has_nftables;
 use super::version::check_upgrade;
 use crate::host::{Host, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
@@ -84,7 +85,10 @@ impl Launcher {
         }
         create_private_directory(&self.log_dir())?;
         let spec = self.write_keys()?;
-        let rendered = self.unit.rendered(&self.host, &spec, version.minor);
+        let has_nftables =
+            self.unit.name.as_str() == PROXY && runtime.block_on(has_nftables(&self.host));
+        let host = Host { has_nftables, ..self.host.clone() };
+        let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
             replace_if_changed(Path::new(path), content.as_bytes(), FILE_MODE)?;
         }

@@ -15,6 +15,7 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
         cni_plugins: Some("/usr/lib/cni"),
         has_systemd: true,
         may_lower_oom_score: true,
+        has_nftables: true,
         resolv_conf: "/etc/resolv.conf",
     };
     let mut lines = Vec::new();

@@ -1,0 +1,42 @@
+//! The modes of kube-proxy, in the cluster of one node. The machine of the tests must support nftables.
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::output_of;
+use muster_tests::{Cluster, eventually};
+
+use super::kubectl::{Kubectl, configure, until_shown};
+use super::machine::shell;
+use super::status;
+
+/// Waits until only this mode has rules for the workload, and its node port serves another machine.
+fn until_served_by(cluster: &Cluster, mode: &str, port: &str) -> Result<()> {
+    let host = &cluster.node("cp-1").host;
+    let modes = "nft list table ip kube-proxy | grep -q default/web && echo nftables;
+                 iptables-save | grep -q default/web && echo iptables";
+    eventually(mode, || {
+        let found = shell(host, modes)?;
+        ensure!(found.out.trim() == mode, "{found:?}");
+        let mut curl = cluster.operator.command("curl");
+        curl.args(["-fsS", "--noproxy", "*", "--max-time", "2"]);
+        output_of(curl.arg(format!("http://{}:{port}/hostname", host.address())))?
+            .success()
+            .map(drop)
+    })
+}
+
+pub(super) fn the_mode_follows_the_version_and_the_flag(
+    cluster: &Cluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    let node = status::of_node(cluster, "cp-1")?;
+    let minor = node["kubeletVersion"].as_str().and_then(|version| version.split('.').nth(1));
+    let is_new = minor.context("no version")?.parse::<u32>()? >= 33;
+    kubectl.run(r#"patch service web -p {"spec":{"type":"NodePort"}}"#)?.success()?;
+    let port = kubectl.run("get service web -o jsonpath={..nodePort}")?.success()?;
+    until_served_by(cluster, if is_new { "nftables" } else { "iptables" }, &port)?;
+    configure(cluster, "cluster: {proxy: {extraArgs: {proxy-mode: iptables}}}")?;
+    until_shown("kube-proxy", || cluster.run("config status"))?;
+    cluster.run("service restart kube-proxy")?.success()?;
+    until_served_by(cluster, "iptables", &port)?;
+    kubectl.until_served()
+}
