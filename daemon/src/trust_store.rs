@@ -45,6 +45,7 @@ impl TrustStore {
 
     /// Stores the membership of the cluster that this node now belongs to.
     pub async fn set_membership(&self, membership: Membership) {
+        self.epoch.send_modify(|own| *own = membership.epoch.max(*own));
         self.send(Update::Membership(Box::new(membership))).await;
     }
 
@@ -196,6 +197,7 @@ mod tests {
         let profile = Profile::Node { id: identity.node_id(), role: Role::Worker };
         let leaf = leaf::issue(&authority, &profile, &identity.public_key().into(), now).unwrap();
         let answer = Admitted {
+            epoch: 0,
             cluster_id: cluster.to_vec(),
             cluster_name: "demo".to_owned(),
             credentials: Some(WireCredentials {

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::failure::{CommandError, ExitCode, Failure};
 use crate::client::{Api, CallKind};
 use crate::clock;
-use crate::output::{Output, Render, non_empty, wide_table};
+use crate::output::{Output, Render, non_empty, or_dash, table};
 
 /// Minimum timeout of a call. This program and the node that it asks both wait for the lost nodes.
 const MIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,8 +92,11 @@ async fn check_lost(api: &Api, nodes: &[wire::NodeInventory]) -> Result<(), NotL
         let reply = api.call(CallKind::Idempotent, what, request, async |client, request| {
             client.version(request).await
         });
-        // Another member may have its address by now.
-        let answers = reply.await.is_ok_and(|reply| reply.node == *name);
+        let answers = match reply.await {
+            // Another member may have its address by now.
+            Ok(reply) => reply.node == *name,
+            Err(error) => error.is_rejected_by_member(),
+        };
         answers.then(|| NotLost { name: name.clone(), address: address.clone() })
     });
     join_all(probes).await.into_iter().flatten().next().map_or(Ok(()), Err)
@@ -116,16 +119,14 @@ struct Node {
     raft: Option<LogEnd>,
     etcd: Option<LogEnd>,
     etcd_problem: Option<String>,
+    /// Time of the last command in its Raft log. It was in touch then.
+    changed_at: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
 struct LogEnd {
     term: u64,
     index: u64,
-    changed_at: Option<String>,
-    #[serde(skip)]
-    time_ms: i64,
 }
 
 #[derive(Debug, Serialize)]
@@ -142,12 +143,7 @@ struct Plan {
 
 impl From<wire::NodeInventory> for Node {
     fn from(node: wire::NodeInventory) -> Self {
-        let end = |wire::LogEnd { term, index, time_ms, .. }| LogEnd {
-            term,
-            index,
-            changed_at: clock::rfc3339(time_ms),
-            time_ms,
-        };
+        let end = |wire::LogEnd { term, index, .. }| LogEnd { term, index };
         Self {
             name: node.name,
             problem: non_empty(node.problem),
@@ -155,6 +151,7 @@ impl From<wire::NodeInventory> for Node {
             raft: node.raft.map(end),
             etcd: node.etcd.map(end),
             etcd_problem: non_empty(node.etcd_problem),
+            changed_at: clock::rfc3339(node.changed_ms),
         }
     }
 }
@@ -174,58 +171,58 @@ impl From<wire::RecoveryPlan> for Plan {
 }
 
 impl Node {
-    fn row(&self) -> Vec<String> {
+    fn row(&self) -> [String; 5] {
         let state = match (&self.raft, self.has_leader) {
             (None, _) => "no answer",
             (Some(_), false) => "no leader",
             (Some(_), true) => "has a leader",
         };
-        let cells = |end: &Option<LogEnd>| match end {
-            None => ["-"; 3].map(str::to_owned),
-            Some(LogEnd { term, index, time_ms, .. }) => [
-                term.to_string(),
-                index.to_string(),
-                clock::format_relative(*time_ms, clock::now()),
-            ],
+        let cell = |end: &Option<LogEnd>| {
+            or_dash(
+                end.as_ref().map(|end| format!("{}/{}", end.term, end.index)).unwrap_or_default(),
+            )
         };
-        let node = [self.name.clone(), state.to_owned()];
-        node.into_iter().chain(cells(&self.raft)).chain(cells(&self.etcd)).collect()
+        let changed = or_dash(self.changed_at.clone().unwrap_or_default());
+        [self.name.clone(), state.to_owned(), cell(&self.raft), cell(&self.etcd), changed]
     }
 }
 
 impl Inventory {
     /// Describes each step of the plan with what it may lose.
     fn steps(&self, plan: &Plan) -> Vec<String> {
-        let since = |name: &str, log: fn(&Node) -> &Option<LogEnd>| {
-            let node = self.nodes.iter().find(|node| node.name == name);
-            let at = node.and_then(|node| log(node).as_ref()?.changed_at.as_deref());
-            at.map(|at| format!(" after {at}")).unwrap_or_default()
-        };
         let removal = (!plan.lost.is_empty())
             .then(|| format!("Remove {} permanently.", plan.lost.join(", ")));
         let raft = plan.raft_source.iter().map(|name| {
+            let node = self.nodes.iter().find(|node| node.name == *name);
+            let at = node.and_then(|node| node.changed_at.as_deref()).unwrap_or("its last one");
             format!(
                 "Continue Muster's state from {name}.\n  \
-                 Lost: any change{}, such as a join, a configuration, or a revoked token or operator.",
-                since(name, |node| &node.raft)
+                 Lost: any change after {at}, such as a join, a configuration, or a revoked token or operator."
             )
         });
         let etcd = plan.etcd_source.iter().map(|name| {
-            let others =
-                if plan.survivors.len() > 1 { " The other survivors copy it." } else { "" };
-            let since = since(name, |node| &node.etcd);
-            format!("Continue etcd from {name}.{others}\n  Lost: any write{since}.")
+            let others = if plan.survivors.len() > 1 { " The other survivors copy it." } else { "" };
+            format!(
+                "Continue etcd from {name}.{others}\n  \
+                 Lost: the writes that did not reach it. If it was away before the failure, all since then."
+            )
+        });
+        let unreadable = self
+            .nodes
+            .iter()
+            .filter(|node| node.etcd_problem.is_some() && plan.etcd_source.is_some());
+        let unreadable = unreadable.map(|node| {
+            format!("Discard the etcd of {}. Its log cannot be read, and may be newer.", node.name)
         });
         let rollout = plan.pauses_rollout.then(|| "Pause the running rollout.".to_owned());
-        removal.into_iter().chain(raft).chain(etcd).chain(rollout).collect()
+        removal.into_iter().chain(raft).chain(etcd).chain(unreadable).chain(rollout).collect()
     }
 }
 
 impl Render for Inventory {
     fn text(&self) -> String {
-        let heads =
-            ["NAME", "STATE", "RAFT TERM", "INDEX", "CHANGED", "ETCD TERM", "INDEX", "CHANGED"];
-        wide_table(heads.into(), self.nodes.iter().map(Node::row))
+        let heads = ["NAME", "STATE", "RAFT TERM/INDEX", "ETCD TERM/INDEX", "LAST CHANGE"];
+        table(heads, self.nodes.iter().map(Node::row))
     }
 
     fn prose(&self) -> String {

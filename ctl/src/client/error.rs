@@ -113,6 +113,12 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// Returns true if a node of the pinned cluster has answered, and rejects this operator.
+    pub(crate) fn is_rejected_by_member(&self) -> bool {
+        let is_rejected = |attempt: &Attempt| attempt.failure == FailureKind::Rejected;
+        matches!(self, Self::Refused { refusals, .. } if refusals.iter().any(is_rejected))
+    }
+
     /// Returns the error with which the stream about a node has ended.
     pub(crate) fn of_stream(what: &'static str, node: &str, status: &Status) -> Self {
         let why = status.message().to_owned();

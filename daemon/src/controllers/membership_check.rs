@@ -270,7 +270,8 @@ impl MembershipCheck {
             }
         };
         let peer = session.node_id();
-        if peer == self.me {
+        // The certificate of a removed node is valid for up to a day.
+        if peer == self.me || self.group().is_some_and(|group| group.state().is_removed(&peer)) {
             return None;
         }
         let reply = match session.client().renew(RenewRequest {}).await {
@@ -299,6 +300,12 @@ impl MembershipCheck {
             }
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
                 (!is_left_behind).then_some(MembershipAnswer::Removed(epoch))
+            }
+            // This node has joined in a part of the log that a recovery has lost.
+            renew_reply::Outcome::Refused(refusal)
+                if refusal.reason() == Reason::NotAMember && epoch > self.trust_store.epoch() =>
+            {
+                Some(MembershipAnswer::Removed(epoch))
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) => {

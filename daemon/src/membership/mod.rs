@@ -142,7 +142,7 @@ impl Membership {
         }
         let mut membership = Self {
             format: FORMAT,
-            epoch: Epoch::default(),
+            epoch: Epoch(answer.epoch),
             cluster_id,
             cluster_name: answer.cluster_name.clone(),
             role,

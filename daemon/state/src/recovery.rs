@@ -120,7 +120,9 @@ fn etcd_source(
     let plan = state.etcd();
     // etcd may have promoted the learner before the plan has it.
     let with_learner = plan.learner().into_iter().fold(plan.voters(), |all, node| all.with(*node));
-    let serves = survivors.values().any(|survivor| survivor.etcd_serves);
+    // A learner counts as healthy without a majority too.
+    let mut serving = survivors.iter().filter(|(_, survivor)| survivor.etcd_serves);
+    let serves = serving.any(|(node, _)| plan.learner() != Some(node));
     let has_majority = holders(plan.voters()).has_quorum();
     if (serves && raft_source.is_none())
         || (has_majority && (serves || holders(with_learner).has_quorum()))
@@ -143,6 +145,13 @@ impl ClusterState {
     /// The number of recoveries that this cluster has had.
     pub fn epoch(&self) -> Epoch {
         self.epoch
+    }
+
+    /// Returns a digest of what [`decide_recovery`] takes from the log: the control plane, these voters of Raft,
+    /// and the etcd plan.
+    pub fn membership_digest(&self, voters: &[BTreeSet<NodeId>]) -> Vec<u8> {
+        let members = (self.control_plane_ids(), voters, &self.etcd);
+        digest(&SHA256, &codec::encode(&members)).as_ref().to_vec()
     }
 
     /// Checks a recovery against this state, and changes nothing.

@@ -94,7 +94,14 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
         keep(&cluster, "cp-2", "new")?;
         let log = fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
         ensure!(log.matches("starting etcd as the only member").count() == 1, "{log}");
-        Ok(())
+
+        // The node that joined later is the survivor of a second recovery.
+        cluster.kill("cp-1")?;
+        let plan = plan_at(&cluster, "cp-2")?;
+        ensure!(plan["epoch"] == 2, "{plan}");
+        confirm(&cluster, "cp-2", &plan)?;
+        until_voters(&cluster, &["cp-2"])?;
+        until_kept(&cluster, "cp-2", "new")
     });
 }
 
@@ -143,6 +150,28 @@ fn of_two_survivors_the_newer_continues_whichever_is_asked() {
         let tokens = cluster.ctl_at("cp-1", &["token", "list", "-o", "json"])?.success()?;
         ensure!(tokens.contains("after cp-1"), "{tokens}");
         keep(&cluster, "cp-1", "newer")
+    });
+}
+
+#[test]
+fn a_survivor_that_missed_a_join_fences_the_node_that_it_never_knew() {
+    scenario("recover-stale", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3))?;
+        ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
+        until_voters(&cluster, &["cp-1", "cp-2", "cp-3"])?;
+        cluster.kill("cp-1")?;
+        cluster.start("cp-4")?;
+        eventually("the join", || {
+            let members = cluster.ctl_at("cp-2", &["members", "-o", "json"])?.json()?;
+            ensure!(members["members"][3]["raft"]["role"] == "follower", "{members}");
+            Ok(())
+        })?;
+        ["cp-2", "cp-3", "cp-4"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        cluster.start("cp-1")?;
+        confirm(&cluster, "cp-1", &plan_at(&cluster, "cp-1")?)?;
+        until_voters(&cluster, &["cp-1"])?;
+        cluster.start("cp-4")?;
+        until_removed(&mut cluster, "cp-4")
     });
 }
 

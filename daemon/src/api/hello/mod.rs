@@ -145,7 +145,7 @@ impl HelloService {
         refuse_renewal(Reason::Removed, "this node was removed from the cluster")
     }
 
-    /// Adds this node's certificate chain and the epoch, for a caller that this cluster knows by its key.
+    /// Adds the epoch, and this node's certificate chain for a caller that this cluster knows by its key.
     fn renew_reply(&self, outcome: renew_reply::Outcome, epoch: Epoch) -> RenewReply {
         let is_known = match &outcome {
             renew_reply::Outcome::Renewed(_) => true,
@@ -155,7 +155,7 @@ impl HelloService {
         let own = trust.credentials.iter().filter(|_| is_known).flat_map(|own| own.chain());
         RenewReply {
             certificate_chain: own.map(|der| der.to_vec()).collect(),
-            epoch: if is_known { epoch.0 } else { 0 },
+            epoch: epoch.0,
             outcome: Some(outcome),
         }
     }
@@ -278,6 +278,8 @@ impl HelloHandler for HelloService {
 
     async fn renew(&self, caller: Caller) -> Result<RenewReply, Status> {
         let state = match self.stage() {
+            // A removal is final, so it needs no leader.
+            HelloStage::ControlPlane(_, state) if state.is_removed(&caller.node_id) => Some(state),
             // A node that has lost its group may not know yet that the caller was removed.
             HelloStage::ControlPlane(group, _) => group.recent_state().await.ok(),
             // Reveals nothing of the cluster to an unauthenticated peer, not even hints.

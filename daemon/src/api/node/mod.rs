@@ -330,7 +330,11 @@ impl Node for NodeService {
         let ForwardRequest { method, request, operator } = request.into_inner();
         let operator = OperatorKey::try_from(operator.as_slice())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.check_role(&operator, &method)?;
+        self.check_role(&operator, &method).map_err(|error| {
+            // Some codes stand for a node that does not answer, and a recovery would remove it.
+            let is_inventory = method == muster_messages::OperatorMethod::PlanRecovery.as_str();
+            if is_inventory { Status::failed_precondition(error.message()) } else { error }
+        })?;
         let answers = self.node_calls.call(&method, &request).await?;
         let replies = answers.map(|answer| answer.map(|response| ForwardReply { response }));
         Ok(Response::new(Box::pin(replies)))

@@ -6,7 +6,6 @@ use muster_init::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_init::units::etcd::{self, WalEnd};
 use muster_messages::node::{TakeOverReply, TakeOverRequest};
 use muster_messages::operator as wire;
-use muster_types::UnixMillis;
 use muster_types::error::chain;
 use muster_types::etcd::EtcdGeneration;
 use muster_types::time::whole_millis;
@@ -31,7 +30,6 @@ impl From<TakeoverError> for Status {
 
 impl NodeCalls {
     fn group(&self) -> Result<Group, Status> {
-        // Not `unavailable`: a node that answers is not lost.
         let group = self.status.status.group();
         group.ok_or_else(|| Status::failed_precondition("its Raft has not started yet"))
     }
@@ -56,8 +54,9 @@ impl NodeCalls {
                 term: end.term,
                 leader: end.leader.to_vec(),
                 index: end.index,
-                time_ms: state.now().as_millis(),
             }),
+            changed_ms: state.now().as_millis(),
+            membership: state.membership_digest(&group.voter_sets()),
             etcd_problem: etcd.clone().err().unwrap_or_default(),
             etcd: etcd.ok().flatten(),
             etcd_serves,
@@ -71,12 +70,7 @@ impl NodeCalls {
     ) -> Result<TakeOverReply, Status> {
         let group = self.group()?;
         let recover: muster_state::command::Recover = decode(&request.command, "recovery")?;
-        let end = wire::LogEnd {
-            term: request.term,
-            leader: request.leader,
-            index: request.index,
-            time_ms: 0,
-        };
+        let end = wire::LogEnd { term: request.term, leader: request.leader, index: request.index };
         let epoch = recover.epoch;
         group.take_over(recover, convert::log_end(&end)).await?;
         let mut states = group.watch_state();
@@ -99,6 +93,5 @@ fn etcd_log(dir: &EtcdDir, generation: EtcdGeneration) -> Result<Option<wire::Lo
         return Ok(None);
     }
     let end = WalEnd::read(&dir.data(generation)).map_err(|error| chain(&error))?;
-    let time_ms = UnixMillis::from(end.modified).as_millis();
-    Ok(Some(wire::LogEnd { term: end.term, leader: Vec::new(), index: end.index, time_ms }))
+    Ok(Some(wire::LogEnd { term: end.term, leader: Vec::new(), index: end.index }))
 }

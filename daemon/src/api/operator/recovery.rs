@@ -84,7 +84,9 @@ impl OperatorContext {
         let survivors = members.iter().zip(&nodes);
         let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
         let survivors = survivors.collect();
-        let plan = decide_recovery(&state, &self.group.voter_sets(), &survivors, caller.actor);
+        let voters = self.group.voter_sets();
+        check_not_behind(&nodes, &state.membership_digest(&voters))?;
+        let plan = decide_recovery(&state, &voters, &survivors, caller.actor);
         Ok(Inventory { plan: plan.map_err(refusal_status)?, state, nodes, survivors })
     }
 
@@ -115,6 +117,19 @@ impl OperatorContext {
         };
         let (name, addresses) = (member.name.to_string(), address_strings(&member.addresses));
         Ok(wire::NodeInventory { name, addresses, ..found })
+    }
+}
+
+/// Refuses to plan with other members than the newest log has: the plan would pass over some.
+fn check_not_behind(nodes: &[wire::NodeInventory], own: &[u8]) -> Result<(), Status> {
+    let end = |node: &&wire::NodeInventory| node.raft.as_ref().map(convert::log_end);
+    match nodes.iter().max_by_key(end).filter(|newest| newest.membership != own) {
+        None => Ok(()),
+        Some(newest) => Err(Status::failed_precondition(format!(
+            "{} knows a newer control plane than this node; run `musterctl recover --endpoint {}`",
+            newest.name,
+            newest.addresses.first().map_or("ADDRESS", String::as_str)
+        ))),
     }
 }
 

@@ -78,7 +78,12 @@ impl EtcdPlan {
         let Some(node_plan) = self.nodes.get_mut(&node) else {
             return Err(stale(change, "no control-plane member has this id"));
         };
-        node_plan.change(at, change)
+        let outcome = node_plan.change(at, change)?;
+        if matches!(change, EtcdChange::Added { .. }) {
+            // etcd has another member now, which a repetition would drop.
+            self.nodes.values_mut().for_each(|node_plan| node_plan.recovery = None);
+        }
+        Ok(outcome)
     }
 
     /// The node that has this etcd member.

@@ -79,7 +79,7 @@ pub struct NodePlan {
     /// The name and peer URL of its member in etcd, now or once it is added. Stored, so that a
     /// later version may form new URLs in another way.
     pub peer: EtcdPeer,
-    /// The last recovery in which etcd continued from the data of this generation alone.
+    /// The recovery in which etcd continues from this member alone, until another one is added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Epoch>,
 }

@@ -60,6 +60,11 @@ fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again
     let entry = state.audit().next_back().unwrap();
     assert_eq!((entry.action.as_str(), entry.outcome.as_str()), ("recover", "ok"));
     assert!(entry.subject.starts_with("epoch 1, etcd of node-1, without node-"), "{entry:?}");
+
+    let (generation, member_id) = (EtcdGeneration(1), etcd_id(9));
+    replica.done(Command::Etcd(EtcdChange::Added { node: id(2), generation, member_id }));
+    assert_eq!(replica.state.etcd().node(&id(1)).unwrap().recovery, None);
+    assert_ne!(replica.state.membership_digest(&[]), state.membership_digest(&[]));
 }
 
 #[test]
@@ -86,6 +91,10 @@ fn a_learner_that_etcd_may_have_promoted_counts_as_a_voter() {
         decide(&replica, [(1, alone)]).unwrap().unwrap().command.etcd_source
     };
     assert_eq!([source(false), source(true)], [Some(id(1)), None]);
+
+    let learner = Survivor { etcd_serves: true, ..following(Some((2, 7))) };
+    let refusal = decide(&replica, [(1, following(None)), (2, learner)]).unwrap_err();
+    assert_eq!(refusal.kind, RefusalKind::QuorumAtRisk, "a learner serves without a majority");
 }
 
 #[test]

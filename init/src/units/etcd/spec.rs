@@ -56,7 +56,7 @@ pub struct EtcdSpec {
     /// The cluster knows that this generation has run. If nothing of it is on disk, its data is
     /// lost, and it must not start as if it were new.
     pub known_to_cluster: bool,
-    /// The last recovery in which this member became the only one. It drops the others once for each.
+    /// The recovery in which this member becomes the only one. It drops the others once for each.
     pub recovery: Option<Epoch>,
     /// Listen address for peers. They know the peer URL, and their relay this address.
     pub peer: SocketAddr,

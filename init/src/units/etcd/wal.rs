@@ -1,17 +1,16 @@
 //! The end of etcd's write-ahead log. An etcd that has started without a majority answers no client, so a
 //! recovery reads the file.
 //!
-//! The format is that of etcd's package `wal` and its `walpb/record.proto`. A file is a sequence of frames:
+//! The format is that of etcd's packages `wal` and `walpb`. A file is a sequence of frames:
 //! eight bytes of length, a record, padding. A record has the CRC-32C of all data up to its own.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use prost::Message;
 
@@ -74,8 +73,6 @@ pub struct WalEnd {
     /// Term and index of the last entry.
     pub term: u64,
     pub index: u64,
-    /// Time of the last write.
-    pub modified: SystemTime,
     path: PathBuf,
     records: Records,
 }
@@ -99,18 +96,14 @@ impl WalEnd {
         let directory = data.join("member/wal");
         let found = last_file(&directory).map_err(|source| WalError { path: directory, source });
         let (path, first_index) = found?;
-        let read = || {
-            let file = File::open(&path)?;
-            Ok((file.metadata()?.modified()?, Records::read(BufReader::new(file))?))
-        };
-        let (modified, records) =
-            read().map_err(|source| WalError { path: path.clone(), source })?;
+        let records = File::open(&path).and_then(|file| Records::read(BufReader::new(file)));
+        let records = records.map_err(|source| WalError { path: path.clone(), source })?;
         // A new file has no entry yet, and a snapshot from the leader replaces entries.
         let known = records.last.map_or(first_index.saturating_sub(1), |entry| entry.index);
         let index = known.max(records.state.commit);
         let last = records.last.filter(|entry| entry.index == index);
         let term = last.map_or(records.state.term, |entry| entry.term);
-        Ok(Self { term, index, modified, path, records })
+        Ok(Self { term, index, path, records })
     }
 
     /// The member's current term. It rises with each election.

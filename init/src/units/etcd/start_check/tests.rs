@@ -151,3 +151,32 @@ fn a_damaged_or_newer_record_stops_the_start() {
         assert_eq!(is_newer, newer, "{refused}");
     }
 }
+
+#[test]
+fn a_member_drops_the_others_until_it_was_elected_and_once_for_each_recovery() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = EtcdDir::new(directory.path().to_owned());
+    dir.check_start(&spec(0)).unwrap();
+    let member = dir.data(EtcdGeneration(0)).join("member");
+    for folder in ["wal", "snap"] {
+        fs::create_dir_all(member.join(folder)).unwrap();
+    }
+    fs::write(member.join("snap/db"), "").unwrap();
+    let is_forced = |epoch: Option<u64>, term| {
+        let log = crate::units::etcd::wal::tests::file_in(term);
+        fs::write(member.join("wal/0-0.wal"), log).unwrap();
+        let recovery = epoch.map(muster_types::Epoch);
+        dir.prepare_recovery(&EtcdSpec { recovery, ..spec(0) }).unwrap()
+    };
+    let starts = [
+        (None, 4),
+        (Some(1), 4),
+        (Some(1), 4),
+        (Some(1), 5),
+        (Some(1), 4),
+        (Some(2), 5),
+        (Some(1), 6),
+    ];
+    let forced = starts.map(|(epoch, term)| is_forced(epoch, term));
+    assert_eq!(forced, [false, true, true, false, false, true, false]);
+}

@@ -4,10 +4,14 @@ use muster_fuzz::{Verdict, refused, target};
 
 use super::*;
 
-/// A file with entries 7 to 9 of term 3, of which 7 is committed.
 fn file() -> Vec<u8> {
+    file_in(4)
+}
+
+/// A file of a member in this term, with entries 7 to 9 of term 3, of which 7 is committed.
+pub(crate) fn file_in(term: u64) -> Vec<u8> {
     let entry = |index| (ENTRY, Entry { term: 3, index }.encode_to_vec());
-    let state = (HARD_STATE, HardState { term: 4, vote: 5, commit: 7 }.encode_to_vec());
+    let state = (HARD_STATE, HardState { term, vote: 5, commit: 7 }.encode_to_vec());
     let mut crc = 99;
     let records = [(PREVIOUS_CRC, Vec::new()), entry(7), state, entry(8), entry(9)];
     let frames = records.map(|(kind, data)| {
