@@ -296,7 +296,8 @@ async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
             _ => StartError::NodeNotApplicable.into(),
         });
     }
-    execute(command, &global, || api(&global), &mut Output::new(global.output, out)).await
+    let mut out = Output::new(global.output, out);
+    Box::pin(execute(command, &global, || api(&global), &mut out)).await
 }
 
 /// Runs a command. `api` connects to the selected cluster.

@@ -101,7 +101,7 @@ async fn advice_to_drain(api: &Api, plan: &Plan) -> Option<String> {
     if *state != State::Alive.word() {
         return None;
     }
-    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest {});
+    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
     let mut api = api.clone();
     let status = api.call(CallKind::Idempotent, what, request, async |client, request| {
         client.kubernetes_status(request).await

@@ -22,14 +22,18 @@ use crate::output::{Output, Render};
     after_help = "Examples:\n  \
     musterctl upgrade --release 0.2.0 --dry-run            the order, and what it would wait for\n  \
     musterctl upgrade --release 0.2.0 --canary 1 --watch   the first node, until `rollout resume`\n  \
+    musterctl upgrade --kubernetes 1.35 --watch            the release that has this version of Kubernetes\n  \
     musterctl upgrade finish                               enable what is new, once all nodes are upgraded"
 )]
 pub(crate) struct Upgrade {
     #[command(subcommand)]
     command: Option<UpgradeCommand>,
     /// Version of a release that the cluster keeps, as `musterctl release list` shows it
-    #[arg(long, value_name = "VERSION", required_unless_present = "os")]
+    #[arg(long, value_name = "VERSION", required_unless_present_any = ["os", "kubernetes"])]
     release: Option<String>,
+    /// Instead, the newest release that has this version of Kubernetes, such as 1.35 or 1.35.2
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["release", "os", "drain_policy"], value_parser = NonEmptyStringValueParser::new())]
+    kubernetes: Option<String>,
     /// Architecture of the release and of the selected nodes [default: that of the control plane]
     #[arg(long, value_name = "NAME", conflicts_with = "os", value_parser = ["x86_64", "aarch64"])]
     architecture: Option<String>,
@@ -77,10 +81,10 @@ impl Upgrade {
                 self.start.run(Kind::Reboot(Reboot { os }), api, out).await
             }
             None => {
-                // clap requires it.
-                let version = self.release.unwrap_or_default();
+                // clap requires one of the two versions.
                 let release = ToRelease {
-                    version,
+                    version: self.release.unwrap_or_default(),
+                    kubernetes: self.kubernetes.unwrap_or_default(),
                     architecture: self.architecture.unwrap_or_default(),
                     retries_failed: self.retry_failed,
                     allows_downgrade: self.allow_downgrade,

@@ -1,6 +1,7 @@
 //! Disruptions of this node that a rollout orders: restarts, upgrades and reboots.
 
 mod job;
+pub mod kubernetes;
 mod reboot;
 pub mod updater;
 pub mod upgrade;
@@ -15,8 +16,8 @@ use muster_messages::node::disrupt_request::Action;
 use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
 use muster_state::limits::MAX_ROLLOUT_REASON;
-use muster_types::LogIndex;
 use muster_types::text::{sanitize, sanitize_within};
+use muster_types::{LogIndex, Role};
 use tokio::sync::watch;
 use tracing::info;
 
@@ -149,9 +150,21 @@ impl Disruptions {
                 let attempt = if is_started { attempt } else { (0, planned) };
                 match upgrades.slots() {
                     Err(why) => Progress::Failed(why),
-                    Ok(_) if staged.is_complete => self
-                        .preparation
-                        .poll(attempt, async move { upgrades.check_upgrade(release).await.into() }),
+                    Ok(_) if staged.is_complete => {
+                        let specs = status.get(|node| node.kubernetes.specs.clone());
+                        let spec = specs.map(|specs| Arc::clone(&specs.borrow()));
+                        let role = if status.group().is_some() {
+                            Role::ControlPlane
+                        } else {
+                            Role::Worker
+                        };
+                        self.preparation.poll(attempt, async move {
+                            upgrades
+                                .check_upgrade(release, spec.as_deref().map(|spec| (role, spec)))
+                                .await
+                                .into()
+                        })
+                    }
                     Ok(_) if staged.is_disk_full => Progress::Failed(staged.problem),
                     Ok(_) => Progress::Working,
                 }

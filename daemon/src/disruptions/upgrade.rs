@@ -12,10 +12,12 @@ use muster_boot::{BootPhase, InstalledRelease, Program, Slot, Slots, Status, Tri
 use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, Tool};
+use muster_kubernetes::spec::NodeSpec;
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
-use muster_types::{FeatureLevel, VERSION};
+use muster_types::kubernetes::PROGRAMS;
+use muster_types::{FeatureLevel, Role, VERSION};
 use tokio::fs;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -232,7 +234,12 @@ impl Upgrades {
     }
 
     /// Refuses a release whose etcd must not run on this node's data, or that this machine cannot run.
-    pub(super) async fn check_upgrade(&self, release: Digest) -> Result<(), String> {
+    /// `kubernetes` is `None` while no unit of it has started.
+    pub(super) async fn check_upgrade(
+        &self,
+        release: Digest,
+        kubernetes: Option<(Role, &NodeSpec)>,
+    ) -> Result<(), String> {
         let stored = self.releases.staged(&release).await.ok_or("the release was removed")?;
         let manifest = stored.signed().manifest();
         if Architecture::of_this_build() != Some(manifest.architecture) {
@@ -242,13 +249,16 @@ impl Upgrades {
             ));
         }
         let needed: u64 =
-            [MUSTERD, ETCD].iter().filter_map(|name| Some(manifest.component(name)?.size)).sum();
+            self.programs().filter_map(|name| Some(manifest.component(name)?.size)).sum();
         let directory = self.paths.state_dir.clone();
         if let Ok(disk) = rustix::fs::statvfs(&directory)
             && let free = disk.f_bavail.saturating_mul(disk.f_frsize)
             && free < needed
         {
             return Err(ReleaseError::DiskFull { directory, free, needed }.to_string());
+        }
+        if let Some(node) = kubernetes {
+            super::kubernetes::check_upgrade((&self.paths, &self.releases), &release, node).await?;
         }
         if manifest.component(ETCD).is_none() {
             return self.check_etcd(None).await;
@@ -263,6 +273,12 @@ impl Upgrades {
         .await;
         fs::remove_file(&copy).await.ok(); // the next check replaces it
         checked.map_err(|error| format!("cannot write {}: {error}", copy.display()))?
+    }
+
+    /// Returns the programs of a release that this node installs.
+    fn programs(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let kubernetes = self.paths.kubernetes.as_ref().map(|_| PROGRAMS);
+        [MUSTERD, ETCD].into_iter().chain(kubernetes.into_iter().flatten())
     }
 
     /// Refuses to leave a release if the one before is gone, or cannot read this node's data.
@@ -318,7 +334,7 @@ impl Upgrades {
     async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
         let stored = self.releases.staged(&order.release).await.ok_or("the release was removed")?;
         let mut programs = Vec::new();
-        for name in [MUSTERD, ETCD] {
+        for name in self.programs() {
             let Some(component) = stored.signed().manifest().component(name) else { continue };
             let path =
                 self.releases.program(&order.release, name).await.map_err(|error| chain(&error))?;
@@ -368,105 +384,4 @@ pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-    use muster_boot::FailedRelease;
-    use muster_types::UnixMillis;
-
-    use super::*;
-
-    fn release(number: u8) -> InstalledRelease {
-        let (version, digest) = (format!("0.{number}.0"), Digest::from_bytes([number; 32]));
-        InstalledRelease { version, digest, feature_level: FeatureLevel::FIRST }
-    }
-
-    fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
-        let fallback = failed.map(|number| FailedRelease {
-            release: release(number),
-            reason: "it ended 3 times".to_owned(),
-            at: UnixMillis::from_millis(1),
-            is_denied: true,
-        });
-        let InstalledRelease { version, digest, .. } = release(running);
-        Status {
-            slot: Slot::A,
-            version,
-            digest: Some(digest),
-            phase,
-            fallback,
-            others: Vec::new(),
-            previous: None,
-        }
-    }
-
-    fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
-        let deadline = Duration::from_mins(5);
-        UpgradeOrder {
-            attempt: (1, 1),
-            release: release(2).digest,
-            is_rollback: false,
-            is_new,
-            verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
-            starts_twice: false,
-            deadline,
-        }
-    }
-
-    const READY: TrialState = TrialState { readiness: Readiness::Ready, has_started_twice: false };
-
-    #[test]
-    fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
-        let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
-        let next = |attempts_left, trial| {
-            next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
-        };
-        let working = Action::Report(Progress::Working);
-        assert_eq!(next(3, TrialState { readiness: Readiness::ThisNodeWaits, ..READY }), working);
-        assert_eq!([next(3, READY), next(2, READY)], [Action::StartAgain, Action::StartAgain]);
-        assert_eq!(next(2, TrialState { has_started_twice: true, ..READY }), Action::Confirm);
-        assert_eq!(next(0, READY), Action::Confirm, "a restart would be a fallback");
-    }
-
-    #[test]
-    fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
-        let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
-        let deferred = TrialState { readiness: Readiness::OtherNodeWaits, ..READY };
-        let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
-        assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
-        let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
-        assert_eq!(next(&rejected, &trial, deferred), Action::Report(Progress::Working));
-        assert_eq!(next(&rejected, &trial, READY), Action::Reject("no".into()));
-    }
-
-    /// After a loss of power the order came before the configuration, and a good release counted as failed.
-    #[tokio::test]
-    async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
-        let (releases, restart) = (Releases::new(Path::new("unused")), watch::Sender::new(false));
-        let upgrades = Upgrades::new(Arc::default(), releases, restart);
-        assert_eq!(upgrades.switch(order(true, false)).now_or_never(), None);
-        assert_eq!(upgrades.check_upgrade(release(2).digest).now_or_never(), None);
-    }
-
-    #[test]
-    fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
-        let next = |order, status: &Status| next(order, status, READY);
-        let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
-        assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
-        let waits = BootPhase::WaitsForRestart { to: release(2) };
-        assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
-        let trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
-        assert_eq!(next(&old, &trial), Action::Report(Progress::Done));
-        assert_eq!(next(&accepted, &trial), Action::Confirm);
-        assert_eq!(
-            next(&accepted, &status(2, BootPhase::Good, None)),
-            Action::Report(Progress::Done)
-        );
-
-        let failed = status(1, BootPhase::Good, Some(2));
-        let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
-        assert_eq!(next(&old, &failed), Action::Report(Progress::Failed(reason)));
-        assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
-        let other = status(1, BootPhase::Good, Some(3));
-        assert_eq!(next(&old, &other), Action::Install, "another release has failed");
-    }
-}
+mod tests;

@@ -390,6 +390,9 @@ pub struct Release {
     pub upgrade_from: Version,
     /// Later versions that may not be upgraded to it.
     pub blocked: Vec<Version>,
+    /// Version of its programs of Kubernetes; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Version>,
     /// Bytes of its programs.
     pub size: u64,
 }

@@ -146,6 +146,9 @@ fn commands() -> Vec<(&'static str, Command)> {
     commands.extend(crate::rollout::samples::commands());
     commands.extend(crate::rollout::samples::newer_starts());
     commands.extend(crate::tests::events::samples());
+    let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
+    let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));
+    commands.push(("add-release-with-kubernetes", add));
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }

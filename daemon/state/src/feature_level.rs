@@ -44,6 +44,7 @@ impl Command {
                 RecordAudit { address: Some(_), .. } | RecordAudit { is_denial: true, .. },
             ) => OPERATOR_CHANGES,
             Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
+            Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::StartRollout(start) => rollout_level(start),
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,

@@ -157,6 +157,7 @@ pub fn release(number: u8) -> Release {
         architecture: Architecture::X86_64,
         feature_level: FeatureLevel(2),
         upgrade_from: Version::new(0, 1, 0),
+        kubernetes: None,
         blocked: Vec::new(),
         size: 1 << 20,
     }

@@ -22,6 +22,7 @@ impl Release {
             feature_level: manifest.feature_level,
             upgrade_from: manifest.upgrade_from.clone(),
             blocked: manifest.blocked.clone(),
+            kubernetes: manifest.kubernetes.clone(),
             size: manifest.size(),
         }
     }
@@ -34,7 +35,8 @@ impl Release {
     fn check_bounds(&self) -> Result<(), Refusal> {
         let versions = [&self.version, &self.upgrade_from].into_iter().chain(&self.blocked);
         let is_long = |version: &Version| version.to_string().len() > limits::MAX_VERSION;
-        if self.blocked.len() > limits::MAX_BLOCKED || versions.into_iter().any(is_long) {
+        if self.blocked.len() > limits::MAX_BLOCKED || versions.chain(&self.kubernetes).any(is_long)
+        {
             return Err(Refusal::new(RefusalKind::Invalid, "the release names too many versions"));
         }
         Ok(())

@@ -12,6 +12,9 @@ use crate::program::SYSTEM_PATH;
 /// Has a directory for each unit, with its configuration and keys. It is in memory.
 pub(crate) const RUN_DIR: &str = "/run/muster";
 
+/// Has the programs of Kubernetes while the running release has any.
+pub(crate) const RELEASE_DIR: &str = "/run/muster/release";
+
 /// Socket of this node's containerd.
 pub(crate) const CONTAINERD_SOCKET: &str = "/run/muster/containerd/containerd.sock";
 
@@ -30,8 +33,10 @@ const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 /// This machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
-    /// Directory of the programs of Kubernetes.
+    /// Directory of the installed programs of Kubernetes.
     pub(crate) binaries: PathBuf,
+    /// Directory of those that take their place. It may not exist.
+    pub(crate) release: PathBuf,
     /// Directory of what survives a boot: images and logs.
     pub(crate) state_dir: PathBuf,
     /// Directory with the plugins of the built-in pod network.
@@ -54,6 +59,7 @@ impl Host {
         let resolved = "/run/systemd/resolve/resolv.conf";
         Self {
             binaries: binaries.to_owned(),
+            release: RELEASE_DIR.into(),
             state_dir: state_dir.to_owned(),
             cni_plugins: CNI_PLUGIN_DIRS.into_iter().find(has_plugins),
             // As in sd_booted(3).
@@ -72,15 +78,10 @@ impl Host {
 
     /// Returns the path of a program. That of a missing one is in the directory of Kubernetes.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
-        let own = self.binaries.join(name);
-        if own.is_file() {
-            return own;
-        }
-        SYSTEM_PATH
-            .split(':')
-            .map(|dir| Path::new(dir).join(name))
-            .find(|path| path.is_file())
-            .unwrap_or(own)
+        let own = [self.release.as_path(), &self.binaries];
+        let directories = own.into_iter().chain(SYSTEM_PATH.split(':').map(Path::new));
+        let found = directories.map(|dir| dir.join(name)).find(|path| path.is_file());
+        found.unwrap_or_else(|| self.binaries.join(name))
     }
 }
 

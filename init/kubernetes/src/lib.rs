@@ -12,6 +12,7 @@ pub mod manifests;
 pub mod network;
 pub mod preflight;
 mod program;
+pub mod release;
 pub mod removal;
 pub mod runtime;
 pub mod spec;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use muster_types::FeatureLevel;
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::limits::MAX_VERSION;
 use muster_types::limits::{MAX_BLOCKED, MAX_COMPONENT_NAME, MAX_COMPONENTS};
+use muster_types::{FeatureLevel, kubernetes};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub struct Manifest {
     /// Later versions that may not be upgraded to this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<Version>,
+    /// Version of its programs of Kubernetes; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Version>,
     components: Vec<Component>,
 }
 
@@ -135,8 +138,17 @@ impl Manifest {
         upgrade_from: Version,
         components: Vec<Component>,
     ) -> Self {
-        let (format, blocked) = (FORMAT, Vec::new());
-        Self { format, version, architecture, feature_level, upgrade_from, blocked, components }
+        let (format, blocked, kubernetes) = (FORMAT, Vec::new(), None);
+        Self {
+            format,
+            version,
+            architecture,
+            feature_level,
+            upgrade_from,
+            blocked,
+            kubernetes,
+            components,
+        }
     }
 
     /// Parses and checks a manifest.
@@ -168,7 +180,7 @@ impl Manifest {
     /// Returns the first rule that the manifest breaks.
     fn problem(&self) -> Option<String> {
         let versions = [&self.version, &self.upgrade_from].into_iter().chain(&self.blocked);
-        if versions.into_iter().any(|version| version.to_string().len() > MAX_VERSION) {
+        if versions.chain(&self.kubernetes).any(|version| version.to_string().len() > MAX_VERSION) {
             return Some(format!("a version has more than {MAX_VERSION} bytes"));
         }
         if self.blocked.len() > MAX_BLOCKED {
@@ -191,6 +203,13 @@ impl Manifest {
         }
         if !names.contains(MUSTERD) {
             return Some(format!("it has no {MUSTERD}"));
+        }
+        let is_odd = |name: &&&str| names.contains(**name) != self.kubernetes.is_some();
+        if let Some(name) = kubernetes::PROGRAMS.iter().find(is_odd) {
+            return Some(match self.kubernetes {
+                Some(_) => format!("it has Kubernetes without {name}"),
+                None => format!("it has {name} without a version of Kubernetes"),
+            });
         }
         (self.size() > MAX_SIZE).then(|| format!("its programs have more than {MAX_SIZE} bytes"))
     }

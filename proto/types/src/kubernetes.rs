@@ -22,6 +22,9 @@ pub const SCHEDULER: &str = "kube-scheduler";
 /// Units that workers run too.
 pub const WORKER_UNITS: [&str; 3] = [CONTAINERD, KUBELET, PROXY];
 
+/// Programs of Kubernetes itself. A release has all of them, or none.
+pub const PROGRAMS: [&str; 5] = [API_SERVER, CONTROLLER_MANAGER, SCHEDULER, KUBELET, PROXY];
+
 /// Time limit for a node to pull an image: some gigabytes on a slow link.
 pub const PULL_TIMEOUT: Duration = Duration::from_mins(30);
 

@@ -104,7 +104,11 @@ fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail.
-fn under_load(cluster: &Cluster, kubectl: &Kubectl, line: &str) -> Result<CommandOutput> {
+pub(super) fn under_load(
+    cluster: &Cluster,
+    kubectl: &Kubectl,
+    line: &str,
+) -> Result<CommandOutput> {
     let local = kubectl.on(&cluster.node("worker-1").host);
     std::thread::scope(|scope| {
         let rollout = scope.spawn(|| cluster.run(line));

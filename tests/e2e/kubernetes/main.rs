@@ -12,3 +12,4 @@ mod manifests;
 mod one_node;
 mod proxy;
 mod status;
+mod upgrade;

@@ -30,7 +30,7 @@ impl Status {
 }
 
 async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest {});
+    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
     let mut reply = api
         .call(CallKind::Idempotent, what, request, async |client, request| {
             client.kubernetes_status(request).await
@@ -113,7 +113,7 @@ impl From<KubernetesStatusReply> for StatusView {
 
 impl NodeView {
     fn of(node: KubernetesNode, has_api: bool) -> Self {
-        let KubernetesNode { name, role, unreachable, waiting_for, units, object } = node;
+        let KubernetesNode { name, role, unreachable, waiting_for, units, object, .. } = node;
         let unit = |name: &str| units.iter().find(|unit| unit.name == name);
         let version = |name: &str| non_empty(unit(name)?.version.clone());
         let (has_node, object) = (object.is_some(), object.unwrap_or_default());

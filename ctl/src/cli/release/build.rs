@@ -10,7 +10,7 @@ use clap::Args;
 use muster_release::{
     Architecture, CHUNK, ChunkHasher, Component, Manifest, SignedManifest, Version, write_archive,
 };
-use muster_types::FeatureLevel;
+use muster_types::{FeatureLevel, kubernetes};
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -21,13 +21,13 @@ use crate::cli::parse;
 use crate::files::PendingUserFile;
 use crate::output::Output;
 
-/// Programs that a release can have. The first one is required.
+/// Programs that a release can have, apart from those of Kubernetes. The first one is required.
 const PROGRAMS: [&str; 3] = ["musterd", "musterctl", "etcd"];
 
-/// Time limit for `musterd --version`.
+/// Time limit for `--version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Build the release FILE from the programs in DIR: musterd, and musterctl and etcd if they are there
+/// Build the release FILE from the programs in DIR: musterd, and musterctl, etcd and Kubernetes if they are there
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl release build dist muster-0.2.0.release\n  \
@@ -39,12 +39,15 @@ pub(crate) struct Build {
     /// Path of the new release; also as -o FILE
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: PathBuf,
-    /// Version of the release [default: that of musterd]
+    /// Version of the release [default: that of musterd, with Kubernetes as in 0.2.0+k8s.1.35.2]
     #[arg(long, value_name = "VERSION")]
     release_version: Option<Version>,
     /// Highest feature level that its musterd supports [default: as musterd says]
     #[arg(long, value_name = "N", value_parser = feature_level)]
     feature_level: Option<FeatureLevel>,
+    /// Version of its programs of Kubernetes [default: as they say]
+    #[arg(long, value_name = "VERSION")]
+    kubernetes_version: Option<Version>,
     /// Oldest version that may be upgraded to it [default: the first one of the minor version before]
     #[arg(long, value_name = "VERSION")]
     upgrade_from: Option<Version>,
@@ -60,14 +63,20 @@ fn feature_level(text: &str) -> Result<FeatureLevel, String> {
 impl Build {
     pub(super) async fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
         let Self { directory, file, upgrade_from, block, .. } = &self;
-        let paths = PROGRAMS.map(|name| directory.join(name));
+        let paths = PROGRAMS.iter().chain(&kubernetes::PROGRAMS).map(|name| directory.join(name));
+        let paths: Vec<_> = paths.collect();
         if !paths[0].is_file() {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }
         let pending = PendingUserFile::create(file)?;
         let present: Vec<_> = paths.iter().filter(|path| path.is_file()).collect();
         let architecture = architecture(&present)?;
-        let (version, feature_level) = self.version(&paths[0]).await?;
+        let (mut version, feature_level) = self.version(&paths[0]).await?;
+        let kubernetes = self.kubernetes(&paths[PROGRAMS.len()..]).await?;
+        if let (Some(kubernetes), None) = (&kubernetes, &self.release_version) {
+            // One musterd may be released with several versions of Kubernetes.
+            version.build = format!("k8s.{kubernetes}").parse().unwrap_or(version.build);
+        }
         let upgrade_from = match (upgrade_from, version.major, version.minor) {
             (Some(from), _, _) => from.clone(),
             (None, 1.., 0) => return Err(ReleaseError::NoUpgradeFrom(version).into()),
@@ -77,6 +86,7 @@ impl Build {
         let of = (version, architecture);
         let mut manifest = Manifest::new(of, feature_level, upgrade_from, components);
         manifest.blocked.clone_from(block);
+        manifest.kubernetes = kubernetes;
         let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
         let mut program: Option<File> = None;
         let read = |chunk: &muster_release::Chunk<'_>, bytes: &mut Vec<u8>| {
@@ -98,19 +108,43 @@ impl Build {
             return Ok((version.clone(), level));
         }
         let unknown = |why: String| ReleaseError::UnknownVersion { path: musterd.to_owned(), why };
-        // A name without a directory would be searched in PATH.
-        let path = std::path::absolute(musterd).map_err(ReleaseError::read(musterd))?;
-        let mut command = Command::new(path);
-        command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
-        let output = timeout(VERSION_TIMEOUT, command.output()).await;
-        let output = output.map_err(|error| unknown(error.to_string()))?;
-        let output = output.map_err(|error| unknown(error.to_string()))?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let text = printed_version(musterd).await.map_err(unknown)?;
         let (version, level) = parse_version(&text)
             .ok_or_else(|| unknown("`--version` does not print it as Muster does".to_owned()))?;
         let version = self.release_version.clone().unwrap_or(version);
         Ok((version, self.feature_level.unwrap_or(level)))
     }
+
+    /// Returns the version of Kubernetes: the given one, or the one that all of its programs state. `None` without any.
+    async fn kubernetes(&self, programs: &[PathBuf]) -> Result<Option<Version>, ReleaseError> {
+        if self.kubernetes_version.is_some() {
+            return Ok(self.kubernetes_version.clone());
+        }
+        let mut found = None;
+        for path in programs.iter().filter(|path| path.is_file()) {
+            let unknown = |why| ReleaseError::UnknownKubernetes { path: path.clone(), why };
+            let text = printed_version(path).await.map_err(unknown)?;
+            let version = text.trim().strip_prefix("Kubernetes v").and_then(|v| v.parse().ok());
+            let Version { major, minor, patch, .. } =
+                version.ok_or_else(|| unknown("`--version` prints none".to_owned()))?;
+            let version = Version::new(major, minor, patch);
+            if let Some(other) = found.replace(version.clone()).filter(|other| *other != version) {
+                return Err(unknown(format!("it is {version}, and another program is {other}")));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns the output of `--version`.
+async fn printed_version(program: &Path) -> Result<String, String> {
+    // A name without a directory would be searched in PATH.
+    let mut command =
+        Command::new(std::path::absolute(program).map_err(|error| error.to_string())?);
+    command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
+    let output =
+        timeout(VERSION_TIMEOUT, command.output()).await.map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned())
 }
 
 /// Parses the output of `musterd --version`.

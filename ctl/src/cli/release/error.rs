@@ -28,6 +28,11 @@ pub(super) enum ReleaseError {
     )]
     UnknownVersion { path: PathBuf, why: String },
     #[error(
+        "cannot learn the version of Kubernetes from {}: {why}\n\
+         try: programs of one version; for another architecture, --kubernetes-version", path.display()
+    )]
+    UnknownKubernetes { path: PathBuf, why: String },
+    #[error(
         "a release of version {0} needs --upgrade-from: the oldest version that may be upgraded to it"
     )]
     NoUpgradeFrom(muster_release::Version),

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::failure::Failure;
 use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, format_size, table};
+use crate::output::{Output, Render, format_size, non_empty, or_dash, table};
 
 pub(super) async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
     let (what, request) = ("list the releases", ListReleasesRequest {});
@@ -48,6 +48,7 @@ struct ReleaseView {
     feature_level: u32,
     upgrade_from: String,
     blocked: Vec<String>,
+    kubernetes: Option<String>,
     size: u64,
     digest: String,
     /// Number of nodes that have all of it.
@@ -79,6 +80,7 @@ impl ReleaseView {
             feature_level: release.feature_level,
             upgrade_from: release.upgrade_from,
             blocked: release.blocked,
+            kubernetes: non_empty(release.kubernetes),
             size: release.size,
             digest: release.digest,
             nodes: all.saturating_sub(incomplete.len()),
@@ -97,9 +99,10 @@ impl Render for Releases {
                 format_size(release.size),
                 format!("{}/{}", release.nodes, release.members),
                 release.digest.chars().take(12).collect(),
+                or_dash(release.kubernetes.clone().unwrap_or_default()),
             ]
         });
-        table(["VERSION", "ARCHITECTURE", "SIZE", "NODES", "DIGEST"], rows)
+        table(["VERSION", "ARCHITECTURE", "SIZE", "NODES", "DIGEST", "KUBERNETES"], rows)
     }
 
     fn prose(&self) -> String {

@@ -16,6 +16,7 @@ pub(super) struct ReleaseView {
     feature_level: u8,
     upgrade_from: String,
     blocked: Vec<String>,
+    kubernetes: Option<String>,
     digest: String,
     components: Vec<ComponentView>,
     /// Ids of the keys that signed it.
@@ -44,6 +45,7 @@ impl ReleaseView {
             feature_level: manifest.feature_level.0,
             upgrade_from: manifest.upgrade_from.to_string(),
             blocked: manifest.blocked.iter().map(ToString::to_string).collect(),
+            kubernetes: manifest.kubernetes.as_ref().map(ToString::to_string),
             digest: signed.digest().to_string(),
             components: manifest.components().iter().map(component).collect(),
             signed_by: signed.signatures().iter().map(|one| one.key().to_string()).collect(),

@@ -17,7 +17,7 @@ use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::parse;
 use crate::client::{Api, CallKind};
 use crate::clock::format_span;
-use crate::output::Output;
+use crate::output::{Output, print_notice};
 
 /// Options of a rollout.
 #[derive(Debug, Args)]
@@ -143,7 +143,7 @@ impl Start {
             order: self.order,
             group_by: self.group_by.unwrap_or_default(),
         };
-        let StartRolloutReply { rollout, waiting_for } = api
+        let StartRolloutReply { rollout, waiting_for, warnings } = api
             .call(CallKind::Idempotent, what, request, async |client, request| {
                 if is_privileged {
                     client.start_privileged_rollout(request).await
@@ -152,6 +152,9 @@ impl Start {
                 }
             })
             .await?;
+        for warning in warnings {
+            print_notice(&format!("warning: {warning}"));
+        }
         if self.watch && !self.dry_run {
             return follow(api, out).await;
         }

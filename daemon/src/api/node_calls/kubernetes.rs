@@ -1,17 +1,47 @@
-//! The call about Kubernetes on this node. It needs no API server.
+//! The call about Kubernetes on this node. Only its warnings need an API server.
 
+use std::time::Duration;
+
+use muster_kubernetes::api::Client;
+use muster_kubernetes::api::deprecations::removed_apis;
+use muster_kubernetes::spec::KeyFile;
 use muster_messages::operator as wire;
+use muster_types::Role;
+use tokio::time::timeout;
 
 use super::NodeCalls;
 use crate::api::node_status::unit_message;
 use crate::status::readiness::unit_reason;
 
+/// Time limit for the metrics of the API server. The node that asks waits a second longer.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl NodeCalls {
+    /// Returns the warnings about an upgrade to a minor version. The API endpoint prefers this node's server.
+    async fn upgrade_warnings(&self, minor: u32) -> Vec<String> {
+        let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
+        let specs = specs.filter(|_| minor != 0 && self.status.role == Role::ControlPlane);
+        let Some(specs) = specs else { return Vec::new() };
+        let mut client = Client::local(&specs, KeyFile::AdminClient);
+        let why = match timeout(METRICS_TIMEOUT, Box::pin(removed_apis(&mut client, minor))).await {
+            Ok(Ok(apis)) => {
+                let warning = |api| {
+                    format!("Kubernetes 1.{minor} no longer has {api}, which a client has used")
+                };
+                return apis.into_iter().map(warning).collect();
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer in time".to_owned(),
+        };
+        vec![format!("cannot ask the API server of {} for removed APIs: {why}", self.status.name)]
+    }
+
     /// Returns the part of a node's status that only the node knows.
-    pub(super) fn kubernetes_status(
+    pub(super) async fn kubernetes_status(
         &self,
-        _: wire::KubernetesStatusRequest,
+        request: wire::KubernetesStatusRequest,
     ) -> wire::KubernetesNode {
+        let upgrade_warnings = self.upgrade_warnings(request.next_minor).await;
         self.status.status.get(|node| {
             let units = node.kubernetes.versions.iter().filter_map(|(name, version)| {
                 let unit = node.units.get(name)?;
@@ -31,6 +61,7 @@ impl NodeCalls {
                     .next()
                     .cloned()
                     .unwrap_or_default(),
+                upgrade_warnings,
                 ..wire::KubernetesNode::default()
             }
         })

@@ -153,7 +153,7 @@ impl NodeCalls {
                 streamed(request, async |request| self.read_log(&request).await).await
             }
             Some(OperatorMethod::KubernetesStatus) => {
-                unary(request, async |request| Ok(self.kubernetes_status(request))).await
+                unary(request, async |request| Ok(self.kubernetes_status(request).await)).await
             }
             Some(OperatorMethod::ListImages) => {
                 unary(request, async |request| self.list_images(request).await).await

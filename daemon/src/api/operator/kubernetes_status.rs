@@ -27,17 +27,20 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Units that are taken from one node's answer: more than any version has.
 const MAX_UNITS: usize = 16;
 
+/// Warnings that are taken from one control-plane node.
+const MAX_UPGRADE_WARNINGS: usize = 20;
+
 impl OperatorContext {
     pub(super) async fn kubernetes_status(
         &self,
         caller: &CallContext,
-        _: wire::KubernetesStatusRequest,
+        request: wire::KubernetesStatusRequest,
     ) -> Result<wire::KubernetesStatusReply, Status> {
         let state = self.group.state();
         state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
         let mut asked = Vec::new();
         for member in state.members() {
-            asked.push(self.kubernetes_of(caller, member));
+            asked.push(self.kubernetes_of(caller, member, &request));
         }
         let mut nodes = join_all(asked).await;
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -52,7 +55,11 @@ impl OperatorContext {
         for node in &mut nodes {
             node.object = summaries.remove(&node.name).map(object_message);
         }
-        Ok(wire::KubernetesStatusReply { warnings: warnings(&nodes), nodes, api_problem })
+        Ok(wire::KubernetesStatusReply {
+            warnings: skew_warnings(&running_units(&nodes)),
+            nodes,
+            api_problem,
+        })
     }
 
     /// Returns a client of the API; `None` while this node runs no Kubernetes.
@@ -69,12 +76,19 @@ impl OperatorContext {
         listed.map_err(|error| error.to_string())
     }
 
-    async fn kubernetes_of(&self, caller: &CallContext, member: &Member) -> wire::KubernetesNode {
-        let (call, request) = (OperatorMethod::KubernetesStatus, wire::KubernetesStatusRequest {});
+    pub(super) async fn kubernetes_of(
+        &self,
+        caller: &CallContext,
+        member: &Member,
+        request: &wire::KubernetesStatusRequest,
+    ) -> wire::KubernetesNode {
+        let call = OperatorMethod::KubernetesStatus;
         let answer: Result<wire::KubernetesNode, _> =
-            self.call_node(&caller.key, member.id, call, &request).await;
+            self.call_node(&caller.key, member.id, call, request).await;
         let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
-        let wire::KubernetesNode { units, waiting_for, .. } = answer.unwrap_or_default();
+        let wire::KubernetesNode { units, waiting_for, upgrade_warnings, .. } =
+            answer.unwrap_or_default();
+        let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
         // One node must not make the reply about all too large.
         let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
             name: sanitize_within(&unit.name, MAX_VERSION),
@@ -89,6 +103,11 @@ impl OperatorContext {
             waiting_for: sanitize(&waiting_for),
             units: units.collect(),
             object: None,
+            upgrade_warnings: upgrade_warnings
+                .iter()
+                .take(max)
+                .map(|text| sanitize(text))
+                .collect(),
         }
     }
 }
@@ -101,14 +120,14 @@ fn may_serve_api(node: &wire::KubernetesNode) -> bool {
         && (!node.unreachable.is_empty() || node.units.iter().any(is_ready))
 }
 
-fn warnings(nodes: &[wire::KubernetesNode]) -> Vec<String> {
+pub(super) fn running_units(nodes: &[wire::KubernetesNode]) -> Vec<RunningUnit<'_>> {
     let units = nodes.iter().flat_map(|node| {
         node.units.iter().filter_map(|unit| {
             let version = unit.version.parse().ok()?;
             Some(RunningUnit { node: &node.name, name: &unit.name, version })
         })
     });
-    skew_warnings(&units.collect::<Vec<_>>())
+    units.collect()
 }
 
 fn object_message(summary: NodeSummary) -> wire::NodeObject {

@@ -19,6 +19,7 @@ mod health;
 mod images;
 mod kubernetes;
 mod kubernetes_status;
+mod kubernetes_upgrade;
 mod machine;
 mod members;
 mod nodes;

@@ -7,7 +7,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::disruption::{Kind, Reboot, RestartUnit, Rotate, Upgrade};
 use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
 use muster_pki::authority::AuthorityKind;
-use muster_release::{Architecture, Digest};
+use muster_release::{Architecture, Digest, Version};
 use muster_state::command::StartRollout;
 use muster_state::feature_level::NEWER_ROLLOUTS;
 use muster_state::rollout::{
@@ -103,8 +103,8 @@ fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disrupti
         Some(Kind::Rotate(rotate)) => parse_rotation(state, &rotate)?,
         Some(Kind::RestartNode(_)) => Disruption::RestartNode,
         Some(Kind::RestartUnit(RestartUnit { unit })) => Disruption::RestartUnit { unit },
-        Some(Kind::Upgrade(Upgrade { version, architecture, .. })) => {
-            Disruption::Upgrade { release: find_release(state, &version, &architecture)? }
+        Some(Kind::Upgrade(upgrade)) => {
+            Disruption::Upgrade { release: find_release(state, &upgrade)? }
         }
         Some(Kind::RestartMachine(_)) => {
             let message = "only the updater of a machine announces its restart, through FleetLock";
@@ -227,16 +227,26 @@ fn domains(state: &ClusterState, nodes: &[NodeId], label: &str) -> Result<Vec<u1
 }
 
 /// Returns the digest of a release for an architecture, by default this node's.
-fn find_release(
-    state: &ClusterState,
-    version: &str,
-    architecture: &str,
-) -> Result<Digest, Refusal> {
+fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, Refusal> {
+    let Upgrade { version, architecture, kubernetes, .. } = upgrade;
     let name = if architecture.is_empty() { std::env::consts::ARCH } else { architecture };
     let architecture = name.parse::<Architecture>().map_err(|error| invalid(error.to_string()))?;
     let mut releases =
         state.releases().iter().filter(|release| release.architecture == architecture);
-    let found = releases.clone().find(|release| release.version.to_string() == version);
+    if !kubernetes.is_empty() {
+        let wanted = format!("{}.", kubernetes.trim_start_matches('v'));
+        let fits = |own: &Version| format!("{own}.").starts_with(&wanted);
+        let found = releases.filter(|release| release.kubernetes.as_ref().is_some_and(fits));
+        let found = found.max_by_key(|release| (&release.kubernetes, &release.version));
+        return found.map(|release| release.digest).ok_or_else(|| {
+            invalid(format!(
+                "the cluster keeps no release with Kubernetes {:?} for {architecture}; build one with its \
+                 programs (`musterctl release build`), and import it",
+                sanitize(kubernetes)
+            ))
+        });
+    }
+    let found = releases.clone().find(|release| release.version.to_string() == *version);
     found.map(|release| release.digest).ok_or_else(|| {
         let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };

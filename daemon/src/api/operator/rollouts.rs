@@ -39,6 +39,8 @@ impl OperatorContext {
         let dry_run = request.dry_run;
         let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
         let retries_failed = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.retries_failed);
+        let allows_downgrade =
+            matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.allows_downgrade);
         let start = parse_start(&state, caller.actor, request).map_err(refusal_status)?;
         state
             .authorize(&caller.key, start.disruption.required_method(), None, cluster_now(&state))
@@ -48,7 +50,7 @@ impl OperatorContext {
             let found = state.rollouts().find(|rollout| rollout.nonce == nonce)?;
             Some(wire::StartRolloutReply {
                 rollout: Some(view::rollout(state, found)),
-                waiting_for: Vec::new(),
+                ..Default::default()
             })
         };
         if let Some(reply) = started(&state) {
@@ -62,6 +64,8 @@ impl OperatorContext {
             user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
+        let warnings =
+            self.check_kubernetes_upgrade(caller, (&state, &planned), allows_downgrade).await?;
         let observed = self.check_plan(&state, &planned, retries_failed).await?;
         if dry_run {
             let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);
@@ -70,11 +74,13 @@ impl OperatorContext {
                 .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
             let waiting_for = reasons(&state, &planned, &observed);
             let rollout = Some(view::rollout(&state, &planned));
-            return Ok(wire::StartRolloutReply { rollout, waiting_for });
+            return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings });
         }
         self.propose(Command::StartRollout(Box::new(start))).await?;
         let state = self.current().await?;
-        started(&state).ok_or_else(|| Status::internal("the rollout is no longer known"))
+        let reply =
+            started(&state).ok_or_else(|| Status::internal("the rollout is no longer known"))?;
+        Ok(wire::StartRolloutReply { warnings, ..reply })
     }
 
     /// Refuses a plan that a node cannot carry out. A node that needs longer to find out pauses the rollout instead.

@@ -149,7 +149,11 @@ impl Client {
             .map_err(ApiError::no_answer)
     }
 
-    async fn call(&mut self, path: &str, change: Option<(Verb, &str)>) -> Result<Bytes, ApiError> {
+    pub(super) async fn call(
+        &mut self,
+        path: &str,
+        change: Option<(Verb, &str)>,
+    ) -> Result<Bytes, ApiError> {
         let (body, connection) = self.open(path, change).await?;
         let body = read(body).await?;
         self.idle = Some(connection);

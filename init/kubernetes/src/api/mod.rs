@@ -3,6 +3,7 @@
 mod client;
 pub mod conditions;
 pub mod cordon;
+pub mod deprecations;
 pub mod drain;
 pub mod nodes;
 pub mod rbac;

@@ -17,10 +17,12 @@ mod version;
 use muster_types::Role;
 use muster_types::kubernetes::ClusterNetwork;
 
+use crate::host::Host;
+
 pub use definition::{Definition, Dependency};
 pub use unit::Unit;
 pub(crate) use version::skew_problems;
-pub use version::{RunningUnit, skew_warnings};
+pub use version::{RunningUnit, check_rollout, skew_warnings};
 
 /// Returns the units of a node.
 pub fn of_node(
@@ -37,4 +39,25 @@ pub fn of_node(
         (&controllers::SCHEDULER_UNIT, is_control_plane),
     ];
     all.into_iter().filter_map(|(unit, runs)| runs.then_some(unit))
+}
+
+/// Rejects a return from the programs of a release to the installed ones, unless those are as new.
+///
+/// # Errors
+/// The reason, with the next step.
+pub async fn check_installed(host: &Host) -> Result<(), String> {
+    let without = Host { release: host.binaries.clone(), ..host.clone() };
+    let name = kubelet::UNIT.name.as_str();
+    if host.program(name) == without.program(name) {
+        return Ok(());
+    }
+    let running = kubelet::UNIT.version(host).await.map_err(|error| error.to_string())?;
+    match kubelet::UNIT.version(&without).await {
+        Ok(installed) if installed.minor == running.minor && installed >= running => Ok(()),
+        _ => Err(format!(
+            "the release has no Kubernetes, and {} does not have {running}, which this node runs; build the \
+             release with its programs",
+            host.binaries.display()
+        )),
+    }
 }

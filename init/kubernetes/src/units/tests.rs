@@ -3,13 +3,16 @@ use std::fmt::Write as _;
 use muster_types::Role;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER};
 
-use super::version::{MINORS, RunningUnit, check_upgrade, parse, skew_problems, skew_warnings};
+use super::version::{
+    MINORS, RunningUnit, check_rollout, check_upgrade, parse, skew_problems, skew_warnings,
+};
 use crate::host::Host;
 use crate::spec::{KeyFile, NodeSpec};
 
 /// Returns every flag and every line of a file, of all units.
 fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
     let host = Host {
+        release: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
         cni_plugins: Some("/usr/lib/cni"),
@@ -122,4 +125,36 @@ fn a_unit_outside_the_skew_policy_is_named_with_the_api_server_that_it_does_not_
         with([34, 33], KUBELET, 34),
         ["kubelet 1.34.0 of c is newer than kube-apiserver 1.33.0 of b: upgrade that first"]
     );
+}
+
+#[test]
+fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
+    let version = |minor| muster_init::units::etcd::Version { major: 1, minor, patch: 0 };
+    let check = |worker, nodes: &[&'static str], target, allows_downgrade| {
+        let unit = |node, name, minor| RunningUnit { node, name, version: version(minor) };
+        let units = [
+            unit("cp-1", "kube-apiserver", 33),
+            unit("cp-1", "kubelet", 33),
+            unit("cp-2", "kube-apiserver", 33),
+            unit("w", "kubelet", worker),
+            unit("w", "containerd", 6),
+        ];
+        let nodes = nodes.iter().copied().collect();
+        check_rollout(&units, &nodes, version(target), allows_downgrade).err().unwrap_or_default()
+    };
+    let all = ["cp-1", "cp-2", "w"];
+    assert_eq!(check(31, &all, 34, false), "");
+    assert_eq!(check(30, &["w"], 33, false), "", "a kubelet may skip versions");
+    assert_eq!(check(33, &["w"], 32, true), "");
+    for (refusal, reason) in [
+        (check(30, &all, 34, false), "kubelet 1.30.0 of w is 4 minor versions behind"),
+        (check(33, &all, 35, false), "install 1.34 first"),
+        (check(33, &["w"], 34, false), "kubelet 1.34.0 of w is newer"),
+        (check(33, &["cp-1"], 34, false), "is newer than kube-apiserver 1.33.0 of cp-2"),
+        (check(33, &["w"], 32, false), "add --allow-downgrade"),
+        (check(33, &all, 32, true), "kubelet 1.33.0 of w is newer"),
+        (check(33, &["w"], 19, true), "install 1.20 to"),
+    ] {
+        assert!(refusal.contains(reason), "{refusal:?}, expected {reason:?}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Versions of the programs, and which of them work together
 //! (<https://kubernetes.io/releases/version-skew-policy/>).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use muster_init::units::etcd::Version;
@@ -88,6 +88,46 @@ pub fn skew_warnings(units: &[RunningUnit<'_>]) -> Vec<String> {
         })
     };
     units.iter().filter_map(warning).collect()
+}
+
+/// Rejects a rollout that brings this version to these nodes, the control plane first.
+///
+/// # Errors
+/// The reason: the version is not supported, an API server would skip one or go back, or the skew would be too large.
+pub fn check_rollout(
+    units: &[RunningUnit<'_>],
+    nodes: &BTreeSet<&str>,
+    target: Version,
+    allows_downgrade: bool,
+) -> Result<(), String> {
+    let is_planned = |unit: &RunningUnit<'_>| nodes.contains(unit.node) && unit.name != CONTAINERD;
+    let changed =
+        units.iter().filter(|unit| is_planned(unit) && unit.version.minor != target.minor);
+    let changed: Vec<_> = changed.collect();
+    if changed.is_empty() {
+        return Ok(());
+    }
+    parse(KUBELET, &target.to_string()).map_err(|why| format!("it {why}"))?;
+    for unit in changed {
+        if unit.name == API_SERVER {
+            check_upgrade(unit.version, target)?;
+        }
+        if unit.version > target && !allows_downgrade {
+            return Err(format!("{} runs {}; add --allow-downgrade", unit.node, unit.version));
+        }
+    }
+    let servers = units.iter().filter(|unit| unit.name == API_SERVER);
+    let control_plane: BTreeSet<_> = servers.map(|unit| unit.node).collect();
+    let warning = |with_workers: bool| {
+        let mut then = units.to_vec();
+        for unit in &mut then {
+            if is_planned(unit) && (with_workers || control_plane.contains(unit.node)) {
+                unit.version = target;
+            }
+        }
+        skew_warnings(&then).into_iter().next()
+    };
+    warning(false).or_else(|| warning(true)).map_or(Ok(()), |why| Err(format!("then {why}")))
 }
 
 /// Rejects an API server that would skip a minor version. `last` has served on this node before.

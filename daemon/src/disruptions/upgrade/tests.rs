@@ -1,0 +1,99 @@
+//! Tests of the decision about an order.
+
+use futures::FutureExt as _;
+use muster_boot::FailedRelease;
+use muster_types::UnixMillis;
+
+use super::*;
+
+fn release(number: u8) -> InstalledRelease {
+    let (version, digest) = (format!("0.{number}.0"), Digest::from_bytes([number; 32]));
+    InstalledRelease { version, digest, feature_level: FeatureLevel::FIRST }
+}
+
+fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
+    let fallback = failed.map(|number| FailedRelease {
+        release: release(number),
+        reason: "it ended 3 times".to_owned(),
+        at: UnixMillis::from_millis(1),
+        is_denied: true,
+    });
+    let InstalledRelease { version, digest, .. } = release(running);
+    Status {
+        slot: Slot::A,
+        version,
+        digest: Some(digest),
+        phase,
+        fallback,
+        others: Vec::new(),
+        previous: None,
+    }
+}
+
+fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
+    let deadline = Duration::from_mins(5);
+    UpgradeOrder {
+        attempt: (1, 1),
+        release: release(2).digest,
+        is_rollback: false,
+        is_new,
+        verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
+        starts_twice: false,
+        deadline,
+    }
+}
+
+const READY: TrialState = TrialState { readiness: Readiness::Ready, has_started_twice: false };
+
+#[test]
+fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
+    let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    let next = |attempts_left, trial| {
+        next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
+    };
+    let working = Action::Report(Progress::Working);
+    assert_eq!(next(3, TrialState { readiness: Readiness::ThisNodeWaits, ..READY }), working);
+    assert_eq!([next(3, READY), next(2, READY)], [Action::StartAgain, Action::StartAgain]);
+    assert_eq!(next(2, TrialState { has_started_twice: true, ..READY }), Action::Confirm);
+    assert_eq!(next(0, READY), Action::Confirm, "a restart would be a fallback");
+}
+
+#[test]
+fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
+    let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
+    let deferred = TrialState { readiness: Readiness::OtherNodeWaits, ..READY };
+    let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
+    let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
+    assert_eq!(next(&rejected, &trial, deferred), Action::Report(Progress::Working));
+    assert_eq!(next(&rejected, &trial, READY), Action::Reject("no".into()));
+}
+
+/// After a loss of power the order came before the configuration, and a good release counted as failed.
+#[tokio::test]
+async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
+    let (releases, restart) = (Releases::new(Path::new("unused")), watch::Sender::new(false));
+    let upgrades = Upgrades::new(Arc::default(), releases, restart);
+    assert_eq!(upgrades.switch(order(true, false)).now_or_never(), None);
+    assert_eq!(upgrades.check_upgrade(release(2).digest, None).now_or_never(), None);
+}
+
+#[test]
+fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
+    let next = |order, status: &Status| next(order, status, READY);
+    let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
+    assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
+    let waits = BootPhase::WaitsForRestart { to: release(2) };
+    assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
+    let trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
+    assert_eq!(next(&old, &trial), Action::Report(Progress::Done));
+    assert_eq!(next(&accepted, &trial), Action::Confirm);
+    assert_eq!(next(&accepted, &status(2, BootPhase::Good, None)), Action::Report(Progress::Done));
+
+    let failed = status(1, BootPhase::Good, Some(2));
+    let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
+    assert_eq!(next(&old, &failed), Action::Report(Progress::Failed(reason)));
+    assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
+    let other = status(1, BootPhase::Good, Some(3));
+    assert_eq!(next(&old, &other), Action::Install, "another release has failed");
+}
