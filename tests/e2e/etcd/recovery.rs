@@ -70,9 +70,13 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
         lab.heal()?;
         cluster.until_healthy()?;
 
-        // No later write follows, so the disk does not have this one as committed.
+        // A power cut right after a write: it is in the log, but neither marked as committed nor in the database.
+        let database = cluster.node("cp-1").host.dir().join("state/etcd/g0/member/snap/db");
+        keep(&cluster, "cp-1", "first")?;
+        let before = fs::read(&database)?;
         keep(&cluster, "cp-1", "last")?;
         ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        fs::write(&database, before)?;
         cluster.start("cp-1")?;
         let plan = plan_at(&cluster, "cp-1")?;
         ensure!(plan["lost"] == json!(["cp-2", "cp-3"]) && plan["etcdSource"] == "cp-1", "{plan}");
