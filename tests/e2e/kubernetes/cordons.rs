@@ -77,6 +77,7 @@ pub(super) fn a_drain_moves_the_pods_that_have_a_controller(
     let left =
         kubectl.run("get pods --field-selector=spec.nodeName=worker-1 -o name")?.success()?;
     ensure!(left.trim() == "pod/bare", "{left}");
-    ensure!(!plan()?.err.contains("musterctl drain"), "a drained node needs no advice");
+    let plan = plan()?;
+    ensure!(plan.code == Some(0) && !plan.err.contains("musterctl drain"), "{plan:?}");
     kubectl.until("get pod bare -o jsonpath={.status.phase}", "Running")
 }

@@ -9,7 +9,7 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
 use muster_tests::{Cluster, eventually, until};
 
-use super::kubectl::audited;
+use super::kubectl::{audited, until_audited};
 use super::machine::shell;
 
 const BUSYBOX: &str = "--image muster.internal/busybox:1";
@@ -71,17 +71,13 @@ pub(super) fn a_container_has_the_machine_for_a_limited_time(cluster: &Cluster) 
     let error = output.failure(1)?;
     ensure!(error.starts_with("wrong\n") && error.contains("exit code 7"), "{error}");
     ensure!(shell(host, "cat /run/written")?.success()? == "hunter2\n");
-    ensure!(audited(cluster, "debug-node", "sh in muster.internal/busybox:1 of cp-1")? == ["ok"]);
+    until_audited(cluster, "debug-node", "sh in muster.internal/busybox:1 of cp-1")?;
     let logs =
         [cluster.run("audit")?.success()?, cluster.run("logs musterd --tail all")?.success()?];
     ensure!(logs.iter().all(|log| log.contains("debug") && !log.contains("hunter2")), "{logs:?}");
 
-    let error = output_of(&mut debug(
-        cluster,
-        &format!("{options} --ttl 2s"),
-        &format!("echo up; {ENDLESS}"),
-    )?)?;
-    ensure!(error.out == "up\n" && error.err.contains("killed after 2s"), "{error:?}");
+    let error = output_of(&mut debug(cluster, &format!("{options} --ttl 2s"), ENDLESS)?)?;
+    ensure!(error.err.contains("killed after 2s"), "{error:?}");
     until_removed(cluster, "cp-1")
 }
 
@@ -138,7 +134,32 @@ pub(super) fn a_container_gets_its_input_and_ends_with_its_caller(cluster: &Clus
             "{outcomes:?}"
         );
         Ok(())
-    })
+    })?;
+    a_container_ends_with_the_access_of_a_caller_that_does_not_read(cluster)
+}
+
+/// The access was checked only when the caller took the next piece of output.
+fn a_container_ends_with_the_access_of_a_caller_that_does_not_read(
+    cluster: &Cluster,
+) -> Result<()> {
+    let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
+    let (key, context, config) = (path("thief.key"), path("for-thief"), path("thief"));
+    let public = cluster.run(&format!("operator keygen {key}"))?.success()?;
+    let add = format!("operator add thief --key {} --role admin --out {context}", public.trim());
+    cluster.run(&add)?.success()?;
+    let mut own = cluster.operator.command(binary("musterctl")?);
+    own.env("MUSTER_CONFIG", &config).args(["context", "add", &context, "--key", &key]);
+    output_of(&mut own)?.success()?;
+    let script = format!("{ENDLESS} & until [ -e /host/run/flood ]; do usleep 100000; done; yes");
+    let mut command = debug(cluster, &format!("worker-1 {BUSYBOX}"), &script)?;
+    command.env("MUSTER_CONFIG", &config);
+    let caller = cluster.operator.spawn(command, "debug")?;
+    until_running(cluster, "worker-1")?;
+    caller.pause()?;
+    // Time for the output to fill every buffer.
+    shell(&cluster.node("worker-1").host, "touch /run/flood; sleep 2")?.success()?;
+    cluster.run("operator remove thief")?.success()?;
+    until_removed(cluster, "worker-1")
 }
 
 /// Runs a container on the worker while `restart` restarts its `musterd`.

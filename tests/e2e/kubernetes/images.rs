@@ -10,7 +10,7 @@ use muster_tests::{Cluster, Host, eventually};
 use serde_json::{Value, json};
 
 use super::debug;
-use super::kubectl::{Kubectl, audited};
+use super::kubectl::{Kubectl, until_audited};
 use super::machine::shell;
 
 /// Unpacks the image of the workload, and adds the same image in the layout of OCI, with its name in `$1`.
@@ -78,8 +78,7 @@ pub(super) fn one_upload_reaches_all_nodes(cluster: &Cluster, kubectl: &Kubectl)
     run_pod(kubectl, "imported", "imported:1", "worker-1")?;
     kubectl.run("delete pod imported --wait=false")?.success()?;
     let digest = output_of(host.command("sha256sum").arg(&archive))?.success()?;
-    let outcomes = audited(cluster, "import-images", &format!("{} of worker-1", &digest[..64]))?;
-    ensure!(outcomes == ["ok"], "{outcomes:?}");
+    until_audited(cluster, "import-images", &format!("{} of worker-1", &digest[..64]))?;
 
     let name = "lab.example/oci:1";
     let archive = with_image(host, name, AS_OCI)?;
@@ -169,6 +168,6 @@ pub(super) fn an_image_is_pulled_from_a_registry(
         error.contains("cannot pull lab.example/web:2") && error.contains("not found"),
         "{error}"
     );
-    ensure!(audited(cluster, "pull-image", "web:1 of cp-1")? == ["ok"]);
+    until_audited(cluster, "pull-image", "web:1 of cp-1")?;
     debug::a_missing_image_is_pulled(cluster, &format!("lab.example/web@sha256:{}", &digest[..64]))
 }

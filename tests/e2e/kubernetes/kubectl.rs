@@ -126,3 +126,12 @@ impl Kubectl {
         })
     }
 }
+
+/// Waits until the audit log has this action with the outcome "ok". That entry may follow the reply.
+pub(super) fn until_audited(cluster: &Cluster, action: &str, subject: &str) -> Result<()> {
+    eventually("the outcome in the audit log", || {
+        let outcomes = audited(cluster, action, subject)?;
+        ensure!(outcomes == ["ok"], "{outcomes:?}");
+        Ok(())
+    })
+}

@@ -49,6 +49,15 @@ pub fn check_forwarded(group: &Group, key: &OperatorKey, method: &str) -> Result
     }
 }
 
+/// Waits until an operator may not make a call about the whole cluster any more. Returns the reason.
+pub(super) async fn wait_for_denial(
+    group: Group,
+    origin: OperatorOrigin,
+    method: OperatorMethod,
+) -> Status {
+    GuardedCall { origin, method, is_stream: true, node: None }.wait_for_denial(group).await
+}
+
 /// Checks an operator's access to a call about a node now. Returns the time that is left of it; `None` if it
 /// does not expire.
 fn check(

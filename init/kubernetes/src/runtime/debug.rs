@@ -28,6 +28,9 @@ const PREFIX: &str = "muster-debug-";
 /// Containers at a time.
 const MAX_CONTAINERS: usize = 8;
 
+/// Memory of one container, in bytes.
+const MEMORY_LIMIT: u64 = 1 << 30;
+
 /// Pieces of output that wait for a slow reader. Then the container waits.
 const MAX_QUEUED: usize = 4;
 
@@ -206,6 +209,8 @@ impl DebugContainers {
         for namespace in ["pid", "ipc", "uts"] {
             run.arg(format!("--with-ns={namespace}:/proc/1/ns/{namespace}"));
         }
+        // It inherits the protection of `musterd` from the OOM killer, so pods would be killed first.
+        run.arg(format!("--memory-limit={MEMORY_LIMIT}"));
         // As a slave it sees later mounts, and holds back no unmount of a volume.
         run.arg("--mount=type=bind,src=/,dst=/host,options=rbind:rslave:rw");
         // The directory of kubelet's containers, which the removal of the node empties.

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,16 +16,19 @@ use tracing::info;
 
 use super::ctr::{Ctr, KUBERNETES, finish};
 use super::reference::{ImageReference, is_digest};
-use super::uploads::{ArchiveDigest, Chunk, Uploads};
+use super::uploads::{ArchiveDigest, Chunk, Uploads, usable_space};
 use crate::host::{Host, REGISTRY_CONFIG_DIR, failed};
 use crate::images::SANDBOX_IMAGE;
 use crate::program::proxy_variables;
 
-/// The namespace of containerd in which an archive is tried.
+/// The namespace of containerd in which an image is tried.
 const TRIAL: &str = "muster-import";
 
-/// Pulls at a time. Others wait.
-const MAX_PULLS: usize = 4;
+/// Lists at a time. Others wait: each is a process, and every reader may ask for one.
+const MAX_LISTS: usize = 2;
+
+/// Interval at which the free space is checked while an image is unpacked.
+const DISK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Images that one run of `ctr` removes. Their names are its arguments.
 const MAX_REMOVED: usize = 100;
@@ -50,9 +54,10 @@ pub struct Images {
     ctr: Ctr,
     trial: Ctr,
     uploads: Arc<Mutex<Uploads>>,
-    /// Held during an import. True while the namespace of trials may have images.
+    /// Held during a pull or an import. True while the namespace of trials may have images.
     has_trial: tokio::sync::Mutex<bool>,
-    pulls: Semaphore,
+    lists: Semaphore,
+    directory: PathBuf,
 }
 
 impl Images {
@@ -62,30 +67,37 @@ impl Images {
             trial: Ctr::new(host, TRIAL),
             uploads: Arc::new(Mutex::new(Uploads::new(&host.state_dir))),
             has_trial: true.into(),
-            pulls: Semaphore::new(MAX_PULLS),
+            lists: Semaphore::new(MAX_LISTS),
+            directory: host.state_dir.clone(),
         }
     }
 
     /// Returns the images by their names. containerd also lists each under its id.
     pub async fn list(&self) -> io::Result<Vec<Image>> {
+        let _permit = self.lists.acquire().await;
         let mut images = list(&self.ctr).await?;
         images.retain(|image| !is_digest(&image.name));
         Ok(images)
     }
 
-    /// Pulls an image, through the mirrors and the proxy that containerd uses.
+    /// Pulls an image, through the mirrors and the proxy that containerd uses. It is tried first, like an archive.
     pub async fn pull(&self, name: &ImageReference) -> io::Result<Image> {
-        let _permit = self.pulls.acquire().await;
-        let mut pull = self.ctr.command(&[
-            "images",
-            "pull",
-            "--hosts-dir",
-            REGISTRY_CONFIG_DIR,
-            name.as_str(),
-        ]);
-        // It prints its progress ten times a second.
-        pull.envs(proxy_variables()).stdout(Stdio::null());
-        finish(&mut pull, PULL_TIMEOUT).await.map_err(failed(format!("pull {name}")))?;
+        if name.as_str() == SANDBOX_IMAGE {
+            return Err(io::Error::other(format!(
+                "{name} is a part of Muster, and in no registry"
+            )));
+        }
+        let mut has_trial = self.has_trial.lock().await;
+        *has_trial = true;
+        self.end_trial().await?;
+        let pulled = async {
+            self.while_there_is_room(pull(&self.trial, name, PULL_TIMEOUT * 2 / 3)).await?;
+            // containerd shares content between namespaces, so this only unpacks it.
+            self.while_there_is_room(pull(&self.ctr, name, PULL_TIMEOUT / 4)).await
+        };
+        let pulled = Box::pin(pulled).await;
+        *has_trial = self.end_trial().await.is_err();
+        pulled.map_err(failed(format!("pull {name}")))?;
         info!(image = %name, "image pulled");
         let pulled = self.list().await?.into_iter().find(|image| image.name == name.as_str());
         pulled.ok_or_else(|| io::Error::other(format!("{name} was deleted right after its pull")))
@@ -106,7 +118,7 @@ impl Images {
         *has_trial = true;
         self.end_trial().await?;
         let tried = async {
-            import(&self.trial, &mut file).await?;
+            self.while_there_is_room(import(&self.trial, &mut file)).await?;
             let images = list(&self.trial).await?;
             check_names(&images).map(|()| images).map_err(io::Error::other)
         };
@@ -114,7 +126,9 @@ impl Images {
         *has_trial = self.end_trial().await.is_err();
         let images = tried.map_err(failed("use the archive, and no image was changed"))?;
         import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
-        info!(%archive, images = images.len(), "images imported");
+        for Image { name, digest, .. } in &images {
+            info!(%archive, image = name, digest, "image imported");
+        }
         Ok(images)
     }
 
@@ -131,7 +145,33 @@ impl Images {
         }
     }
 
+    /// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
+    async fn while_there_is_room(
+        &self,
+        work: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let watch = async {
+            loop {
+                if usable_space(&self.directory)? == 0 {
+                    return Err(io::Error::other(
+                        "the disk is so full that kubelet evicts pods; see `musterctl df`",
+                    ));
+                }
+                sleep(DISK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            full = watch => full,
+            done = Box::pin(work) => done,
+        }
+    }
+
     async fn end_trial(&self) -> io::Result<()> {
+        // The lease of a `ctr` that was killed would keep its data for a day.
+        let leases = self.trial.run(&["leases", "list", "--quiet"]).await?;
+        for lease in leases.lines() {
+            self.trial.run(&["leases", "delete", "--sync", "--", lease]).await?;
+        }
         let listed = self.trial.run(&["images", "list", "--quiet"]).await?;
         for names in listed.lines().collect::<Vec<_>>().chunks(MAX_REMOVED) {
             self.trial.run(&[&["images", "remove", "--sync", "--"], names].concat()).await?;
@@ -153,11 +193,19 @@ async fn list(ctr: &Ctr) -> io::Result<Vec<Image>> {
     Ok(parse_list(&ctr.run(&["images", "list"]).await.map_err(failed("list the images"))?))
 }
 
+async fn pull(ctr: &Ctr, name: &ImageReference, limit: Duration) -> io::Result<()> {
+    let mut pull =
+        ctr.command(&["images", "pull", "--hosts-dir", REGISTRY_CONFIG_DIR, name.as_str()]);
+    // It prints its progress ten times a second.
+    pull.envs(proxy_variables()).stdout(Stdio::null());
+    finish(&mut pull, limit).await.map(drop)
+}
+
 async fn import(ctr: &Ctr, archive: &mut File) -> io::Result<()> {
     archive.rewind()?;
     let mut import = ctr.command(&["images", "import", "-"]);
     import.stdin(archive.try_clone()?).stdout(Stdio::null());
-    finish(&mut import, IMPORT_TIMEOUT / 2).await.map(drop)
+    finish(&mut import, IMPORT_TIMEOUT * 2 / 5).await.map(drop)
 }
 
 /// Rejects the images of an archive if no pod could name one of them, or if every pod would get one.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
 use muster_files::PRIVATE_MODE;
+use muster_types::kubernetes::IMPORT_TIMEOUT;
 use muster_types::limits::{MAX_IMAGE_ARCHIVE, MAX_IMAGE_CHUNK};
 use ring::digest::{Context, SHA256};
 use rustix::fs::statvfs;
@@ -108,8 +109,7 @@ impl Uploads {
                 "it has {MAX_UPLOADS} other uploads; an abandoned one ends after {MAX_IDLE:?}"
             )));
         }
-        let disk = statvfs(&self.directory)?;
-        let [free, total] = [disk.f_bavail, disk.f_blocks].map(|n| n.saturating_mul(disk.f_frsize));
+        let [free, total] = space(&self.directory)?;
         let promised: u64 =
             self.open.values().map(|other| COPIES * other.size - other.written).sum();
         check_room(size, free.saturating_sub(promised), total)?;
@@ -135,7 +135,11 @@ impl Uploads {
 
     /// Discards the abandoned uploads.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.open.retain(|_, upload| now.saturating_duration_since(upload.used_at) < MAX_IDLE);
+        self.open.retain(|_, upload| {
+            // A complete one waits for the imports on other nodes.
+            let limit = if upload.written == upload.size { IMPORT_TIMEOUT } else { MAX_IDLE };
+            now.saturating_duration_since(upload.used_at) < limit
+        });
     }
 }
 
@@ -143,8 +147,23 @@ fn incomplete() -> io::Error {
     io::Error::other("it lacks a part of the archive, perhaps after a restart; import it again")
 }
 
+/// Returns the free bytes of a file system, and its size.
+fn space(directory: &Path) -> io::Result<[u64; 2]> {
+    let disk = statvfs(directory)?;
+    Ok([disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize)))
+}
+
+/// Returns the bytes that may be written before kubelet evicts pods.
+pub(super) fn usable_space(directory: &Path) -> io::Result<u64> {
+    space(directory).map(|[free, total]| usable(free, total))
+}
+
+fn usable(free: u64, total: u64) -> u64 {
+    free.saturating_sub(total / 100 * RESERVED_PERCENT)
+}
+
 fn check_room(size: u64, free: u64, total: u64) -> io::Result<()> {
-    let (needed, usable) = (COPIES * size, free.saturating_sub(total / 100 * RESERVED_PERCENT));
+    let (needed, usable) = (COPIES * size, usable(free, total));
     if needed <= usable {
         return Ok(());
     }
