@@ -106,12 +106,20 @@ pub struct Node {
     pub version: Version,
     /// `muster-init` starts `musterd`, so that the node can switch releases.
     pub is_under_init: bool,
+    /// A program that the next start runs in place of that of `version`.
+    pub installed: Option<PathBuf>,
     pub process: Option<Process>,
 }
 
 impl Node {
     fn new(host: Host) -> Self {
-        Self { host, version: Version::default(), is_under_init: false, process: None }
+        Self {
+            host,
+            version: Version::default(),
+            is_under_init: false,
+            installed: None,
+            process: None,
+        }
     }
 }
 
@@ -279,7 +287,8 @@ impl Cluster {
             command
         };
         ensure!(node.process.is_none(), "{name} is already running");
-        let (musterd, state_dir) = (node.version.musterd()?, node.host.dir().join("state"));
+        let musterd = node.installed.clone().map_or_else(|| node.version.musterd(), Ok)?;
+        let state_dir = node.host.dir().join("state");
         let mut command = if node.is_under_init {
             let mut init = on_machine(binary("muster-init")?);
             init.arg("--state-dir").arg(&state_dir).arg("--").arg(musterd);

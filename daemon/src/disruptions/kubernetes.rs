@@ -1,8 +1,10 @@
 //! The programs of Kubernetes in a release: which ones this node runs, and its checks before an upgrade.
 
+use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use muster_boot::Slots;
+use muster_boot::{BootPhase, Slot, Slots, Status};
 use muster_kubernetes::host::Host;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::{release, units};
@@ -11,16 +13,58 @@ use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
 use muster_types::kubernetes::{KUBELET, PROGRAMS};
 use muster_types::{Role, VERSION};
+use tokio::task::spawn_blocking;
 
 use crate::node_paths::NodePaths;
 use crate::releases::Releases;
 use crate::state_dir::StateDir;
 
-/// Returns the directory of the running release, if that has Kubernetes. Blocks.
-pub fn programs_of_release(paths: &NodePaths) -> Option<PathBuf> {
+/// File in the state directory that names the last good release with Kubernetes: a line each for its slot and its
+/// digest. Later lines are ignored.
+const KEPT: &str = "kubernetes-release";
+
+/// Makes the units run the programs of the running release.
+///
+/// If an administrator has replaced the installed `musterd`, no release runs any more. The programs of the last one then
+/// stay, until the installed ones are as new.
+pub async fn select_programs(paths: Arc<NodePaths>, host: &Host) -> Result<(), String> {
+    let found =
+        spawn_blocking(move || programs(&paths)).await.map_err(|error| error.to_string())?;
+    let select =
+        async |directory| release::select(directory).await.map_err(|error| error.to_string());
+    let Some((directory, is_running)) = found else { return select(None).await };
+    select(Some(&directory)).await?;
+    if !is_running && units::is_installed_as_new(host).await {
+        select(None).await?;
+    }
+    Ok(())
+}
+
+/// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
+fn programs(paths: &NodePaths) -> Option<(PathBuf, bool)> {
     let slots = Slots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
-    let kubelet = slots.program(slots.status().ok()?.slot, KUBELET)?;
-    kubelet.parent().map(PathBuf::from)
+    let status = slots.status().ok()?;
+    let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
+    if status.slot != Slot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
+        return Some((directory(status.slot)?, true));
+    }
+    let kept = fs::read_to_string(paths.state_dir.join(KEPT)).ok()?;
+    let is_kept = |slot: &Slot| {
+        status.others.iter().any(|other| kept.starts_with(&format!("{slot}\n{}\n", other.digest)))
+    };
+    Some((directory([Slot::A, Slot::B].into_iter().find(is_kept)?)?, false))
+}
+
+/// Records whether the release that has just become the good one has Kubernetes. Blocks.
+pub(super) fn record_good(paths: &NodePaths, slots: &Slots, status: &Status) -> Result<(), String> {
+    let path = paths.state_dir.join(KEPT);
+    let text = match status.digest.filter(|_| slots.program(status.slot, KUBELET).is_some()) {
+        Some(digest) => format!("{}\n{digest}\n", status.slot),
+        None if path.exists() => String::new(),
+        None => return Ok(()),
+    };
+    muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
+        .map_err(|error| chain(&error))
 }
 
 /// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes, if this

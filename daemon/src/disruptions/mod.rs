@@ -6,6 +6,7 @@ mod reboot;
 pub mod updater;
 pub mod upgrade;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -153,6 +154,10 @@ impl Disruptions {
                     Ok(_) if staged.is_complete => {
                         let specs = status.get(|node| node.kubernetes.specs.clone());
                         let spec = specs.map(|specs| Arc::clone(&specs.borrow()));
+                        // Other flags need another check.
+                        let flags = spec.as_ref().map(|spec| &spec.flags);
+                        let flags = BuildHasherDefault::<DefaultHasher>::new().hash_one(flags);
+                        let attempt = (attempt.0, attempt.1 ^ flags.cast_signed());
                         let role = if status.group().is_some() {
                             Role::ControlPlane
                         } else {

@@ -77,9 +77,29 @@ fn a_release_brings_the_next_minor_version_and_a_broken_one_stops_at_its_first_n
         cluster.run(broken)?.success()?;
         cluster.until_shown("rollout status", "it returned to 0.2.0")?;
         cluster.until_healthy()?;
+        ensure!(minors(&cluster)? == [next], "{:?}", minors(&cluster));
         kubectl.until_served()?;
-        kubectl.until(line, &containers)
+        kubectl.until(line, &containers)?;
+        a_new_package_leaves_kubernetes_as_it_is(&mut cluster, next)
     });
+}
+
+/// `muster-init` then runs the installed `musterd`, and that ran the installed, older programs.
+fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut Cluster, minor: u32) -> Result<()> {
+    let package = cluster.operator.dir().join("package/musterd");
+    let script = format!("exec {} \"$@\"", Version::default().musterd()?.display());
+    cluster.write_hook("package/musterd", &script)?;
+    cluster.kill("worker-1")?;
+    cluster.node_mut("worker-1").installed = Some(package);
+    cluster.start("worker-1")?;
+    eventually("the programs of the release", || {
+        let boot = cluster.run("status -n worker-1 -o json")?.json()?;
+        ensure!(boot["nodes"][0]["boot"]["slot"] == "installed", "{boot}");
+        let status = cluster.run("kubernetes status -o json")?.json()?;
+        let worker = status["nodes"].as_array().and_then(|nodes| nodes.last()).context("nodes")?;
+        ensure!(worker["units"].to_string().contains(&format!("\"1.{minor}.")), "{worker}");
+        Ok(())
+    })
 }
 
 /// Leaves the release 0.2.0 with the next minor version.

@@ -39,7 +39,10 @@ impl OperatorContext {
             nodes.iter().flat_map(|node| node.upgrade_warnings.iter().cloned()).collect();
         warnings.sort_unstable();
         warnings.dedup();
-        let silent: Vec<_> = nodes.iter().filter(|node| !node.unreachable.is_empty()).collect();
+        let is_unknown = |node: &&wire::KubernetesNode| {
+            !node.unreachable.is_empty() || node.units.iter().any(|unit| unit.version.is_empty())
+        };
+        let silent: Vec<_> = nodes.iter().filter(is_unknown).collect();
         warnings.extend(silent.first().map(|node| {
             format!("the versions of {} nodes are not checked, such as {}", silent.len(), node.name)
         }));

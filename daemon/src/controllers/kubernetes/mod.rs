@@ -20,12 +20,11 @@ use muster_kubernetes::host::Host;
 use muster_kubernetes::runtime::Runtime;
 use muster_kubernetes::spec::{KeyFile, NodeSpec, SpecReceiver};
 use muster_kubernetes::units::{self, Unit};
-use muster_kubernetes::{preflight, release, removal};
+use muster_kubernetes::{preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -33,7 +32,7 @@ use tracing::error;
 use self::source::SpecSource;
 use self::unit::UnitController;
 use crate::api::node_calls::NodeCalls;
-use crate::disruptions::kubernetes::programs_of_release;
+use crate::disruptions::kubernetes::select_programs;
 use crate::kubernetes_keys::NodeKeys;
 use crate::status::{KubernetesPart, Stage, StatusWriter};
 use crate::tasks::Tasks;
@@ -125,12 +124,9 @@ impl KubernetesController {
         source: &mut SpecSource,
     ) -> Result<(Host, NodeSpec, TcpListener), String> {
         let spec = source.current().await?;
-        let paths = Arc::clone(&self.node_calls.disruptions.paths);
-        let programs = spawn_blocking(move || programs_of_release(&paths)).await;
-        let programs = programs.map_err(|error| error.to_string())?;
-        release::select(programs.as_deref()).await.map_err(|error| error.to_string())?;
         let (host, role) =
             (Host::inspect(&self.file.binaries, &self.state_dir), self.node_calls.status.role);
+        select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
         let mut problems = preflight::problems(&host, role, &spec.network, spec.address).await;
         problems.extend(preflight::port_problems(role, &spec.network));
         if !problems.is_empty() {

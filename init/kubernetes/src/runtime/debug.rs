@@ -19,6 +19,7 @@ use tracing::{debug, info};
 use super::ctr::{Ctr, KUBERNETES};
 use super::images::Images;
 use super::reference::ImageReference;
+use super::uploads::Reserve;
 use crate::host::{Host, RUN_DIR, failed, make_directory};
 use crate::program;
 
@@ -188,7 +189,7 @@ impl DebugContainers {
         let image = &request.image;
         if self.images.list().await?.iter().all(|known| known.name != image.as_str()) {
             events.send(Ok(DebugEvent::Pulling(image.clone()))).await.ok();
-            self.images.pull(image).await?;
+            self.images.pull_within(image, Reserve::Least).await?;
         }
         let directory = directory().join(id);
         make_directory(&directory, (0, 0), 0o700)?;

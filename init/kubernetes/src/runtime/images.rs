@@ -16,7 +16,7 @@ use tracing::info;
 
 use super::ctr::{Ctr, KUBERNETES, finish};
 use super::reference::{ImageReference, is_digest};
-use super::uploads::{ArchiveDigest, Chunk, Uploads, usable_space};
+use super::uploads::{ArchiveDigest, Chunk, Reserve, Uploads, usable_space};
 use crate::host::{Host, REGISTRY_CONFIG_DIR, failed};
 use crate::images::SANDBOX_IMAGE;
 use crate::program::proxy_variables;
@@ -82,6 +82,14 @@ impl Images {
 
     /// Pulls an image, through the mirrors and the proxy that containerd uses. It is tried first, like an archive.
     pub async fn pull(&self, name: &ImageReference) -> io::Result<Image> {
+        self.pull_within(name, Reserve::OfKubelet).await
+    }
+
+    pub(super) async fn pull_within(
+        &self,
+        name: &ImageReference,
+        reserve: Reserve,
+    ) -> io::Result<Image> {
         if name.as_str() == SANDBOX_IMAGE {
             return Err(io::Error::other(format!(
                 "{name} is a part of Muster, and in no registry"
@@ -91,9 +99,10 @@ impl Images {
         *has_trial = true;
         self.end_trial().await?;
         let pulled = async {
-            self.while_there_is_room(pull(&self.trial, name, PULL_TIMEOUT * 2 / 3)).await?;
+            self.while_there_is_room(reserve, pull(&self.trial, name, PULL_TIMEOUT * 2 / 3))
+                .await?;
             // containerd shares content between namespaces, so this only unpacks it.
-            self.while_there_is_room(pull(&self.ctr, name, PULL_TIMEOUT / 4)).await
+            self.while_there_is_room(reserve, pull(&self.ctr, name, PULL_TIMEOUT / 4)).await
         };
         let pulled = Box::pin(pulled).await;
         *has_trial = self.end_trial().await.is_err();
@@ -118,7 +127,7 @@ impl Images {
         *has_trial = true;
         self.end_trial().await?;
         let tried = async {
-            self.while_there_is_room(import(&self.trial, &mut file)).await?;
+            self.while_there_is_room(Reserve::OfKubelet, import(&self.trial, &mut file)).await?;
             let images = list(&self.trial).await?;
             check_names(&images).map(|()| images).map_err(io::Error::other)
         };
@@ -148,14 +157,13 @@ impl Images {
     /// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
     async fn while_there_is_room(
         &self,
+        reserve: Reserve,
         work: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let watch = async {
             loop {
-                if usable_space(&self.directory)? == 0 {
-                    return Err(io::Error::other(
-                        "the disk is so full that kubelet evicts pods; see `musterctl df`",
-                    ));
+                if usable_space(&self.directory, reserve)? == 0 {
+                    return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
                 }
                 sleep(DISK_INTERVAL).await;
             }

@@ -153,9 +153,21 @@ fn space(directory: &Path) -> io::Result<[u64; 2]> {
     Ok([disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize)))
 }
 
-/// Returns the bytes that may be written before kubelet evicts pods.
-pub(super) fn usable_space(directory: &Path) -> io::Result<u64> {
-    space(directory).map(|[free, total]| usable(free, total))
+/// The part of a disk that stays free.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reserve {
+    /// Below it kubelet evicts pods.
+    OfKubelet,
+    /// 512 MiB for etcd and Raft. A debug container is needed on a disk that is too full already.
+    Least,
+}
+
+/// Returns the bytes that may be written.
+pub(super) fn usable_space(directory: &Path, reserve: Reserve) -> io::Result<u64> {
+    space(directory).map(|[free, total]| match reserve {
+        Reserve::OfKubelet => usable(free, total),
+        Reserve::Least => free.saturating_sub(512 << 20).max(usable(free, total)),
+    })
 }
 
 fn usable(free: u64, total: u64) -> u64 {

@@ -41,6 +41,15 @@ pub fn of_node(
     all.into_iter().filter_map(|(unit, runs)| runs.then_some(unit))
 }
 
+/// Returns true if the installed programs are not older than those that the units would run.
+pub async fn is_installed_as_new(host: &Host) -> bool {
+    let without = Host { release: host.binaries.clone(), ..host.clone() };
+    match (kubelet::UNIT.version(&without).await, kubelet::UNIT.version(host).await) {
+        (Ok(installed), Ok(selected)) => installed >= selected,
+        (installed, _) => installed.is_ok(),
+    }
+}
+
 /// Rejects a return from the programs of a release to the installed ones, unless those are as new.
 ///
 /// # Errors

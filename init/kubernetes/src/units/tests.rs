@@ -146,14 +146,15 @@ fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
     assert_eq!(check(31, &all, 34, false), "");
     assert_eq!(check(30, &["w"], 33, false), "", "a kubelet may skip versions");
     assert_eq!(check(33, &["w"], 32, true), "");
+    assert_eq!(check(33, &["cp-1"], 34, false), "", "a full rollout passes through this state");
     for (refusal, reason) in [
         (check(30, &all, 34, false), "kubelet 1.30.0 of w is 4 minor versions behind"),
         (check(33, &all, 35, false), "install 1.34 first"),
         (check(33, &["w"], 34, false), "kubelet 1.34.0 of w is newer"),
-        (check(33, &["cp-1"], 34, false), "is newer than kube-apiserver 1.33.0 of cp-2"),
+        (check(33, &["cp-1", "w"], 34, false), "is newer than kube-apiserver 1.33.0 of cp-2"),
         (check(33, &["w"], 32, false), "add --allow-downgrade"),
-        (check(33, &all, 32, true), "kubelet 1.33.0 of w is newer"),
-        (check(33, &["w"], 19, true), "install 1.20 to"),
+        (check(33, &all, 32, true), "downgrade the workers first"),
+        (check(33, &["w"], 19, true), "knows 1.20 to"),
     ] {
         assert!(refusal.contains(reason), "{refusal:?}, expected {reason:?}");
     }

@@ -107,7 +107,13 @@ pub fn check_rollout(
     if changed.is_empty() {
         return Ok(());
     }
-    parse(KUBELET, &target.to_string()).map_err(|why| format!("it {why}"))?;
+    if target.major != 1 || !MINORS.contains(&target.minor) {
+        let (first, last) = (MINORS.start(), MINORS.end());
+        return Err(format!(
+            "this musterd knows 1.{first} to 1.{last}; for a newer one, upgrade Muster first"
+        ));
+    }
+    let goes_back = changed.iter().any(|unit| unit.version > target);
     for unit in changed {
         if unit.name == API_SERVER {
             check_upgrade(unit.version, target)?;
@@ -118,16 +124,28 @@ pub fn check_rollout(
     }
     let servers = units.iter().filter(|unit| unit.name == API_SERVER);
     let control_plane: BTreeSet<_> = servers.map(|unit| unit.node).collect();
+    // The other units of a control-plane node change with its API server.
+    let is_compared =
+        |unit: &&RunningUnit<'_>| unit.name == API_SERVER || !control_plane.contains(unit.node);
+    let now: Vec<_> = units.iter().filter(is_compared).copied().collect();
+    let known = skew_warnings(&now);
     let warning = |with_workers: bool| {
-        let mut then = units.to_vec();
+        let mut then = now.clone();
         for unit in &mut then {
-            if is_planned(unit) && (with_workers || control_plane.contains(unit.node)) {
+            if is_planned(unit) && (with_workers || unit.name == API_SERVER) {
                 unit.version = target;
             }
         }
-        skew_warnings(&then).into_iter().next()
+        skew_warnings(&then).into_iter().find(|warning| !known.contains(warning))
     };
-    warning(false).or_else(|| warning(true)).map_or(Ok(()), |why| Err(format!("then {why}")))
+    match warning(false).or_else(|| warning(true)) {
+        None => Ok(()),
+        Some(why) if goes_back => {
+            let found = why.split(':').next().unwrap_or_default();
+            Err(format!("then {found}: downgrade the workers first, with `-n role=worker`"))
+        }
+        Some(why) => Err(format!("then {why}")),
+    }
 }
 
 /// Rejects an API server that would skip a minor version. `last` has served on this node before.
