@@ -361,7 +361,8 @@ impl Run {
             let key = made.authorities.service_account.private_pem();
             self.secrets.push(Secret::key("the service-account key", &key)?);
         }
-        ensure!(self.secrets.len() == before + 5, "not exactly one founding in the log");
+        // A proposal that was slow is repeated. The first one wins, and the keys of all are secrets.
+        ensure!(self.secrets.len() > before, "the log has no authorities");
         Ok(())
     }
 }
