@@ -42,7 +42,7 @@ fn ensure_refused(cluster: &Cluster, options: &str, reason: &str) -> Result<()> 
 }
 
 #[test]
-fn a_release_brings_the_next_minor_version_and_a_broken_one_stops_at_its_first_node() {
+fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
     exclusive_scenario("kubernetes-upgrade", |lab| {
         let real = std::env::var_os("MUSTER_KUBERNETES_NEXT");
         let control_planes = if real.is_some() { 3 } else { 1 };
@@ -71,13 +71,16 @@ fn a_release_brings_the_next_minor_version_and_a_broken_one_stops_at_its_first_n
 
         import_script(&cluster, "0.3.0", "", Version::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
-        let lines = format!("[ \"${{0##*/}}\" != {KUBELET} ] || exit 1");
-        import_relabelled(&cluster, "0.4.0", next, &lines)?;
-        let broken = "upgrade --release 0.4.0 -n worker-1 --settle 1s --deadline 15s";
-        cluster.run(broken)?.success()?;
-        cluster.until_shown("rollout status", "it returned to 0.2.0")?;
-        cluster.until_healthy()?;
-        ensure!(minors(&cluster)? == [next], "{:?}", minors(&cluster));
+        // The trial lasts more than a minute, so only tests/soak.sh adds it.
+        if std::env::var_os("MUSTER_FALLBACK").is_some() {
+            let lines = format!("[ \"${{0##*/}}\" != {KUBELET} ] || exit 1");
+            import_relabelled(&cluster, "0.4.0", next, &lines)?;
+            let broken = "upgrade --release 0.4.0 -n worker-1 --settle 1s --deadline 15s";
+            cluster.run(broken)?.success()?;
+            cluster.until_shown("rollout status", "it returned to 0.2.0")?;
+            cluster.until_healthy()?;
+            ensure!(minors(&cluster)? == [next], "{:?}", minors(&cluster));
+        }
         kubectl.until_served()?;
         kubectl.until(line, &containers)?;
         a_new_package_leaves_kubernetes_as_it_is(&mut cluster, next)
