@@ -14,6 +14,24 @@ fn a_manifest_is_read_as_it_was_written() {
     assert_eq!(Manifest::parse(&with_new_fields_json(&stored, &[])).unwrap(), manifest);
 }
 
+#[test]
+fn a_manifest_with_kubernetes_is_read_as_it_was_written_and_has_all_programs() {
+    let with = |names: &[&str], version| {
+        let names = ["musterd"].iter().chain(names);
+        let mut manifest =
+            manifest(&names.map(|name| (*name, name.as_bytes())).collect::<Vec<_>>());
+        manifest.kubernetes = version;
+        manifest
+    };
+    let (all, version) = (muster_types::kubernetes::PROGRAMS, Some(Version::new(1, 34, 3)));
+    let manifest = with(&all, version.clone());
+    let stored = check("release/manifest-with-kubernetes.json", &manifest.to_bytes().unwrap());
+    assert_eq!(Manifest::parse(&stored).unwrap(), manifest);
+    let refusal = |manifest: Manifest| manifest.to_bytes().unwrap_err().to_string();
+    assert!(refusal(with(&all[1..], version)).contains("Kubernetes without kube-apiserver"));
+    assert!(refusal(with(&all, None)).contains("without a version of Kubernetes"));
+}
+
 /// A released file stays valid: its form, its key and its signature.
 #[test]
 fn a_release_is_read_as_it_was_written() {
