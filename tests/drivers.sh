@@ -50,6 +50,7 @@ drivers() {
   boots 1.0.0; fails status 2.0.0
   # Repeated calls undo nothing.
   passes apply 2.0.0; passes apply 2.0.0; passes prepare 2.0.0; fails status 2.0.0
+  if [[ $script == */bottlerocket ]]; then fails poweroff; else passes poweroff; rm "$root/run/poweroff"; fi
   passes reboot
   [[ -e $root/run/reboot ]] || fail 'no reboot began'
   boots 2.0.0; passes status 2.0.0; passes status 2.0.0; fails status 2.0

@@ -24,6 +24,7 @@ pub mod manifest_files;
 pub mod member;
 pub mod membership;
 pub mod node_paths;
+pub mod node_reset;
 pub mod open_files;
 pub mod operator_reset;
 pub mod own_addresses;

@@ -11,6 +11,8 @@ use musterd::compose::{self, Stop};
 use musterd::core_dump;
 use musterd::fatal::Fatal;
 use musterd::log_output::LogOutput;
+use musterd::node_paths::config_dir;
+use musterd::node_reset;
 use musterd::open_files;
 use musterd::operator_reset::{self, Reset};
 use musterd::prepare::{self, NotReady};
@@ -82,7 +84,13 @@ fn run(outputs: &Outputs) -> Exit {
     if let Some(MusterdCommand::Operator(OperatorCommand::Reset(reset))) = &args.command {
         return Exit::Code(reset_operators(reset, &args, outputs));
     }
-    match start(&args, &outputs.kept) {
+    let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
+        Fatal::Removed(state_dir) if !args.check => {
+            node_reset::proceed(&state_dir, &config_dir(&args.config)).map(|()| Stop::Restart)
+        }
+        fatal => Err(fatal),
+    });
+    match stop {
         Ok(Stop::Requested) => Exit::Code(ExitCode::SUCCESS),
         Ok(Stop::Restart) => Exit::Restart,
         Err(fatal) => {

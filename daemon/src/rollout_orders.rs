@@ -85,6 +85,10 @@ fn order(
         Disruption::Reboot { os } => {
             Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })
         }
+        Disruption::Shutdown => Action::Shutdown(Reboot { os: String::new(), drain: drain.into() }),
+        Disruption::Reset { .. } => {
+            Action::Reset(Reboot { os: String::new(), drain: drain.into() })
+        }
         Disruption::Rollback { release } => Action::Rollback(release.as_bytes().to_vec()),
         Disruption::Rotate { .. } => {
             Action::Rotate(Rotate { machine_authorities: state.machine_authorities() })

@@ -33,6 +33,9 @@ const LOCK: &str = "lock";
 /// Name of the file that keeps a node off once a recovery has removed it. Its text is for people.
 const FENCED: &str = "fenced";
 
+/// Name of the file that orders the deletion of the others ([`crate::node_reset`]).
+pub(crate) const RESET: &str = "reset";
+
 /// Entries allowed in a directory without `format`: from a new file system or an interrupted first
 /// start.
 const LEFT_BY_INTERRUPTED_START: [&str; 3] = ["lost+found", LOCK, ".format.new"];
@@ -47,7 +50,7 @@ pub struct StateDir {
 impl StateDir {
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), Fatal> {
-        if path.join(FENCED).exists() {
+        if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
             return Err(Fatal::Removed(path.to_owned()));
         }
         let problem = |problem: String| Fatal::StateDir { path: path.to_owned(), problem };
@@ -116,16 +119,7 @@ impl StateDir {
         // Another user may have created it meanwhile.
         Self::check(path)?;
         sync_with_ancestors(path)?;
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(path.join(LOCK))
-            .map_err(|e| failed(path, "cannot open its lock file", &e))?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|error| not_locked(path, error))?;
-        let dir = Self { path: path.to_owned(), _lock: lock };
+        let dir = Self::lock(path)?;
         if !path.join("format").exists() {
             let text = format!("{FORMAT}\n");
             muster_files::replace(
@@ -136,6 +130,20 @@ impl StateDir {
             .map_err(|e| Fatal::state(path, chain(&e), &e))?;
         }
         Ok(dir)
+    }
+
+    /// Locks a directory, without any check.
+    pub(crate) fn lock(path: &Path) -> Result<Self, Fatal> {
+        let lock = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(path.join(LOCK))
+            .map_err(|e| failed(path, "cannot open its lock file", &e))?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|error| not_locked(path, error))?;
+        Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
     /// Records the cluster's feature level, and a version that supports it, for older versions that

@@ -79,7 +79,7 @@ use self::pki::PkiCommand;
 use self::probe::{Ping, Probe};
 use self::recover::Recover;
 use self::release::ReleaseCommand;
-use self::rollout::{Reboot, Restart, Rollback, RolloutCommand};
+use self::rollout::{PowerCommand, Restart, Rollback, RolloutCommand};
 use self::service::{ServiceCommand, Services};
 use self::status::Status;
 use self::token::TokenCommand;
@@ -171,7 +171,8 @@ enum Command {
     #[command(subcommand)]
     Etcd(EtcdCommand),
     Restart(Restart),
-    Reboot(Reboot),
+    #[command(flatten)]
+    Power(PowerCommand),
     Rollback(Rollback),
     #[command(subcommand)]
     Rollout(RolloutCommand),
@@ -219,7 +220,7 @@ impl Command {
             | Self::Probe(_)
             | Self::Version(_)
             | Self::Restart(_)
-            | Self::Reboot(_)
+            | Self::Power(_)
             | Self::Rollback(_)
             | Self::Events(_) => true,
             Self::Pki(pki) => matches!(pki, PkiCommand::Show),
@@ -339,7 +340,7 @@ async fn execute(
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
         Command::Restart(restart) => restart.run(&mut api()?, out).await,
-        Command::Reboot(reboot) => reboot.run(&mut api()?, out).await,
+        Command::Power(power) => power.run(&mut api()?, out).await,
         Command::Rollback(rollback) => rollback.run(&mut api()?, out).await,
         Command::Events(events) => events.run(&mut api()?, out).await,
         Command::Rollout(rollout) => rollout.run(&mut api()?, out).await,

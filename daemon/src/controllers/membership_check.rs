@@ -22,6 +22,7 @@ use muster_messages::hello::{RenewRequest, renew_reply};
 use muster_pki::CertificateDer;
 use muster_pki::identity::node_id;
 use muster_pki::leaf::Leaf;
+use muster_state::PowerAction;
 use muster_transport::endpoint::{Directory, Endpoint, Peer, Trust};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{Epoch, NodeId, PublicKey, Role, UnixMillis};
@@ -31,12 +32,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use crate::clock;
 use crate::membership::{Membership, NodeCertificate};
 use crate::raft::Group;
 use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
+use crate::{clock, node_reset};
 
 /// Interval at which the need for a check is evaluated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,9 +85,16 @@ enum MembershipAnswer {
     Confirmed(Box<Membership>),
     /// A member that cannot decide now answers at an unknown address; this directory has it.
     Moved(Directory),
-    /// By a cluster of this epoch.
-    Removed(Epoch),
+    Removed(Removal),
     Unknown,
+}
+
+/// The removal of this node.
+struct Removal {
+    /// That of the cluster that has removed it.
+    epoch: Epoch,
+    /// The node must delete its state, and then do this.
+    reset: Option<PowerAction>,
 }
 
 impl MembershipCheck {
@@ -95,24 +103,27 @@ impl MembershipCheck {
         let removal = async {
             tokio::select! {
                 biased;
-                epoch = self.wait_for_fence() => epoch,
-                epoch = self.check_until_removed() => epoch,
+                removal = self.wait_for_fence() => removal,
+                removal = self.check_until_removed() => removal,
             }
         };
-        let Some(epoch) = stop.run_until_cancelled(Box::pin(removal)).await else { return };
-        if epoch > self.trust_store.epoch() {
-            let state_dir = self.state_dir.clone();
-            let fenced = tokio::task::spawn_blocking(move || StateDir::fence(&state_dir, epoch));
-            if let Ok(Err(error)) = fenced.await {
-                warn!(error = muster_types::error::chain(&error), "cannot record the removal");
-            }
+        let removal = stop.run_until_cancelled(Box::pin(removal)).await;
+        let Some(Removal { epoch, reset }) = removal else { return };
+        let (state_dir, is_fenced) = (self.state_dir.clone(), epoch > self.trust_store.epoch());
+        let record = move || match reset {
+            Some(then) => node_reset::order(&state_dir, then),
+            None if is_fenced => StateDir::fence(&state_dir, epoch),
+            None => Ok(()),
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(record).await {
+            warn!(error = muster_types::error::chain(&error), "cannot record the removal");
         }
         error!("this node was removed from the cluster; it has stopped serving");
         self.status.set_removed();
     }
 
     /// Returns once a later epoch has removed this control-plane node.
-    async fn wait_for_fence(&self) -> Epoch {
+    async fn wait_for_fence(&self) -> Removal {
         if self.role == Role::Worker {
             return std::future::pending().await;
         }
@@ -125,10 +136,10 @@ impl MembershipCheck {
             let mut answers: FuturesUnordered<_> =
                 self.missing_addresses(&trust).into_iter().map(ask).collect();
             while let Some(answer) = answers.next().await {
-                if let Ok(Some(MembershipAnswer::Removed(epoch))) = answer
-                    && epoch > self.trust_store.epoch()
+                if let Ok(Some(MembershipAnswer::Removed(removal))) = answer
+                    && removal.epoch > self.trust_store.epoch()
                 {
-                    return epoch;
+                    return removal;
                 }
             }
             sleep(RETRY_DELAY).await;
@@ -152,8 +163,8 @@ impl MembershipCheck {
         addresses
     }
 
-    /// Asks whenever this node is out of touch or needs a certificate. Returns the epoch that has removed it.
-    async fn check_until_removed(&self) -> Epoch {
+    /// Asks whenever this node is out of touch or needs a certificate.
+    async fn check_until_removed(&self) -> Removal {
         let mut silent = Duration::ZERO;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -169,7 +180,7 @@ impl MembershipCheck {
             let before = Arc::clone(&self.trust_store.trust().borrow());
             let mut pause = RETRY_DELAY;
             match self.query_members().await {
-                MembershipAnswer::Removed(epoch) => return epoch,
+                MembershipAnswer::Removed(removal) => return removal,
                 MembershipAnswer::Confirmed(membership) => {
                     info!("a member confirmed this node and renewed its certificate");
                     if let Some(certificate) = membership.certificate() {
@@ -281,6 +292,11 @@ impl MembershipCheck {
                 return None;
             }
         };
+        let reset = match reply.reset() {
+            renew_reply::Reset::Unspecified => None,
+            renew_reply::Reset::Reboot => Some(PowerAction::Reboot),
+            renew_reply::Reset::PowerOff => Some(PowerAction::PowerOff),
+        };
         let is_known = trust.control_plane().any(|(id, _)| *id == peer);
         if !is_known && !has_certificate(trust, &session.peer(), reply.certificate_chain) {
             return None;
@@ -299,13 +315,13 @@ impl MembershipCheck {
                 Some(MembershipAnswer::Confirmed(Box::new(membership)))
             }
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
-                (!is_left_behind).then_some(MembershipAnswer::Removed(epoch))
+                (!is_left_behind).then_some(MembershipAnswer::Removed(Removal { epoch, reset }))
             }
             // This node has joined in a part of the log that a recovery has lost.
             renew_reply::Outcome::Refused(refusal)
                 if refusal.reason() == Reason::NotAMember && epoch > self.trust_store.epoch() =>
             {
-                Some(MembershipAnswer::Removed(epoch))
+                Some(MembershipAnswer::Removed(Removal { epoch, reset: None }))
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) => {

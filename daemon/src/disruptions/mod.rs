@@ -16,6 +16,7 @@ use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::disrupt_request::Action;
 use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
+use muster_state::PowerAction;
 use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_types::text::{sanitize, sanitize_within};
 use muster_types::{LogIndex, Role};
@@ -92,6 +93,8 @@ impl Disruptions {
         orders: &UnitOrders,
         is_ready: bool,
     ) -> DisruptReply {
+        let attempt = (request.rollout, request.granted_ms);
+        let end_boot = |order| reboot::proceed(&self.paths, &self.reboot, attempt, order);
         let progress = match &request.action {
             _ if request.by_updater && updater::is_pending(&self.paths.state_dir).await => {
                 Progress::Working
@@ -100,15 +103,9 @@ impl Disruptions {
             None if request.release.is_empty() => return self.restart(request, status, orders),
             None => self.switch(request, &request.release, is_ready).await,
             Some(Action::Rollback(release)) => self.switch(request, release, is_ready).await,
-            Some(Action::Reboot(order)) => {
-                reboot::proceed(
-                    &self.paths,
-                    &self.reboot,
-                    (request.rollout, request.granted_ms),
-                    order,
-                )
-                .await
-            }
+            Some(Action::Reboot(order)) => end_boot((order, PowerAction::Reboot)).await,
+            Some(Action::Shutdown(order)) => end_boot((order, PowerAction::PowerOff)).await,
+            Some(Action::Reset(order)) => reboot::drained(order),
             Some(Action::Rotate(_)) => self.load_keys(request),
         };
         let (result, failure) = match progress {
@@ -131,6 +128,9 @@ impl Disruptions {
                 }),
                 found => found.map(drop).into(),
             },
+            (Some(Action::Shutdown(_) | Action::Reset(_)), _) => {
+                reboot::driver(&config_dir).map(drop).into()
+            }
             (Some(Action::Rollback(release)), _)
                 if let Some(release) = Digest::from_slice(&release) =>
             {

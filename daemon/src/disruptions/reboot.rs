@@ -1,10 +1,11 @@
-//! Reboot of this machine by its driver, perhaps into another operating system. The evidence is another boot id
-//! of the kernel: a restart of `musterd` alone does not count.
+//! Reboot or shutdown of this machine by its driver, perhaps into another operating system. The evidence is another
+//! boot id of the kernel: a restart of `musterd` alone does not count.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_messages::node::disrupt_request::{Drain, Reboot};
+use muster_state::PowerAction;
 use muster_state::rollout::NOT_DRAINED;
 use muster_types::error::chain;
 use tokio::fs::read_to_string;
@@ -14,6 +15,7 @@ use tracing::info;
 use super::job::{Attempt, Job, Progress};
 use crate::hooks::Hook;
 use crate::node_paths::NodePaths;
+use crate::node_reset::driver_action;
 
 /// Time limit of each action of the driver. The longest one downloads an operating system.
 const DRIVER_TIMEOUT: Duration = Duration::from_hours(1);
@@ -54,7 +56,7 @@ pub(super) async fn proceed(
     paths: &NodePaths,
     RebootJobs { switch: job, reboot: last }: &RebootJobs,
     attempt: Attempt,
-    order: &Reboot,
+    (order, action): (&Reboot, PowerAction),
 ) -> Progress {
     let (path, config_dir, os) =
         (paths.state_dir.join(RECORD), paths.config_dir.clone(), order.os.clone());
@@ -64,6 +66,7 @@ pub(super) async fn proceed(
     };
     let record = read_to_string(&path).await.unwrap_or_default();
     match (ordered_in(&record, attempt), order.drain()) {
+        (Some(before), _) if before != boot.trim() && os.is_empty() => Progress::Done,
         (Some(before), _) if before != boot.trim() => {
             job.poll(attempt, async move { run_driver(&config_dir, "status", &os).await.into() })
         }
@@ -74,7 +77,7 @@ pub(super) async fn proceed(
         _ => {
             let record = (path, format!("{} {} {boot}", attempt.0, attempt.1));
             match job.poll(attempt, async move { switch(&config_dir, record, &os).await.into() }) {
-                Progress::Done => last.poll(attempt, reboot(paths.config_dir.clone())),
+                Progress::Done => last.poll(attempt, end_boot(paths.config_dir.clone(), action)),
                 progress => progress,
             }
         }
@@ -98,13 +101,23 @@ async fn switch(
     run_driver(config_dir, "apply", os).await
 }
 
-async fn reboot(config_dir: PathBuf) -> Progress {
-    info!("a rollout reboots this machine");
+/// Reports the progress of a drain.
+pub(super) fn drained(order: &Reboot) -> Progress {
+    match order.drain() {
+        Drain::Unspecified => Progress::Working,
+        Drain::Done => Progress::Done,
+        Drain::Cancelled => Progress::Failed(NOT_DRAINED.to_owned()),
+    }
+}
+
+async fn end_boot(config_dir: PathBuf, action: PowerAction) -> Progress {
+    let action = driver_action(action);
+    info!(action, "a rollout calls the driver of this machine");
     let driver = match driver(&config_dir) {
         Ok(driver) => driver,
         Err(why) => return Progress::Failed(why),
     };
-    match driver.run(&["reboot"], DRIVER_TIMEOUT).await {
+    match driver.run(&[action], DRIVER_TIMEOUT).await {
         Ok(()) => {}
         Err(error) if error.is_interrupted => {
             info!(%error, "the driver was ended, perhaps by the shutdown");

@@ -106,9 +106,11 @@ impl MemberRuntime {
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
         let observer = RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
-        tasks.spawn("rollout", rollout::run(group.clone(), observer, stop.clone()));
         let context =
             OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
+        let context = Arc::new(context);
+        let rollouts = rollout::run(group.clone(), observer, Arc::clone(&context), stop.clone());
+        tasks.spawn("rollout", rollouts);
         let port = self.operator_port;
         let serve = operator::serve(port, group, server_certificate, context, stop.clone());
         tasks.spawn("operators", serve);

@@ -36,7 +36,7 @@ use crate::disruptions::upgrade::etcd_of_releases;
 use crate::fatal::Fatal;
 use crate::imported_authorities;
 use crate::membership::Membership;
-use crate::node_paths::NodePaths;
+use crate::node_paths::{NodePaths, config_dir};
 use crate::restore::{self, Restore};
 use crate::state_dir::StateDir;
 
@@ -292,10 +292,9 @@ impl Checked {
             restore::persist(&state, &promises.record, restore_etcd.as_ref())?;
         }
         let identity = Arc::new(identity);
-        let config_file = std::path::absolute(&self.config_file).unwrap_or(self.config_file);
         let paths = NodePaths {
             state_dir: state.path().to_owned(),
-            config_dir: config_file.parent().unwrap_or(&config_file).to_owned(),
+            config_dir: config_dir(&self.config_file),
             etcd: config.etcd.binary.clone(),
             kubernetes: config.kubernetes.as_ref().map(|kubernetes| kubernetes.binaries.clone()),
         };

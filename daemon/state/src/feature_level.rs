@@ -78,7 +78,11 @@ impl Command {
 
 fn rollout_level(start: &StartRollout) -> FeatureLevel {
     let is_newer = match start.disruption {
-        Disruption::Reboot { .. } | Disruption::Rollback { .. } | Disruption::Rotate { .. } => true,
+        Disruption::Reboot { .. }
+        | Disruption::Rollback { .. }
+        | Disruption::Rotate { .. }
+        | Disruption::Shutdown
+        | Disruption::Reset { .. } => true,
         Disruption::RestartNode
         | Disruption::RestartUnit { .. }
         | Disruption::Upgrade { .. }

@@ -65,7 +65,7 @@ pub use event::Event;
 pub use evidence::QuorumEvidence;
 pub use failure_tolerance::failure_tolerance;
 pub use founding::Birth;
-pub use members::{Member, Tombstone};
+pub use members::{Member, PowerAction, Tombstone};
 pub use operators::OPERATOR_CHANGES;
 pub use outcome::{Outcome, Refusal, RefusalKind};
 pub use recovery::{LogEnd, RecoveryPlan, Survivor, decide_recovery};

@@ -63,6 +63,16 @@ pub struct Tombstone {
     pub removed_index: LogIndex,
     #[serde(rename = "removed_ms")]
     pub removed_at: UnixMillis,
+    /// The node must delete its state, and then do this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset: Option<PowerAction>,
+}
+
+/// The last step of a node's reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PowerAction {
+    Reboot,
+    PowerOff,
 }
 
 /// Members and tombstones.
@@ -99,10 +109,10 @@ impl Registry {
         self.members.insert(member.id, Arc::new(member));
     }
 
-    pub(super) fn remove(&mut self, id: &NodeId, at: ApplyContext) {
+    pub(super) fn remove(&mut self, id: &NodeId, at: ApplyContext, reset: Option<PowerAction>) {
         if let Some(member) = self.members.remove(id) {
             let name = member.name.clone();
-            let tombstone = Tombstone { name, removed_index: at.index, removed_at: at.now };
+            let tombstone = Tombstone { name, removed_index: at.index, removed_at: at.now, reset };
             self.removed.insert(*id, Arc::new(tombstone));
         }
     }
@@ -132,6 +142,11 @@ impl ClusterState {
     /// Every removed node.
     pub fn removed(&self) -> impl ExactSizeIterator<Item = (&NodeId, &Tombstone)> {
         self.members.removed.iter().map(|(id, tombstone)| (id, tombstone.as_ref()))
+    }
+
+    /// The record of a removed identity.
+    pub fn tombstone(&self, id: &NodeId) -> Option<&Tombstone> {
+        self.members.tombstone(id)
     }
 
     /// Returns whether this identity was removed.
@@ -236,6 +251,7 @@ mod tests {
             name,
             removed_index: LogIndex(1),
             removed_at: UnixMillis::from_millis(1),
+            reset: None,
         });
         let mut registry = Registry::default();
         for number in 1..limits::MAX_IDENTITIES {

@@ -199,7 +199,7 @@ impl ClusterState {
         self.epoch = recover.epoch;
         self.pause_rollout(at);
         for node in &recover.lost {
-            self.remove_member(at, node);
+            self.remove_member(at, node, None);
         }
         if let Some(source) = &recover.etcd_source {
             self.etcd.recover(at, source, recover.epoch);

@@ -17,7 +17,9 @@ use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 
 use super::command::Remove;
-use super::{ApplyContext, ClusterState, Outcome, QuorumEvidence, Refusal, RefusalKind};
+use super::{
+    ApplyContext, ClusterState, Outcome, PowerAction, QuorumEvidence, Refusal, RefusalKind,
+};
 use etcd_quorum::EtcdQuorum;
 use refusal::{OR_REMOVE, at_risk, no_majority};
 
@@ -129,17 +131,22 @@ impl ClusterState {
             if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
                 return Err(refusal);
             }
-            self.remove_member(at, &node);
+            self.remove_member(at, &node, self.reset_of(&node));
         }
         Ok(Outcome::Removed { node, name })
     }
 
     /// Makes a member a tombstone, without any check.
-    pub(super) fn remove_member(&mut self, at: ApplyContext, node: &NodeId) {
+    pub(super) fn remove_member(
+        &mut self,
+        at: ApplyContext,
+        node: &NodeId,
+        reset: Option<PowerAction>,
+    ) {
         self.etcd.remove_node(node);
         self.checkpoints.remove(node);
-        self.remove_from_rollout(at, node);
-        self.members.remove(node, at);
+        self.remove_from_rollout(at, node, reset.is_some());
+        self.members.remove(node, at, reset);
     }
 
     /// Checks the author's role, and that the node is or was a member and not the last

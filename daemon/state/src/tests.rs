@@ -11,6 +11,7 @@ mod founding;
 mod kubernetes;
 mod operators;
 mod planner;
+mod power;
 mod registry;
 mod releases;
 mod reset;

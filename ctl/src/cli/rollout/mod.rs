@@ -1,7 +1,7 @@
 //! `rollout`: what the cluster does to one node after the other. `restart` starts one.
 
 mod can_go;
-mod reboot;
+mod power;
 mod restart;
 mod rollback;
 mod start;
@@ -20,7 +20,7 @@ use crate::client::{Api, CallKind};
 use crate::output::Output;
 
 pub(crate) use self::can_go::CanGo;
-pub(crate) use self::reboot::Reboot;
+pub(crate) use self::power::PowerCommand;
 pub(crate) use self::restart::Restart;
 pub(crate) use self::rollback::Rollback;
 pub(crate) use self::start::{DrainPolicy, Start};

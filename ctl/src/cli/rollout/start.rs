@@ -56,7 +56,7 @@ pub(crate) struct Start {
     pub(crate) drain_policy: DrainPolicy,
     /// Show the plan, and what it would wait for; start nothing, and run no check
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Show the rollout until it is over or paused; it goes on without this command
     #[arg(long, short)]
     watch: bool,
@@ -70,7 +70,7 @@ pub(crate) enum DrainPolicy {
     Pause,
     /// Leave the node out
     Skip,
-    /// Reboot it with its pods
+    /// Go on with its pods
     Force,
 }
 
@@ -115,7 +115,7 @@ impl Start {
         {
             return Err(OlderCluster.into());
         }
-        let is_privileged = matches!(&kind, Kind::Rotate(_))
+        let is_privileged = matches!(&kind, Kind::Rotate(_) | Kind::Reset(_))
             || matches!(&kind, Kind::Reboot(reboot) if !reboot.os.is_empty());
         // Trust, reissue, drop.
         let phases = if matches!(kind, Kind::Rotate(_)) { 3 } else { 1 };

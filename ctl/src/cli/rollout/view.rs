@@ -71,6 +71,8 @@ impl From<Rollout> for RolloutData {
             Some(Kind::RestartMachine(_)) => "restart the machine".to_owned(),
             Some(Kind::Reboot(reboot)) if reboot.os.is_empty() => "reboot".to_owned(),
             Some(Kind::Reboot(reboot)) => format!("reboot into {}", reboot.os),
+            Some(Kind::Shutdown(_)) => "shut down".to_owned(),
+            Some(Kind::Reset(_)) => "reset".to_owned(),
             Some(Kind::Rollback(rollback)) => format!("roll {} back", rollback.version),
             Some(Kind::Rotate(rotation)) => {
                 let keys: Vec<_> = rotation.keys.into_iter().map(rotate::Key::word_of).collect();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_messages::operator::rollout::{Phase, Progress};
 use muster_messages::operator::{ListRolloutsReply, ListRolloutsRequest, Rollout};
+use muster_types::wire::IS_OFF;
 use tokio::time::{Instant, sleep};
 
 use super::view::RolloutView;
@@ -68,7 +69,10 @@ pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Fa
         };
         failing_since = None;
         let last = rollouts.pop();
-        let end = last.as_ref().map_or(Some(Ok(())), end);
+        let end = match &last {
+            Some(rollout) if !is_switched_off(rollout, &waiting_for) => end(rollout),
+            _ => Some(Ok(())),
+        };
         out.begin_repetition();
         out.show(&RolloutView::new(last, waiting_for, now_ms))?;
         if let Some(end) = end {
@@ -76,6 +80,15 @@ pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Fa
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns true if a shutdown waits only for a person who switches its machines on.
+fn is_switched_off(rollout: &Rollout, waiting_for: &[String]) -> bool {
+    let is_off = |name: &str| waiting_for.contains(&format!("{name} {IS_OFF}"));
+    let mut left = rollout.nodes.iter().filter(|node| node.progress() != Progress::Done).peekable();
+    rollout.phase() == Phase::Running
+        && left.peek().is_some()
+        && left.all(|node| is_off(&node.name))
 }
 
 /// Returns the result of a rollout that is over or paused.

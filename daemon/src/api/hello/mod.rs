@@ -35,7 +35,7 @@ use crate::clock;
 use crate::convert;
 use crate::raft::Group;
 use crate::status::{self, StatusReader, StatusWriter};
-use muster_state::{ClusterState, TokenStatus, view};
+use muster_state::{ClusterState, PowerAction, TokenStatus, view};
 
 /// The hello service of one node.
 #[derive(Debug)]
@@ -157,6 +157,7 @@ impl HelloService {
             certificate_chain: own.map(|der| der.to_vec()).collect(),
             epoch: epoch.0,
             outcome: Some(outcome),
+            ..RenewReply::default()
         }
     }
 
@@ -286,7 +287,15 @@ impl HelloHandler for HelloService {
             HelloStage::Other | HelloStage::Forming | HelloStage::Removed => None,
         };
         Ok(match state {
-            Some(state) => self.renew_reply(self.renew_member(&state, &caller), state.epoch()),
+            Some(state) => {
+                let reset = match state.tombstone(&caller.node_id).and_then(|gone| gone.reset) {
+                    None => renew_reply::Reset::Unspecified,
+                    Some(PowerAction::Reboot) => renew_reply::Reset::Reboot,
+                    Some(PowerAction::PowerOff) => renew_reply::Reset::PowerOff,
+                };
+                let reply = self.renew_reply(self.renew_member(&state, &caller), state.epoch());
+                RenewReply { reset: reset.into(), ..reply }
+            }
             None => self.renew_reply(refuse_renewal(Reason::NotNow, ""), Epoch::default()),
         })
     }

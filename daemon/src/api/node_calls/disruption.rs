@@ -21,7 +21,9 @@ impl NodeCalls {
         let waiting_for = self
             .status
             .waiting_for()
-            .or_else(|| self.disruptions.is_rebooting().then(|| "its reboot".to_owned()))
+            .or_else(|| {
+                self.disruptions.is_rebooting().then(|| "its machine to go down".to_owned())
+            })
             .unwrap_or_default();
         CheckHealthReply {
             instance: self.disruptions.instance,

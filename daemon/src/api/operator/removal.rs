@@ -11,8 +11,8 @@ use muster_state::{
     ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
     failure_tolerance,
 };
-use muster_types::NodeId;
 use muster_types::etcd::EtcdMemberId;
+use muster_types::{NodeId, NodeName};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -37,14 +37,20 @@ impl OperatorContext {
     ) -> Result<wire::RemoveNodeReply, Status> {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = Remove { node, by: caller.actor, force: request.force };
-        let evidence = self.removal_evidence(&state, &node).await?;
+        let name =
+            self.remove(&state, Remove { node, by: caller.actor, force: request.force }).await?;
+        Ok(wire::RemoveNodeReply { name: name.to_string(), id: node.to_string() })
+    }
+
+    /// Removes a node, for an operator or for a reset. Returns its name.
+    pub async fn remove(&self, state: &ClusterState, remove: Remove) -> Result<NodeName, Status> {
+        let evidence = self.removal_evidence(state, &remove.node).await?;
         // The decision comes before the first change.
-        let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
+        let plan = decide_removal(state, &evidence, &remove).map_err(refusal_status)?;
         for step in plan.steps {
             match step {
                 RemovalStep::RemoveEtcdMember { member_id } => {
-                    self.remove_etcd_member(&state, node, member_id, request.force).await?;
+                    self.remove_etcd_member(state, remove.node, member_id, remove.force).await?;
                 }
                 // Raft's leader performs these when it gets the command.
                 RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
@@ -53,7 +59,7 @@ impl OperatorContext {
                 }
             }
         }
-        Ok(wire::RemoveNodeReply { name: plan.name.to_string(), id: node.to_string() })
+        Ok(plan.name)
     }
 
     pub(super) async fn plan_removal(

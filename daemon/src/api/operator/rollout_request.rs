@@ -14,7 +14,7 @@ use muster_state::rollout::{
     Disruption, DrainPolicy, MaintenanceWindow, NodeProgress, RolloutOptions, view,
 };
 use muster_state::rotation::{Replacement, RotatedKey, RotationPhase};
-use muster_state::{Actor, ClusterState, Refusal, RefusalKind};
+use muster_state::{Actor, ClusterState, PowerAction, Refusal, RefusalKind};
 use muster_types::kubernetes::WORKER_UNITS;
 use muster_types::text::sanitize;
 use muster_types::{DurationMillis, NodeId, NodeSelector};
@@ -65,6 +65,11 @@ pub(super) fn parse_start(
     let disruption =
         parse_disruption(state, request.disruption.and_then(|disruption| disruption.kind))?;
     let options = parse_options(request.options.unwrap_or_default())?;
+    if request.nodes.is_empty()
+        && matches!(disruption, Disruption::Shutdown | Disruption::Reset { .. })
+    {
+        return Err(invalid("a shutdown or a reset must name its nodes"));
+    }
     let all = match &disruption {
         Disruption::RestartUnit { unit } if !WORKER_UNITS.contains(&unit.as_str()) => {
             "role=control-plane"
@@ -99,6 +104,11 @@ fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disrupti
         Some(Kind::Reboot(Reboot { os })) => {
             Disruption::Reboot { os: Some(os).filter(|os| !os.is_empty()) }
         }
+        Some(Kind::Shutdown(_)) => Disruption::Shutdown,
+        Some(Kind::Reset(reset)) if reset.powers_off => {
+            Disruption::Reset { then: PowerAction::PowerOff }
+        }
+        Some(Kind::Reset(_)) => Disruption::Reset { then: PowerAction::Reboot },
         Some(Kind::Rollback(_)) => Disruption::Rollback { release: last_upgrade(state)? },
         Some(Kind::Rotate(rotate)) => parse_rotation(state, &rotate)?,
         Some(Kind::RestartNode(_)) => Disruption::RestartNode,

@@ -212,7 +212,9 @@ fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservatio
     match next_step(state, rollout, observed, cluster_now(state)) {
         RolloutDecision::Wait(reasons) => reasons,
         // Only the leader's controller knows since when the node is ready.
-        RolloutDecision::Propose(RolloutStep::FreeSlot { node, .. }) => {
+        RolloutDecision::Propose(RolloutStep::FreeSlot { node, .. })
+            if !matches!(rollout.disruption, Disruption::Reset { .. }) =>
+        {
             let checks =
                 if rollout.options.checks.is_empty() { "" } else { " and pass the checks" };
             vec![format!(
@@ -220,6 +222,9 @@ fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservatio
                 state.name_or_id(&node),
                 rollout.options.settle.as_duration()
             )]
+        }
+        RolloutDecision::Remove(node) => {
+            vec![format!("{} is being removed", state.name_or_id(&node))]
         }
         RolloutDecision::Propose(_) | RolloutDecision::HandOver => Vec::new(),
     }

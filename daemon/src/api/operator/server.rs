@@ -41,7 +41,7 @@ pub async fn serve(
     port: OperatorPort,
     group: Group,
     certificate: watch::Receiver<Option<ServerCertificate>>,
-    context: OperatorContext,
+    context: Arc<OperatorContext>,
     stop: CancellationToken,
 ) {
     let Some(listener) = stop.run_until_cancelled(port.into_listener()).await else { return };
@@ -51,7 +51,7 @@ pub async fn serve(
     let is_operator = move |key: &OperatorKey| known(key).is_some();
     let tls = operator_server_config(move || certificate.borrow().clone(), is_operator);
     let (ready, connections) = mpsc::channel(16);
-    let service = OperatorServer::new(OperatorService::new(Arc::new(context)));
+    let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();
     let served = tonic::transport::Server::builder()

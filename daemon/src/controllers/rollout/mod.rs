@@ -5,17 +5,19 @@ mod safeguards;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_state::command::{RolloutStep, StepRollout};
+use muster_state::command::{Remove, RolloutStep, StepRollout};
 use muster_state::rollout::{
     Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
 };
-use muster_state::{ClusterState, Command, Outcome};
+use muster_state::{Actor, ClusterState, Command, Outcome};
 use muster_types::NodeId;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
+use crate::api::operator::OperatorContext;
 use crate::clock;
 use crate::raft::{Group, GroupError};
 use crate::rollout_observer::{RolloutObserver, relevant};
@@ -23,8 +25,13 @@ use crate::rollout_observer::{RolloutObserver, relevant};
 /// Interval between two observations.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs until `stop`.
-pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToken) {
+/// Runs until `stop`. A reset removes its node through `operators`, as `node remove` does.
+pub async fn run(
+    group: Group,
+    observer: RolloutObserver,
+    operators: Arc<OperatorContext>,
+    stop: CancellationToken,
+) {
     let mut observer = observer.with_history();
     let mut safeguards = Safeguards::new(observer.paths(), group.clone());
     let mut states = group.watch_state();
@@ -45,7 +52,12 @@ pub async fn run(group: Group, observer: RolloutObserver, stop: CancellationToke
         }
         if group.is_leader() {
             match stop
-                .run_until_cancelled(Box::pin(proceed(&group, &mut observer, &mut safeguards)))
+                .run_until_cancelled(Box::pin(proceed(
+                    &group,
+                    &operators,
+                    &mut observer,
+                    &mut safeguards,
+                )))
                 .await
             {
                 None => return,
@@ -108,6 +120,7 @@ async fn decide(
 /// Makes the steps that one observation allows. Returns true if there was one.
 async fn proceed(
     group: &Group,
+    operators: &OperatorContext,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<bool, GroupError> {
@@ -120,6 +133,7 @@ async fn proceed(
                 group.hand_over().await;
                 return Ok(false);
             }
+            RolloutDecision::Remove(node) => return remove(group, operators, &plan, node).await,
             RolloutDecision::Wait(reasons) => {
                 debug!(?reasons, "the rollout waits");
                 return Ok(false);
@@ -133,6 +147,30 @@ async fn proceed(
             None => return Ok(true),
         }
     }
+}
+
+/// Removes the node of a reset. A refusal pauses the rollout; a failure that may pass does so after the deadline.
+async fn remove(
+    group: &Group,
+    operators: &OperatorContext,
+    Plan { state, rollout, .. }: &Plan,
+    node: NodeId,
+) -> Result<bool, GroupError> {
+    let name = state.name_or_id(&node);
+    info!(rollout = rollout.id.0, node = name, "removing a node for its reset");
+    let remove = Remove { node, by: Actor::Cluster, force: false };
+    let Err(error) = operators.remove(state, remove).await else { return Ok(true) };
+    let is_late = rollout.disrupted().any(|holder| {
+        let held = clock::cluster_now(state).saturating_duration_since(holder.since);
+        holder.node == node && held > rollout.options.deadline.as_duration()
+    });
+    if error.code() != Code::Unavailable || is_late {
+        let step =
+            RolloutStep::Halt { reason: format!("{name} is not removed: {}", error.message()) };
+        log_step(state, rollout, &step);
+        group.propose(Command::StepRollout(StepRollout { rollout: rollout.id, step })).await?;
+    }
+    Ok(false)
 }
 
 /// Commits a step, or the one that the safeguards put in its place. Returns true if the rollout has changed.

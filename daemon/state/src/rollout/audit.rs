@@ -22,6 +22,8 @@ impl ClusterState {
                     Disruption::RestartMachine => "restart of the machine".to_owned(),
                     Disruption::Reboot { os: None } => "reboot".to_owned(),
                     Disruption::Reboot { os: Some(os) } => format!("reboot into {os}"),
+                    Disruption::Shutdown => "shutdown".to_owned(),
+                    Disruption::Reset { .. } => "reset".to_owned(),
                     Disruption::Rollback { release } => {
                         format!("rollback of {}", self.release_name(release))
                     }

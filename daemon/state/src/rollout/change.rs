@@ -52,6 +52,9 @@ impl ClusterState {
             ));
         }
         self.check_start(start)?;
+        if matches!(start.disruption, Disruption::Reset { .. }) {
+            self.check_reset(&start.nodes)?;
+        }
         let node = |(at, node): (usize, &NodeId)| RolloutNode {
             node: *node,
             progress: NodeProgress::Waiting,
@@ -79,6 +82,22 @@ impl ClusterState {
 
     fn is_control_plane(&self, node: &NodeId) -> bool {
         self.member(node).is_some_and(Member::is_control_plane)
+    }
+
+    /// The slot of a node that is reset is free before it has joined again, so nothing would keep the control plane
+    /// from shrinking.
+    fn check_reset(&self, nodes: &[NodeId]) -> Result<(), Refusal> {
+        match nodes.iter().filter(|node| self.is_control_plane(node)).count() {
+            2.. => Err(refuse(
+                RefusalKind::Invalid,
+                "reset one control-plane node at a time, and wait until it has joined again",
+            )),
+            1 if self.control_plane_ids().len() == 1 => Err(refuse(
+                RefusalKind::LastControlPlane,
+                "the last control-plane node cannot be reset; join another one first",
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn check_start(&self, start: &StartRollout) -> Result<(), Refusal> {
@@ -199,10 +218,14 @@ impl ClusterState {
     }
 
     /// Frees the slot of a removed node.
-    pub(crate) fn remove_from_rollout(&mut self, at: ApplyContext, node: &NodeId) {
+    pub(crate) fn remove_from_rollout(&mut self, at: ApplyContext, node: &NodeId, is_reset: bool) {
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
         let removed = self.change_rollout(at, id, |rollout| {
             let found = rollout.node(node)?;
+            if is_reset {
+                let granted_at = found.since;
+                return rollout.free_slot(at, (node, granted_at), None);
+            }
             if found.progress != NodeProgress::Done {
                 found.set(at, NodeProgress::Skipped);
             }

@@ -32,7 +32,7 @@ pub use window::{MaintenanceWindow, WindowError};
 
 use super::codec::is_default;
 use super::rotation::{RotatedKey, RotationPhase};
-use super::{ClusterState, Refusal, RefusalKind};
+use super::{ClusterState, PowerAction, Refusal, RefusalKind};
 
 /// The action on each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,12 +52,19 @@ pub enum Disruption {
     /// `musterd` is restarted with a phase of a rotation. The rollout of the next phase follows by itself, paused if
     /// `pauses` is true. The state sets the phase.
     Rotate { keys: BTreeSet<RotatedKey>, phase: RotationPhase, pauses: bool },
+    /// The node is drained, and its driver switches the machine off. It holds the slot until it works again.
+    Shutdown,
+    /// The node is drained and removed from the cluster. Then it deletes its state.
+    Reset { then: PowerAction },
 }
 
 impl Disruption {
     /// Returns true if it ends the node's pods.
     pub const fn needs_drain(&self) -> bool {
-        matches!(self, Self::RestartMachine | Self::Reboot { .. })
+        matches!(
+            self,
+            Self::RestartMachine | Self::Reboot { .. } | Self::Shutdown | Self::Reset { .. }
+        )
     }
 
     /// Returns true if the node changes its release.
@@ -68,7 +75,7 @@ impl Disruption {
     /// The call that its author must be allowed to make. An operating system of the author's choice runs as root.
     pub const fn required_method(&self) -> OperatorMethod {
         match self {
-            Self::Reboot { os: Some(_) } | Self::Rotate { .. } => {
+            Self::Reboot { os: Some(_) } | Self::Rotate { .. } | Self::Reset { .. } => {
                 OperatorMethod::StartPrivilegedRollout
             }
             _ => OperatorMethod::StartRollout,
@@ -292,6 +299,13 @@ impl ClusterState {
             |node: &NodeId| self.member(node).is_some_and(super::Member::is_control_plane);
         let mut disrupted = self.rollout()?.disrupted().map(|node| node.node);
         disrupted.find(is_control_plane)
+    }
+
+    /// Returns the end of the reset for which this node holds the slot.
+    pub(super) fn reset_of(&self, node: &NodeId) -> Option<PowerAction> {
+        let rollout = self.rollout().filter(|rollout| rollout.phase != RolloutPhase::Aborted)?;
+        let Disruption::Reset { then } = rollout.disruption else { return None };
+        self.holds_slot(node, rollout.id).then_some(then)
     }
 
     /// Returns true if the node holds the slot in this rollout.

@@ -4,10 +4,10 @@ use muster_release::Digest;
 use muster_types::{DurationMillis, LogIndex};
 
 use super::{Disruption, DrainPolicy, RolloutOptions};
-use crate::Command;
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::fixtures::{self, ADMIN, START, id};
 use crate::rotation::RotationPhase;
+use crate::{Command, PowerAction};
 
 /// A rollout of a unit's restart.
 fn start() -> StartRollout {
@@ -67,10 +67,12 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 }
 
 /// The starts of feature level 3.
-pub(crate) fn newer_starts() -> [(&'static str, Command); 3] {
+pub(crate) fn newer_starts() -> [(&'static str, Command); 5] {
     let keys = super::view::KEYS.into_iter().map(|(key, _)| key).collect();
     [
         ("start-reboot", Disruption::Reboot { os: Some("42".to_owned()) }, DrainPolicy::Force),
+        ("start-shutdown", Disruption::Shutdown, DrainPolicy::Pause),
+        ("start-reset", Disruption::Reset { then: PowerAction::PowerOff }, DrainPolicy::Pause),
         (
             "start-rollback",
             Disruption::Rollback { release: Digest::from_bytes([7; 32]) },

@@ -191,7 +191,7 @@ impl World {
         let rollout = self.state.rollout().filter(|_| self.is_up(leader) && !self.lags(leader))?;
         match next_step(&self.state, rollout, &self.observe(leader), self.state.now()) {
             RolloutDecision::Propose(step) => Some(step),
-            RolloutDecision::Wait(_) | RolloutDecision::HandOver => {
+            RolloutDecision::Wait(_) | RolloutDecision::HandOver | RolloutDecision::Remove(_) => {
                 let late =
                     rollout.disrupted().next().filter(|_| self.has(Mutant::TimeFreesSlot))?;
                 Some(RolloutStep::FreeSlot {

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use muster_types::wire::IS_OFF;
 use muster_types::{NodeId, UnixMillis};
 
 use super::{
-    NodeProgress, Rollout, RolloutNode, RolloutObservation, RolloutPhase, SettleTime, obstacles,
-    window,
+    Disruption, NodeProgress, Rollout, RolloutNode, RolloutObservation, RolloutPhase, SettleTime,
+    obstacles, window,
 };
 use crate::command::RolloutStep;
 use crate::{ClusterState, Member};
@@ -19,6 +20,8 @@ pub enum RolloutDecision {
     Propose(RolloutStep),
     /// Let another control-plane node lead: only the leader itself is left.
     HandOver,
+    /// Remove this node from the cluster: it is drained for its reset.
+    Remove(NodeId),
     /// Nothing, for these reasons.
     Wait(Vec<String>),
 }
@@ -34,7 +37,24 @@ pub fn next_step(
         (SettleTime(rollout.options.settle.as_duration()), rollout.options.deadline);
     let mut waits = Vec::new();
     for node in rollout.disrupted() {
-        let problem = match settled(observed, node, settle) {
+        let health = observed.nodes.get(&node.node);
+        let result = health.and_then(|health| health.disrupted.as_ref());
+        // A node that is reset need not be healthy.
+        let outcome = match (&rollout.disruption, result, &rollout.phase) {
+            (Disruption::Reset { .. }, Some(Err(why)), _) => Ok(Some(why.clone())),
+            (Disruption::Reset { .. }, _, RolloutPhase::Aborted) => {
+                Ok(Some("its reset was aborted".to_owned()))
+            }
+            (Disruption::Reset { .. }, Some(Ok(())), RolloutPhase::Running) => {
+                return RolloutDecision::Remove(node.node);
+            }
+            (Disruption::Reset { .. }, Some(Ok(())), _) => {
+                Err("is drained, and is removed once the rollout is resumed".to_owned())
+            }
+            (Disruption::Shutdown, _, _) if health.is_none() => Err(IS_OFF.to_owned()),
+            _ => settled(observed, node, settle),
+        };
+        let problem = match outcome {
             Ok(failure) => {
                 let (node, granted_at) = (node.node, node.since);
                 return RolloutDecision::Propose(RolloutStep::FreeSlot {
@@ -46,7 +66,10 @@ pub fn next_step(
             Err(problem) => format!("{} {problem}", state.name_or_id(&node.node)),
         };
         let away = now.saturating_duration_since(node.since);
-        let is_late = away > deadline.as_duration() && !is_back(observed, &node.node);
+        // The deadline of a shutdown ends when the machine is off.
+        let was_off =
+            rollout.disruption == Disruption::Shutdown && (health.is_none() || result.is_some());
+        let is_late = away > deadline.as_duration() && !is_back(observed, &node.node) && !was_off;
         if is_late && rollout.phase == RolloutPhase::Running {
             let reason = format!("{problem}, {} s after its disruption began", away.as_secs());
             return RolloutDecision::Propose(RolloutStep::Halt { reason });

@@ -11,8 +11,8 @@ use super::{
     Disruption, DrainPolicy, NodeProgress, Pause, Rollout, RolloutNode, RolloutOptions,
     RolloutPhase,
 };
-use crate::ClusterState;
 use crate::rotation::{RotatedKey, RotationPhase};
+use crate::{ClusterState, PowerAction};
 
 /// The operator's part between the phases of a rotation.
 const BEFORE_ISSUE: &str = "all members trust the new keys, which sign next; first renew the files of \
@@ -77,7 +77,8 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
 
 fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption {
     use wire::disruption::{
-        Kind, Reboot, RestartMachine, RestartNode, RestartUnit, Rollback, Rotate, Upgrade,
+        Kind, Reboot, Reset, RestartMachine, RestartNode, RestartUnit, Rollback, Rotate, Shutdown,
+        Upgrade,
     };
     let version = |release: &Digest| {
         let found = state.releases().iter().find(|known| known.digest == *release);
@@ -91,6 +92,10 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
         }
         Disruption::RestartMachine => Kind::RestartMachine(RestartMachine {}),
         Disruption::Reboot { os } => Kind::Reboot(Reboot { os: os.clone().unwrap_or_default() }),
+        Disruption::Shutdown => Kind::Shutdown(Shutdown {}),
+        Disruption::Reset { then } => {
+            Kind::Reset(Reset { powers_off: *then == PowerAction::PowerOff })
+        }
         Disruption::Rollback { release } => Kind::Rollback(Rollback { version: version(release) }),
         Disruption::Rotate { keys, phase, pauses } => {
             let phase = match phase {

@@ -1,0 +1,95 @@
+//! `reboot`, `shutdown` and `reset`: rollouts that drain nodes and then call the drivers of their machines.
+
+use clap::{Args, Subcommand};
+use muster_messages::operator::disruption::{Kind, Reboot, Reset, Shutdown};
+
+use super::start::{DrainPolicy, Start};
+use crate::cli::confirm::confirm;
+use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::{candidates, parse};
+use crate::client::Api;
+use crate::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PowerCommand {
+    /// Drain nodes and reboot their machines, one after the other; each needs a driver
+    #[command(after_help = "Examples:\n  \
+        musterctl reboot worker-1 --watch\n  \
+        musterctl reboot -n all --deadline 20m --drain-policy skip")]
+    Reboot(Drained),
+    /// Drain a node and switch its machine off; it stays cordoned, and holds back other rollouts, until it is back
+    #[command(after_help = "Examples:\n  \
+        musterctl shutdown worker-1 --watch\n  \
+        musterctl shutdown -n role=control-plane      each one once the one before is back")]
+    Shutdown(Drained),
+    /// Drain a node, remove it and delete its state; after its reboot it joins as a new node
+    #[command(after_help = "Examples:\n  \
+        musterctl reset worker-1 --watch\n  \
+        musterctl reset cp-3 --power-off --yes        a machine that leaves for good")]
+    Reset {
+        /// Switch the machine off in place of the reboot
+        #[arg(long)]
+        power_off: bool,
+        /// Reset without a question
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        drained: Drained,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Drained {
+    /// Name or node id of the member; several by --node
+    #[arg(value_name = "NODE", value_parser = parse::node, add = candidates::members())]
+    name: Option<String>,
+    /// Treatment of a node that is not drained after half of the deadline
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t)]
+    drain_policy: DrainPolicy,
+    #[command(flatten)]
+    start: Start,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SelectionError {
+    #[error("no node is selected\ntry: musterctl {0} NAME, or -n SELECTOR")]
+    Missing(&'static str),
+    #[error("nodes are selected twice\ntry: either NAME or -n SELECTOR")]
+    Twice,
+}
+
+impl CommandError for SelectionError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+impl PowerCommand {
+    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+        let (command, kind, is_confirmed, drained) = match self {
+            Self::Reboot(drained) => ("reboot", Kind::Reboot(Reboot::default()), true, drained),
+            Self::Shutdown(drained) => ("shutdown", Kind::Shutdown(Shutdown {}), true, drained),
+            Self::Reset { power_off, yes, drained } => {
+                ("reset", Kind::Reset(Reset { powers_off: power_off }), yes, drained)
+            }
+        };
+        let Drained { name, drain_policy, mut start } = drained;
+        match (name, api.has_target_node()) {
+            (None, false) => return Err(SelectionError::Missing(command).into()),
+            (Some(_), true) => return Err(SelectionError::Twice.into()),
+            (Some(name), false) => api.select_node(name),
+            (None, true) => {}
+        }
+        let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
+        let names = nodes.join(", ");
+        confirm(
+            is_confirmed || start.dry_run,
+            &format!("a reset deletes the data of {names}"),
+            &format!(
+                "Remove {names} from the cluster, and delete keys, images and the data of pods?"
+            ),
+        )?;
+        start.drain_policy = drain_policy;
+        start.run_on(nodes, kind, api, out).await
+    }
+}

@@ -1,0 +1,217 @@
+//! The reset of this node, after the cluster has removed it. The file `reset` orders it, and is deleted last. So a
+//! reset that is interrupted continues at the next start, and no node starts from a part of its state.
+//!
+//! The state is deleted before the driver runs, so a machine that stays off has no key. kubelet's directory is deleted
+//! in the next boot: until then, volumes may be mounted in it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use muster_files::{PRIVATE_MODE, WriteError};
+use muster_init::facts::boot_id;
+use muster_state::PowerAction;
+use tracing::info;
+
+use crate::fatal::Fatal;
+use crate::hooks::Hook;
+use crate::state_dir::{RESET, StateDir};
+
+/// Entries of the state directory that stay: the installed releases, the way to the cluster, the log, and the
+/// machine's settings before Muster.
+const KEPT: [&str; 9] = [
+    RESET,
+    "format",
+    "lock",
+    "lost+found",
+    "log",
+    "peers.json",
+    "settings.json",
+    "slots",
+    "kubernetes-release",
+];
+
+const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// Time limit of the driver.
+const DRIVER_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Returns the call of the driver.
+pub const fn driver_action(action: PowerAction) -> &'static str {
+    match action {
+        PowerAction::Reboot => "reboot",
+        PowerAction::PowerOff => "poweroff",
+    }
+}
+
+/// Records the order. Blocks.
+pub fn order(state_dir: &Path, then: PowerAction) -> Result<(), WriteError> {
+    let boot = boot_id().map(|boot| boot.to_string()).unwrap_or_default();
+    muster_files::replace(&state_dir.join(RESET), encode(then, &boot).as_bytes(), PRIVATE_MODE)
+}
+
+fn encode(then: PowerAction, boot: &str) -> String {
+    format!("{}\n{boot}\n", driver_action(then))
+}
+
+/// Returns the last step, and the boot in which the order came. Later lines are ignored.
+fn decode(text: &str) -> (PowerAction, &str) {
+    let mut lines = text.lines();
+    let is_off = lines.next() == Some(driver_action(PowerAction::PowerOff));
+    let then = if is_off { PowerAction::PowerOff } else { PowerAction::Reboot };
+    (then, lines.next().unwrap_or_default())
+}
+
+/// Continues the reset of a removed node that has stopped. Succeeds once it can start as a new node. Blocks.
+///
+/// # Errors
+/// [`Fatal::Removed`] if no reset is ordered, and [`Fatal::Machine`] until the machine has booted.
+pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
+    let Ok(text) = fs::read_to_string(state_dir.join(RESET)) else {
+        return Err(Fatal::Removed(state_dir.to_owned()));
+    };
+    let (then, ordered_in) = decode(&text);
+    let _lock = StateDir::lock(state_dir)?;
+    let failed = |error: io::Error| {
+        Fatal::state(state_dir, format!("cannot reset this node: {error}"), &error)
+    };
+    delete_state(state_dir).map_err(failed)?;
+    if boot_id().is_ok_and(|boot| boot.to_string() == ordered_in) {
+        return Err(Fatal::Machine(match run_driver(config_dir, then) {
+            Ok(()) => "this node was reset; it joins as a new node after the next boot".to_owned(),
+            Err(why) => format!("this node was reset, but {why}; reboot the machine"),
+        }));
+    }
+    if StateDir::kubernetes_in(state_dir).exists() {
+        let mounts = muster_machine::mount_points().map_err(failed)?;
+        empty(Path::new(KUBELET_DIR), &mounts).map_err(failed)?;
+    }
+    fs::remove_file(state_dir.join(RESET)).map_err(failed)?;
+    info!("the reset is complete; starting as a new node");
+    Ok(())
+}
+
+fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let (runtime, driver) =
+        (runtime.map_err(|error| error.to_string())?, Hook::find(config_dir, "driver")?);
+    match runtime.block_on(driver.run(&[driver_action(action)], DRIVER_TIMEOUT)) {
+        Err(error) if !error.is_interrupted => Err(error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+/// Deletes the node's keys and data. A directory may be another disk, or a link to one: that stays, and is emptied.
+fn delete_state(state_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(state_dir)? {
+        let path = entry?.path();
+        if KEPT.iter().any(|kept| path.ends_with(kept)) {
+            continue;
+        }
+        if !path.is_dir() {
+            fs::remove_file(&path)?;
+            continue;
+        }
+        empty(&path, &BTreeSet::new())?;
+        // It shows that kubelet has run.
+        if path != StateDir::kubernetes_in(state_dir) && !path.is_symlink() {
+            fs::remove_dir(&path).or_else(ignore_mount)?;
+        }
+    }
+    sync(state_dir)
+}
+
+/// The order must not be gone while a deletion can still be lost.
+fn sync(directory: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(fs::File::open(directory)?)?)
+}
+
+/// Deletes the content of a directory, except for the directories `kept`. Follows no link below it.
+fn empty(directory: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+    let directory = match directory.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    for entry in fs::read_dir(&directory)? {
+        let (entry, kind) = entry.and_then(|entry| Ok((entry.path(), entry.file_type()?)))?;
+        let is_above_kept = kept.iter().any(|kept| kept.starts_with(&entry));
+        let deleted = match kind.is_dir() {
+            _ if kept.contains(&entry) => Ok(()),
+            true if is_above_kept => empty(&entry, kept),
+            true => fs::remove_dir_all(&entry),
+            false => fs::remove_file(&entry),
+        };
+        deleted.or_else(ignore_mount).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot delete {}: {error}", entry.display()))
+        })?;
+    }
+    sync(&directory)
+}
+
+/// A mount point cannot be deleted, and neither can the directories above it.
+fn ignore_mount(error: io::Error) -> io::Result<()> {
+    match error.kind() {
+        io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        _ => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn create(root: &Path, files: &[&str]) {
+        for file in files {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), "1").unwrap();
+        }
+    }
+
+    #[test]
+    fn the_order_is_read_as_it_was_written() {
+        let text = encode(PowerAction::PowerOff, "a-b");
+        let sample = muster_compat::check("node/reset.txt", text.as_bytes());
+        let newer = String::from_utf8(sample).unwrap() + "a new line\n";
+        assert_eq!(decode(&newer), (PowerAction::PowerOff, "a-b"));
+    }
+
+    #[test]
+    fn a_reset_deletes_the_keys_at_once_and_ends_in_another_boot() {
+        let root = tempfile::tempdir().unwrap();
+        let (root, state) = (root.path(), root.path().join("state"));
+        drop(StateDir::open(&state).unwrap());
+        let (gone, kept) = (
+            ["state/identity.key", "state/raft/data/db", "disk/g0/wal"],
+            ["state/slots/a/musterd", "other/file"],
+        );
+        create(root, &[&gone[..], &kept].concat());
+        symlink(root.join("disk"), state.join("etcd")).unwrap();
+        symlink(root.join("other"), state.join("raft/link")).unwrap();
+        assert!(matches!(proceed(&state, root), Err(Fatal::Removed(_))));
+        assert!(gone.iter().all(|file| root.join(file).exists()), "without an order");
+
+        order(&state, PowerAction::Reboot).unwrap();
+        let error = proceed(&state, root).unwrap_err().to_string();
+        assert!(error.ends_with("reboot the machine"), "{error}");
+        assert_eq!(gone.map(|file| root.join(file).exists()), [false; 3]);
+        assert_eq!(kept.map(|file| root.join(file).exists()), [true; 2]);
+        assert!(StateDir::check(&state).is_err());
+
+        fs::write(state.join(RESET), encode(PowerAction::Reboot, "earlier")).unwrap();
+        proceed(&state, root).unwrap();
+        StateDir::check(&state).unwrap();
+    }
+
+    #[test]
+    fn a_mounted_volume_keeps_its_data() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        let files = ["pods/a/volume/data", "pods/a/hosts", "pods/b/hosts"];
+        create(&root, &files);
+        empty(&root, &[root.clone(), root.join("pods/a/volume")].into()).unwrap();
+        assert_eq!(files.map(|file| root.join(file).exists()), [true, false, false]);
+    }
+}

@@ -1,0 +1,93 @@
+//! Shutdowns and resets.
+
+use muster_types::wire::IS_OFF;
+
+use super::rollout::{cluster, grant, last, observed, options};
+use crate::command::{ControlRollout, Remove, RolloutAction, RolloutStep, StartRollout};
+use crate::fixtures::*;
+use crate::rollout::*;
+use crate::{Actor, Command, PowerAction, RefusalKind};
+
+const RESET: Disruption = Disruption::Reset { then: PowerAction::Reboot };
+
+fn start(disruption: Disruption, nodes: &[u8], operator: u8) -> Command {
+    let nodes = nodes.iter().copied().map(id).collect();
+    let start = StartRollout::new(1, disruption, options(), nodes, by(operator));
+    Command::StartRollout(Box::new(start))
+}
+
+fn control(replica: &mut Replica, action: RolloutAction) {
+    let rollout = last(replica).id;
+    replica.done(Command::ControlRollout(ControlRollout { rollout, action, by: by(ADMIN) }));
+}
+
+fn remove(replica: &mut Replica, node: u8) -> Option<PowerAction> {
+    replica.run(Command::Remove(Remove { node: id(node), by: Actor::Cluster, force: false }));
+    replica.restored().tombstone(&id(node)).unwrap().reset
+}
+
+/// Decides while node 4 is not healthy, and has or has not carried out its order.
+fn decide(replica: &Replica, is_done: bool) -> RolloutDecision {
+    let mut observed = observed();
+    let health = observed.nodes.get_mut(&id(4)).unwrap();
+    (health.waiting_for, health.disrupted) =
+        (Some("its kubelet".into()), is_done.then_some(Ok(())));
+    next_step(&replica.state, last(replica), &observed, replica.now)
+}
+
+#[test]
+fn a_machine_that_is_off_keeps_the_slot_without_a_deadline() {
+    let mut replica = cluster();
+    replica.done(start(Disruption::Shutdown, &[4, 5], OPERATOR));
+    replica.done(grant(&replica, 4));
+    replica.advance(3_600_000);
+    let mut off = observed();
+    off.nodes.remove(&id(4));
+    let next = next_step(&replica.state, last(&replica), &off, replica.now);
+    assert_eq!(next, RolloutDecision::Wait(vec![format!("node-4 {IS_OFF}")]));
+    assert!(matches!(decide(&replica, true), RolloutDecision::Wait(_)), "it boots");
+    let still_on = decide(&replica, false);
+    assert!(matches!(still_on, RolloutDecision::Propose(RolloutStep::Halt { .. })));
+}
+
+#[test]
+fn a_reset_is_for_admins_and_one_control_plane_node_of_several() {
+    let mut replica = cluster();
+    assert_eq!(replica.refused(start(RESET, &[4], OPERATOR)).kind, RefusalKind::NotAllowed);
+    assert_eq!(replica.refused(start(RESET, &[1, 2], ADMIN)).kind, RefusalKind::Invalid);
+    let refusal = Replica::with_etcd(1).refused(start(RESET, &[1], ADMIN));
+    assert_eq!(refusal.kind, RefusalKind::LastControlPlane);
+}
+
+#[test]
+fn only_the_drained_holder_of_a_running_reset_is_removed_and_told_to_delete_its_state() {
+    let mut replica = cluster();
+    replica.done(start(RESET, &[4, 5], ADMIN));
+    replica.done(grant(&replica, 4));
+    assert!(matches!(decide(&replica, false), RolloutDecision::Wait(_)));
+    control(&mut replica, RolloutAction::Pause);
+    assert!(matches!(decide(&replica, true), RolloutDecision::Wait(_)));
+    control(&mut replica, RolloutAction::Resume);
+    assert_eq!(decide(&replica, true), RolloutDecision::Remove(id(4)));
+    assert_eq!(
+        (remove(&mut replica, 5), remove(&mut replica, 4)),
+        (None, Some(PowerAction::Reboot))
+    );
+    let progress: Vec<_> = last(&replica).nodes.iter().map(|node| node.progress.clone()).collect();
+    assert_eq!(progress, [NodeProgress::Done, NodeProgress::Skipped]);
+    assert_eq!(replica.state.rollout(), None);
+}
+
+#[test]
+fn an_aborted_reset_frees_the_slot_and_deletes_nothing() {
+    let mut replica = cluster();
+    replica.done(start(RESET, &[4], ADMIN));
+    replica.done(grant(&replica, 4));
+    control(&mut replica, RolloutAction::Abort { force: false });
+    let next = decide(&replica, true);
+    assert!(matches!(
+        next,
+        RolloutDecision::Propose(RolloutStep::FreeSlot { failure: Some(_), .. })
+    ));
+    assert_eq!(remove(&mut replica, 4), None);
+}
