@@ -144,7 +144,9 @@ impl<'a> Issuer<'a> {
             KeyFile::ServiceAccountPublicKey,
             self.state.trusted_pem(RotatedKey::ServiceAccount),
         );
-        all.keys.insert(KeyFile::EncryptionKey, self.parameters.encryption_key.expose());
+        let keys = self.state.encryption_keys().into_iter();
+        let lines: Vec<_> = keys.map(|(name, key)| format!("{name} {}", *key.expose())).collect();
+        all.keys.insert(KeyFile::EncryptionKeys, lines.join("\n"));
         let name = &self.member.name;
         let own = ips(self.member).into_iter().map(|ip| ip.to_string()).chain([name.to_string()]);
         let to_etcd = Profile::EtcdClient {

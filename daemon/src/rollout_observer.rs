@@ -22,7 +22,6 @@ use tonic::Status;
 use crate::api::node_calls::NodeCalls;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
-use crate::node_paths::NodePaths;
 use crate::raft::{Group, GroupError};
 use crate::rollout_orders;
 
@@ -66,9 +65,9 @@ impl RolloutObserver {
         Self { ready: Some(BTreeMap::new()), ..self }
     }
 
-    /// The paths of this node.
-    pub fn paths(&self) -> Arc<NodePaths> {
-        Arc::clone(&self.own.disruptions.paths)
+    /// The calls about this node.
+    pub fn own(&self) -> &NodeCalls {
+        &self.own
     }
 
     /// Forgets since when nodes are ready.

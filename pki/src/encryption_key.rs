@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
+use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -29,6 +30,11 @@ impl EncryptionKey {
         let mut bytes = Zeroizing::new(vec![0; LENGTH]);
         SystemRandom::new().fill(&mut bytes).expect("the kernel has randomness");
         Self(Secret(bytes))
+    }
+
+    /// A public name of the key: the first 8 bytes of its SHA-256, in hexadecimal.
+    pub fn fingerprint(&self) -> String {
+        HEXLOWER.encode(&digest(&SHA256, &self.0.0).as_ref()[..8])
     }
 
     /// The key in base64.

@@ -1,5 +1,6 @@
 //! `pki`: lists authorities and certificates, and replaces keys.
 
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::builder::PossibleValuesParser;
@@ -9,13 +10,16 @@ use muster_messages::operator::disruption::{self, Kind};
 use muster_messages::operator::{
     Authority, AuthorityKind, Leaf, NodeLeaves, ShowPkiReply, ShowPkiRequest,
 };
+use muster_pki::encryption_key::EncryptionKey;
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::parse;
 use super::rollout::Start;
 use crate::client::{Api, CallKind};
 use crate::clock::{format_relative, now, rfc3339};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::files::{self, FileError};
+use crate::output::{Output, Render, non_empty, or_dash, print_notice, table};
 
 /// Inspect certificates, and rotate authorities
 #[derive(Debug, Subcommand)]
@@ -30,33 +34,63 @@ pub(crate) enum PkiCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl pki rotate machine etcd --watch\n  \
-    musterctl pki rotate etcd --pause           with time for clients of etcd outside of the cluster")]
+    musterctl pki rotate etcd --pause           with time for clients of etcd outside of the cluster\n  \
+    musterctl pki rotate secrets --key-file new.key")]
 pub(crate) struct Rotate {
-    /// Authorities, or the key that signs the tokens of service accounts
+    /// Authorities, the key that signs the tokens of service accounts, or the one that encrypts Secrets
     #[arg(value_name = "KEY", required = true, value_parser = PossibleValuesParser::new(KEYS.map(|(name, _)| name)))]
     keys: Vec<String>,
     /// Pause between the phases, until `musterctl rollout resume`; always so for keys that pods use
     #[arg(long)]
     pause: bool,
+    /// File of the new key for Secrets, which a restore needs; it is created if it does not exist
+    #[arg(long, value_name = "FILE", value_parser = parse::path, required_if_eq("keys", "secrets"))]
+    key_file: Option<PathBuf>,
     #[command(flatten)]
     start: Start,
 }
 
-const KEYS: [(&str, Key); 5] = [
+const KEYS: [(&str, Key); 6] = [
     ("machine", Key::Machine),
     ("etcd", Key::Etcd),
     ("kubernetes", Key::Kubernetes),
     ("front-proxy", Key::FrontProxy),
     ("service-account", Key::ServiceAccount),
+    ("secrets", Key::Secrets),
 ];
+
+/// Bytes of a file with a key for Secrets.
+const MAX_KEY_FILE: usize = 1024;
+
+/// Returns the key in a file. A new one is on the disk before the cluster gets it.
+fn read_or_create_key(path: PathBuf, is_dry_run: bool) -> Result<String, FileError> {
+    match files::read(&path, MAX_KEY_FILE) {
+        Err(error) if error.is_missing() => {
+            let key = EncryptionKey::generate().expose();
+            if !is_dry_run {
+                files::create_all(&[(path.clone(), format!("{}\n", *key).as_bytes())])?;
+                print_notice(&format!(
+                    "Wrote the new key to {}. Keep it: later snapshots of etcd need it as \
+                     cluster.secretboxEncryptionSecret.",
+                    path.display()
+                ));
+            }
+            Ok(key.to_string())
+        }
+        read => Ok(read?.trim().to_owned()),
+    }
+}
 
 impl PkiCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-        if let Self::Rotate(Rotate { keys, pause, start }) = self {
+        if let Self::Rotate(Rotate { keys, pause, key_file, start }) = self {
+            let key_file = key_file.filter(|_| keys.iter().any(|key| key == "secrets"));
+            let encryption_key = key_file.map(|path| read_or_create_key(path, start.dry_run));
             let named = KEYS.into_iter().filter(|(name, _)| keys.iter().any(|key| key == name));
             let rotation = disruption::Rotate {
                 keys: named.map(|(_, key)| key.into()).collect(),
                 pauses: pause,
+                encryption_key: encryption_key.transpose()?.unwrap_or_default(),
                 ..Default::default()
             };
             return start.run(Kind::Rotate(rotation), api, out).await;

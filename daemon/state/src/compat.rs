@@ -145,6 +145,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     commands.extend(commands_of_level_two());
     commands.extend(crate::rollout::samples::commands());
     commands.extend(crate::rollout::samples::newer_starts());
+    commands.extend(crate::rollout::samples::reencryption());
     commands.extend(crate::tests::events::samples());
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));

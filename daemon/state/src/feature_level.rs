@@ -8,7 +8,8 @@ use muster_messages::OperatorMethod;
 use muster_types::FeatureLevel;
 
 use super::command::{
-    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken, StartRollout,
+    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken, RolloutStep,
+    StartRollout, StepRollout,
 };
 use super::rollout::{Disruption, DrainPolicy, EXEC_CHECK};
 use super::{
@@ -46,6 +47,7 @@ impl Command {
             Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::StartRollout(start) => rollout_level(start),
+            Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,
             Self::FoundCluster(_)

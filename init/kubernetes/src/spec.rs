@@ -51,8 +51,8 @@ pub enum KeyFile {
     FrontProxyAuthority,
     ServiceAccountKey,
     ServiceAccountPublicKey,
-    /// The key for Secrets, in base64.
-    EncryptionKey,
+    /// The keys for Secrets: a line each with its name, a space, and the key in base64. The first one encrypts.
+    EncryptionKeys,
     ApiServer,
     ApiServerToEtcd,
     ApiServerToKubelet,
@@ -79,7 +79,7 @@ impl KeyFile {
             Self::FrontProxyAuthority => "front-proxy-ca",
             Self::ServiceAccountKey => "service-account-key",
             Self::ServiceAccountPublicKey => "service-account-public-key",
-            Self::EncryptionKey => "encryption-key",
+            Self::EncryptionKeys => "encryption-keys",
             Self::ApiServer => "apiserver",
             Self::ApiServerToEtcd => "apiserver-etcd-client",
             Self::ApiServerToKubelet => "apiserver-kubelet-client",

@@ -7,6 +7,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::disruption::{Kind, Reboot, RestartUnit, Rotate, Upgrade};
 use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
 use muster_pki::authority::AuthorityKind;
+use muster_pki::encryption_key::EncryptionKey;
 use muster_release::{Architecture, Digest, Version};
 use muster_state::command::StartRollout;
 use muster_state::feature_level::NEWER_ROLLOUTS;
@@ -15,6 +16,7 @@ use muster_state::rollout::{
 };
 use muster_state::rotation::{Replacement, RotatedKey, RotationPhase};
 use muster_state::{Actor, ClusterState, PowerAction, Refusal, RefusalKind};
+use muster_types::error::chain;
 use muster_types::kubernetes::WORKER_UNITS;
 use muster_types::text::sanitize;
 use muster_types::{DurationMillis, NodeId, NodeSelector};
@@ -62,6 +64,12 @@ pub(super) fn parse_start(
 ) -> Result<StartRollout, Refusal> {
     let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
     let allows_downgrade = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.allows_downgrade);
+    let encryption_key = match kind {
+        Some(Kind::Rotate(Rotate { encryption_key, .. })) if !encryption_key.is_empty() => {
+            Some(encryption_key.parse().map_err(|error| invalid(chain(&error)))?)
+        }
+        _ => None,
+    };
     let disruption =
         parse_disruption(state, request.disruption.and_then(|disruption| disruption.kind))?;
     let options = parse_options(request.options.unwrap_or_default())?;
@@ -89,8 +97,9 @@ pub(super) fn parse_start(
         state.check_not_older(release, &nodes)?;
     }
     let domains = domains(state, &nodes, &request.group_by)?;
-    let replacement =
-        matches!(disruption, Disruption::Rotate { .. }).then(|| new_keys(state)).flatten();
+    let replacement = matches!(disruption, Disruption::Rotate { .. })
+        .then(|| new_keys(state, encryption_key))
+        .flatten();
     let nonce = if request.nonce == 0 { rand::random() } else { request.nonce };
     Ok(StartRollout { nonce, disruption, options, nodes, by, domains, replacement })
 }
@@ -170,12 +179,12 @@ fn parse_rotation(state: &ClusterState, rotate: &Rotate) -> Result<Disruption, R
     Ok(Disruption::Rotate { keys, phase: RotationPhase::Trust, pauses })
 }
 
-fn new_keys(state: &ClusterState) -> Option<Replacement> {
+fn new_keys(state: &ClusterState, encryption_key: Option<EncryptionKey>) -> Option<Replacement> {
     let (birth, present) = state.birth().zip(state.authorities())?;
     let authorities =
         generate_authorities(&birth.cluster_name, &birth.cluster_id, cluster_now(state).into());
     let cross_certificate = present.machine.cross_certify(&authorities.machine).to_vec();
-    Some(Replacement { authorities, cross_certificate })
+    Some(Replacement { authorities, cross_certificate, encryption_key })
 }
 
 /// Returns the release of the last upgrade, if a node has kept it. After one that has failed, no operator means the

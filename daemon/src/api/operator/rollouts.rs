@@ -223,6 +223,9 @@ fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservatio
                 rollout.options.settle.as_duration()
             )]
         }
+        RolloutDecision::Propose(RolloutStep::Reencrypt) => {
+            vec!["the Secrets are being encrypted with the new key".to_owned()]
+        }
         RolloutDecision::Remove(node) => {
             vec![format!("{} is being removed", state.name_or_id(&node))]
         }

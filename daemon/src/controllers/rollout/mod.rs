@@ -33,7 +33,7 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let mut observer = observer.with_history();
-    let mut safeguards = Safeguards::new(observer.paths(), group.clone());
+    let mut safeguards = Safeguards::new(observer.own(), group.clone());
     let mut states = group.watch_state();
     loop {
         // A paused rollout needs nothing until an operator acts, or a node returns.
@@ -235,6 +235,7 @@ fn log_step(state: &ClusterState, rollout: &Rollout, step: &RolloutStep) {
         RolloutStep::FreeSlot { node, failure, .. } => {
             info!(rollout, node = state.name_or_id(node), failure, "freeing the disruption slot");
         }
+        RolloutStep::Reencrypt => info!(rollout, "dropping the old key for Secrets"),
         RolloutStep::Halt { reason } => info!(rollout, reason, "pausing the rollout"),
     }
 }

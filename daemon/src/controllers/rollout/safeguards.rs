@@ -1,10 +1,13 @@
 //! Safeguards right before a node gets the disruption slot, and before the node gives it back: a copy of etcd's
-//! data, a comparison of states, and the operator's own checks. Each may pause the rollout.
+//! data, a comparison of states, and the operator's own checks. Also the re-encryption of Secrets before their old key
+//! is dropped. Each may pause the rollout.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_kubernetes::api::{Client, secrets};
+use muster_kubernetes::spec::KeyFile;
 use muster_state::command::RolloutStep;
 use muster_state::rollout::{Disruption, NodeProgress, Rollout, RolloutObservation, RolloutPhase};
 use muster_state::{ClusterState, Command};
@@ -13,18 +16,21 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
+use crate::api::node_calls::NodeCalls;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::etcd_snapshot::{self, ROLLOUT_RESERVE, SnapshotError};
 use crate::node_paths::NodePaths;
 use crate::raft::Group;
+use crate::status::StatusReader;
 use crate::user_check::{self, CheckPhase};
 
 /// Name of the copy in the state directory.
 const COPY: &str = "etcd-before-rollout.snapshot";
 
-/// Time for which the leader tries to copy etcd's data before it pauses the rollout. etcd may elect a leader.
-const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which the leader tries to copy etcd's data, or to write Secrets, before it pauses the rollout. etcd may
+/// elect a leader.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Age at which a copy is made again, if the first node still waits.
 const MAX_COPY_AGE: Duration = Duration::from_mins(1);
@@ -37,23 +43,25 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Safeguards {
     paths: Arc<NodePaths>,
     group: Group,
+    status: StatusReader,
     etcd: EtcdClients,
     /// The rollout before which this node has copied etcd's data, and the time of the copy.
     copied_for: Option<(LogIndex, Instant)>,
-    /// Time since when it fails.
-    copy_fails_since: Option<Instant>,
+    /// Time since when the copy or the re-encryption fails.
+    fails_since: Option<Instant>,
     /// Nodes that a check has refused after their disruption, with the time of the grant.
     refused: BTreeSet<(NodeId, UnixMillis)>,
 }
 
 impl Safeguards {
-    pub(super) fn new(paths: Arc<NodePaths>, group: Group) -> Self {
+    pub(super) fn new(node: &NodeCalls, group: Group) -> Self {
         Self {
-            paths,
+            paths: Arc::clone(&node.disruptions.paths),
             group,
+            status: node.status.status.clone(),
             etcd: EtcdClients::default(),
             copied_for: None,
-            copy_fails_since: None,
+            fails_since: None,
             refused: BTreeSet::new(),
         }
     }
@@ -129,9 +137,22 @@ impl Safeguards {
                     result => result,
                 }
             }
+            RolloutStep::Reencrypt => match self.reencrypt().await {
+                Ok(()) => Ok(()),
+                Err(why) => Err(format!("Secrets still need the old key: {}", self.give_up(&why)?)),
+            },
             RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } => Ok(()),
         };
         Some(result.map_or_else(|reason| RolloutStep::Halt { reason }, |()| step))
+    }
+
+    async fn reencrypt(&mut self) -> Result<(), String> {
+        let specs = self.status.get(|node| node.kubernetes.specs.clone());
+        let specs = specs.ok_or("the leader runs no Kubernetes; see `musterctl status`")?;
+        let secrets = secrets::reencrypt(&mut Client::local(&specs, KeyFile::AdminClient)).await?;
+        info!(secrets, "all Secrets are encrypted with the new key");
+        self.fails_since = None;
+        Ok(())
     }
 
     /// Compares the state that a node's release has computed with this node's. `None` if it reports none in time.
@@ -147,13 +168,13 @@ impl Safeguards {
         timeout(DIGEST_TIMEOUT, reported).await.ok()?.ok()?.agrees_with(&node)
     }
 
-    /// Returns the reason of a failed copy once it has failed for long enough.
+    /// Returns the reason of a failure once it has lasted for long enough.
     fn give_up<'a>(&mut self, why: &'a str) -> Option<&'a str> {
-        if self.copy_fails_since.get_or_insert_with(Instant::now).elapsed() < COPY_TIMEOUT {
-            debug!(why, "cannot save etcd's data; retrying");
+        if self.fails_since.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT {
+            debug!(why, "a safeguard has failed; retrying");
             return None;
         }
-        self.copy_fails_since = None;
+        self.fails_since = None;
         Some(why)
     }
 
@@ -178,7 +199,7 @@ impl Safeguards {
         let path = self.paths.state_dir.join(COPY);
         let copy = etcd_snapshot::save(&member, &path, ROLLOUT_RESERVE).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
-        (self.copied_for, self.copy_fails_since) = (Some((rollout.id, Instant::now())), None);
+        (self.copied_for, self.fails_since) = (Some((rollout.id, Instant::now())), None);
         Ok(())
     }
 }

@@ -87,4 +87,6 @@ pub enum RolloutStep {
     },
     /// Pauses the rollout.
     Halt { reason: String },
+    /// Every Secret of Kubernetes was written again, so none needs the old key of a rotation.
+    Reencrypt,
 }

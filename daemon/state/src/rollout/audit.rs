@@ -59,7 +59,9 @@ impl ClusterState {
                     RolloutStep::Grant { node, .. } => {
                         (AuditAction::DisruptNode, in_rollout(node, id))
                     }
-                    RolloutStep::FreeSlot { failure: None, .. } => return None,
+                    RolloutStep::FreeSlot { failure: None, .. } | RolloutStep::Reencrypt => {
+                        return None;
+                    }
                     RolloutStep::FreeSlot { node, .. } => {
                         (AuditAction::FailNode, in_rollout(node, id))
                     }

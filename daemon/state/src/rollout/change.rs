@@ -66,7 +66,7 @@ impl ClusterState {
         let mut disruption = start.disruption.clone();
         if let Disruption::Rotate { keys, phase, .. } = &mut disruption {
             *phase = self.check_rotation(keys, start.replacement.as_ref())?;
-            nodes = self.every_member(&nodes);
+            nodes = self.every_user_of(keys, &nodes);
         }
         Ok(Rollout {
             id: LogIndex::default(),
@@ -77,6 +77,7 @@ impl ClusterState {
             created_by: self.actor_name(&start.by),
             phase: RolloutPhase::Running,
             nodes,
+            has_reencrypted: false,
         })
     }
 
@@ -254,7 +255,7 @@ impl ClusterState {
             return Ok(Outcome::Unchanged);
         }
         changed.pause_for_clients(current);
-        if changed.is_over() && !changed.holds_next_phase() {
+        if changed.is_over() && !changed.holds_next_phase() && !changed.must_reencrypt() {
             self.rollouts.current = None;
             if changed.phase != RolloutPhase::Aborted {
                 changed.phase = RolloutPhase::Finished;
@@ -376,6 +377,13 @@ impl Rollout {
             }
             RolloutStep::FreeSlot { node, granted_at, failure } => {
                 self.free_slot(at, (node, *granted_at), failure.as_deref())?;
+            }
+            RolloutStep::Reencrypt if self.must_reencrypt() => self.has_reencrypted = true,
+            RolloutStep::Reencrypt => {
+                return Err(refuse(
+                    RefusalKind::Stale,
+                    "the rollout does not wait for its Secrets",
+                ));
             }
             RolloutStep::Halt { reason } => {
                 if self.phase == RolloutPhase::Running {

@@ -225,6 +225,9 @@ pub struct Rollout {
     pub phase: RolloutPhase,
     /// In the order of the plan.
     pub nodes: Vec<RolloutNode>,
+    /// In a rotation of the key for Secrets: every Secret is encrypted with the new one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_reencrypted: bool,
 }
 
 impl Rollout {

@@ -6,19 +6,27 @@ use std::sync::Arc;
 use muster_types::LogIndex;
 
 use super::{Disruption, NodeProgress, Pause, Rollout, RolloutNode, RolloutPhase};
-use crate::rotation::RotationPhase;
+use crate::rotation::{RotatedKey, RotationPhase};
 use crate::{ApplyContext, ClusterState, Member};
 
 impl ClusterState {
-    /// Returns every member as waiting: the control plane first, and otherwise in the order of `planned`.
-    pub(super) fn every_member(&self, planned: &[RolloutNode]) -> Vec<RolloutNode> {
+    /// Returns every member that depends on these keys as waiting: the control plane first, and otherwise in the order
+    /// of `planned`.
+    pub(super) fn every_user_of(
+        &self,
+        keys: &BTreeSet<RotatedKey>,
+        planned: &[RolloutNode],
+    ) -> Vec<RolloutNode> {
+        let has_workers = keys.iter().any(|key| *key != RotatedKey::Secrets);
         let known: BTreeSet<_> = planned.iter().map(|node| node.node).collect();
         let others = self.members().filter(|member| !known.contains(&member.id));
         let mut nodes: Vec<_> = planned
             .iter()
             .map(|node| (node.node, node.domain))
             .chain(others.map(|member| (member.id, u16::MAX)))
-            .filter(|(node, _)| self.member(node).is_some())
+            .filter(|(node, _)| {
+                self.member(node).is_some_and(|member| has_workers || member.is_control_plane())
+            })
             .map(|(node, domain)| RolloutNode {
                 node,
                 progress: NodeProgress::Waiting,
@@ -50,7 +58,8 @@ impl ClusterState {
             disruption: Disruption::Rotate { keys: keys.clone(), phase, pauses: *pauses },
             created_at: at.now,
             phase: RolloutPhase::Running,
-            nodes: self.every_member(&finished.nodes),
+            nodes: self.every_user_of(keys, &finished.nodes),
+            has_reencrypted: false,
             ..finished.clone()
         }));
     }
@@ -62,6 +71,17 @@ impl Rollout {
         self.nodes
             .iter()
             .all(|node| matches!(node.progress, NodeProgress::Done | NodeProgress::Skipped))
+    }
+
+    /// Returns true if all API servers encrypt with the new key, and Secrets may still need the old one.
+    pub(super) fn must_reencrypt(&self) -> bool {
+        let Disruption::Rotate { keys, phase: RotationPhase::Issue, .. } = &self.disruption else {
+            return false;
+        };
+        keys.contains(&RotatedKey::Secrets)
+            && self.phase != RolloutPhase::Aborted
+            && self.is_acknowledged()
+            && !self.has_reencrypted
     }
 
     /// Returns true if the next phase of a rotation waits for an operator. Its beginning changes what clients see.

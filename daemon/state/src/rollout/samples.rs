@@ -6,7 +6,7 @@ use muster_types::{DurationMillis, LogIndex};
 use super::{Disruption, DrainPolicy, RolloutOptions};
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::fixtures::{self, ADMIN, START, id};
-use crate::rotation::RotationPhase;
+use crate::rotation::{RotatedKey, RotationPhase};
 use crate::{Command, PowerAction};
 
 /// A rollout of a unit's restart.
@@ -68,7 +68,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 
 /// The starts of feature level 3.
 pub(crate) fn newer_starts() -> [(&'static str, Command); 5] {
-    let keys = super::view::KEYS.into_iter().map(|(key, _)| key).collect();
+    let keys = super::view::KEYS[..5].iter().map(|(key, _)| *key).collect();
     [
         ("start-reboot", Disruption::Reboot { os: Some("42".to_owned()) }, DrainPolicy::Force),
         ("start-shutdown", Disruption::Shutdown, DrainPolicy::Pause),
@@ -96,4 +96,16 @@ pub(crate) fn newer_starts() -> [(&'static str, Command); 5] {
             })),
         )
     })
+}
+
+/// The commands of a rotation of the key for Secrets. The sample of a state has the new keys.
+pub(crate) fn reencryption() -> [(&'static str, Command); 2] {
+    let (keys, phase) = ([RotatedKey::Secrets].into(), RotationPhase::Trust);
+    let start =
+        StartRollout { disruption: Disruption::Rotate { keys, phase, pauses: false }, ..start() };
+    let step = StepRollout { rollout: LogIndex(9), step: RolloutStep::Reencrypt };
+    [
+        ("start-rotation-of-secrets", Command::StartRollout(Box::new(start))),
+        ("reencrypt", Command::StepRollout(step)),
+    ]
 }

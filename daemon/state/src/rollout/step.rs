@@ -79,6 +79,9 @@ pub fn next_step(
     if rollout.phase != RolloutPhase::Running {
         return RolloutDecision::Wait(waits);
     }
+    if rollout.must_reencrypt() {
+        return RolloutDecision::Propose(RolloutStep::Reencrypt);
+    }
     next_grant(state, rollout, observed, now).unwrap_or_else(|gate| {
         waits.extend(gate);
         RolloutDecision::Wait(waits)

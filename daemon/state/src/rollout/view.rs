@@ -21,12 +21,13 @@ const BEFORE_DROP: &str = "the new keys sign, and the old ones are dropped next;
     `musterctl kubeconfig` and `musterctl etcd client-config`, and give pods an hour to renew their tokens";
 
 /// Each key that can be replaced, with its value in messages.
-pub const KEYS: [(RotatedKey, rotate::Key); 5] = [
+pub const KEYS: [(RotatedKey, rotate::Key); 6] = [
     (RotatedKey::Authority(AuthorityKind::Machine), rotate::Key::Machine),
     (RotatedKey::Authority(AuthorityKind::Etcd), rotate::Key::Etcd),
     (RotatedKey::Authority(AuthorityKind::Kubernetes), rotate::Key::Kubernetes),
     (RotatedKey::Authority(AuthorityKind::FrontProxy), rotate::Key::FrontProxy),
     (RotatedKey::ServiceAccount, rotate::Key::ServiceAccount),
+    (RotatedKey::Secrets, rotate::Key::Secrets),
 ];
 
 /// Converts a rollout, with the names of its nodes.
@@ -108,6 +109,7 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
                 keys: keys.map(|(_, key)| key.into()).collect(),
                 pauses: *pauses,
                 phase: phase.into(),
+                ..Rotate::default()
             })
         }
     };

@@ -24,7 +24,11 @@ fn rotate(nonce: u64, pauses: bool, operator: u8) -> Command {
         nodes: vec![id(1)],
         by: by(operator),
         domains: Vec::new(),
-        replacement: Some(Replacement { authorities: new.authorities, cross_certificate: vec![7] }),
+        replacement: Some(Replacement {
+            authorities: new.authorities,
+            cross_certificate: vec![7],
+            encryption_key: None,
+        }),
     }))
 }
 

@@ -7,6 +7,7 @@ pub mod deprecations;
 pub mod drain;
 pub mod nodes;
 pub mod rbac;
+pub mod secrets;
 pub mod watch;
 
 pub use client::{ApiError, Client, Verb};

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
-    ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKey, EtcdAuthority,
+    ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKeys, EtcdAuthority,
     FrontProxyAuthority, FrontProxyClient, ServiceAccountKey, ServiceAccountPublicKey,
 };
 
@@ -85,12 +85,13 @@ fn render_storage(unit: &mut Renderer<'_>) {
     );
     unit.key(&["etcd-cafile"], EtcdAuthority);
     unit.key(&["etcd-certfile", "etcd-keyfile"], ApiServerToEtcd);
-    let key = json!({"name": "key1", "secret": unit.spec.keys.get(EncryptionKey)});
+    let keys = unit.spec.keys.get(EncryptionKeys).lines().filter_map(|line| line.split_once(' '));
+    let keys: Vec<_> = keys.map(|(name, key)| json!({"name": name, "secret": key})).collect();
     let config = json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "EncryptionConfiguration",
         // The second provider reads a snapshot of a cluster without encryption.
-        "resources": [{"resources": ["secrets"], "providers": [{"secretbox": {"keys": [key]}}, {"identity": {}}]}],
+        "resources": [{"resources": ["secrets"], "providers": [{"secretbox": {"keys": keys}}, {"identity": {}}]}],
     });
     unit.file(&["encryption-provider-config"], "encryption.json", config);
 }

@@ -61,7 +61,7 @@ fn flags_of_the_operator_win_but_keep_node_restriction_and_no_flag_has_a_key() {
     let mut spec = NodeSpec::example();
     let flags = [("profiling", "true"), ("enable-admission-plugins", "AlwaysPullImages")];
     spec.flags.insert(API_SERVER, flags.map(|(name, value)| (name.into(), value.into())).into());
-    spec.keys.insert(KeyFile::EncryptionKey, "SECRET".to_owned());
+    spec.keys.insert(KeyFile::EncryptionKeys, "key1 SECRET".to_owned());
     let lines = rendered(&spec, 34);
     for line in [
         "kube-apiserver --profiling=true",
