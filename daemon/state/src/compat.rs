@@ -150,6 +150,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));
     commands.push(("add-release-with-kubernetes", add));
+    commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }

@@ -46,6 +46,7 @@ impl Command {
             ) => OPERATOR_CHANGES,
             Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
+            Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
             Self::StartRollout(start) => rollout_level(start),
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
             Self::RecordEvent(_) => EVENTS,

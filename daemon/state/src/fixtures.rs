@@ -262,6 +262,7 @@ pub fn enable_kubernetes(pods: &str, node: u8) -> Command {
         has_bridge: true,
         has_dns: true,
         has_proxy: true,
+        secondary: None,
     };
     let encryption_key = format!("{}=", "E".repeat(43)).parse().expect("a key");
     let parameters = crate::command::KubernetesParameters { network, encryption_key };

@@ -9,7 +9,7 @@ mod etcd;
 pub(crate) mod events;
 mod feature_level;
 mod founding;
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod operators;
 mod planner;
 mod power;

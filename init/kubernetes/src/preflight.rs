@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
+use muster_init::facts::{self, AddressKind};
 use muster_types::Role;
-use muster_types::kubernetes::{CONTAINERD, ClusterNetwork};
+use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::Host;
-use crate::spec::LOCAL_ENDPOINT;
+use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT};
 use crate::units;
 
 /// Programs of the machine, each with its Debian package.
@@ -37,6 +38,7 @@ pub async fn problems(
     }
     let mut found = program_problems(host, role, network).await;
     found.extend(address_problem(network, address));
+    found.extend(secondary_address(network, address, None).err());
     if statvfs("/var/lib").is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         found.push("/var/lib is read-only: under systemd, install the drop-in deploy/kubernetes/musterd.conf".to_owned());
     }
@@ -88,6 +90,11 @@ async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> 
         ));
     }
     found.extend(units::skew_problems(&versions));
+    if network.secondary.is_some()
+        && versions.get(KUBELET).is_some_and(|version| version.minor < 21)
+    {
+        found.push("dual stack needs Kubernetes 1.21 or newer".to_owned());
+    }
     let tools = TOOLS.iter().filter(|(tool, _)| !host.program(tool).is_file());
     let plugins = ("the CNI plugins", "containernetworking-plugins");
     let plugins = (network.has_bridge && host.cni_plugins.is_none()).then_some(&plugins);
@@ -103,15 +110,60 @@ async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> 
     found
 }
 
-/// Returns the reason why a node of Kubernetes cannot have this address.
+/// Returns the reason why a node of Kubernetes cannot have this address as its primary one.
 pub fn address_problem(network: &ClusterNetwork, address: IpAddr) -> Option<String> {
-    if !address.is_ipv4() || address.is_loopback() || address.is_unspecified() {
+    let is_special = address.is_loopback()
+        || address.is_unspecified()
+        || address != address.to_canonical()
+        || DNS_ADDRESSES.contains(&address);
+    if is_special || address.is_ipv6() != network.pods.is_ipv6() {
+        let (pods, family) = (network.pods, family(network.pods.is_ipv6()));
         return Some(format!(
-            "Kubernetes needs an IPv4 address of a network, not {address}: see machine.network.subnets"
+            "Kubernetes with the pod subnet {pods} needs an {family} address of a network, not {address}: see \
+             machine.network.subnets and cluster.network.podSubnet"
         ));
     }
-    let subnets = [("podSubnet", network.pods), ("serviceSubnet", network.services)];
-    let (field, subnet) = subnets.into_iter().find(|(_, subnet)| subnet.contains(address))?;
+    overlap(network, address)
+}
+
+/// Returns this machine's address of the second family; `None` without dual stack. It is on the interface of the
+/// primary one, and stays `last` as long as the machine has that.
+///
+/// # Errors
+/// The reason why the machine has none, with the remedy.
+pub fn secondary_address(
+    network: &ClusterNetwork,
+    primary: IpAddr,
+    last: Option<IpAddr>,
+) -> Result<Option<IpAddr>, String> {
+    let Some(is_ipv6) = network.secondary.map(|other| other.pods.is_ipv6()) else {
+        return Ok(None);
+    };
+    let all = facts::addresses().map_err(|error| error.to_string())?;
+    let interface = all.iter().find(|own| own.address == primary).map(|own| &own.interface);
+    let others = all.iter().filter(|own| {
+        Some(&own.interface) == interface
+            && own.address.is_ipv6() == is_ipv6
+            && own.kind == AddressKind::Primary
+    });
+    let address = others.map(|own| own.address).min_by_key(|address| Some(*address) != last);
+    let address = address.ok_or_else(|| {
+        format!(
+            "dual stack needs an {} address on the interface of {primary}: add one",
+            family(is_ipv6)
+        )
+    })?;
+    overlap(network, address).map_or(Ok(Some(address)), Err)
+}
+
+const fn family(is_ipv6: bool) -> &'static str {
+    if is_ipv6 { "IPv6" } else { "IPv4" }
+}
+
+fn overlap(network: &ClusterNetwork, address: IpAddr) -> Option<String> {
+    let pods = network.pod_subnets().map(|subnet| ("podSubnet", subnet));
+    let mut subnets = pods.chain(network.service_subnets().map(|subnet| ("serviceSubnet", subnet)));
+    let (field, subnet) = subnets.find(|(_, subnet)| subnet.contains(address))?;
     Some(format!(
         "the node's address {address} is in cluster.network.{field}, {subnet}: change one of them"
     ))

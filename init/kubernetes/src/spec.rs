@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use muster_types::kubernetes::{ClusterNetwork, Flags};
@@ -13,9 +13,12 @@ use zeroize::Zeroizing;
 /// The API endpoint of every node. Talos has the same one, so charts that are set up for it work.
 pub const LOCAL_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
-/// The DNS server of pods on every node: the address that Kubernetes documents for a node-local cache.
-pub const DNS_ADDRESS: SocketAddr =
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(169, 254, 20, 10)), 53);
+/// The DNS server of pods on every node. With IPv4 it has the address that Kubernetes documents for a node-local cache.
+/// With IPv6 a link-local one would need an interface, so it is a unique local one.
+pub(crate) const DNS_ADDRESSES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(169, 254, 20, 10)),
+    IpAddr::V6(Ipv6Addr::new(0xfda9, 0xfe14, 0, 0, 0, 0, 0, 0x10)),
+];
 
 /// Name by which `musterd` verifies an API server. No node can have it.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
@@ -33,10 +36,23 @@ pub struct NodeSpec {
     pub role: Role,
     /// Address of this machine at which other nodes reach it.
     pub address: IpAddr,
+    /// Its address of the other family, with dual stack.
+    pub secondary_address: Option<IpAddr>,
     pub network: ClusterNetwork,
     /// The operator's flags, by the name of their unit.
     pub flags: BTreeMap<&'static str, Flags>,
     pub keys: Keys,
+}
+
+impl NodeSpec {
+    /// One address for each family, the primary one first.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        [self.address].into_iter().chain(self.secondary_address)
+    }
+
+    pub(crate) fn dns_address(&self) -> IpAddr {
+        DNS_ADDRESSES[usize::from(self.network.pods.is_ipv6())]
+    }
 }
 
 /// A file with certificates or keys. A certificate and its key share one, so that a renewal is atomic.
@@ -127,15 +143,26 @@ impl NodeSpec {
             has_bridge: true,
             has_dns: true,
             has_proxy: true,
+            secondary: None,
         };
         let (name, address) = ("cp-1".parse().unwrap(), [10, 0, 0, 1].into());
         Self {
             name,
             role: Role::ControlPlane,
             address,
+            secondary_address: None,
             network,
             flags: BTreeMap::new(),
             keys: Keys::default(),
         }
+    }
+
+    /// The example with IPv6 as its second family.
+    pub(crate) fn with_dual_stack() -> Self {
+        let mut spec = Self { secondary_address: "fd00::1".parse().ok(), ..Self::example() };
+        let (pods, services) = ("fd00:1::/56".parse().unwrap(), "fd00:2::/112".parse().unwrap());
+        spec.network.secondary =
+            Some(muster_types::kubernetes::SecondarySubnets { pods, services });
+        spec
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, Flags, KUBELET, PROXY, SCHEDULER,
+    SecondarySubnets,
 };
 
 use super::SecretText;
@@ -28,11 +29,15 @@ pub struct KubernetesConfig {
 impl KubernetesConfig {
     /// `None` for a node without Kubernetes.
     pub(super) fn read(document: CheckedDocument<'_>) -> Option<Self> {
+        let (pods, services) =
+            (document.get(&file::POD_SUBNET), document.get(&file::SERVICE_SUBNET));
+        let secondary = pods.get(1).zip(services.get(1));
         Some(Self {
             binaries: document.get(&file::BINARIES)?,
             network: ClusterNetwork {
-                pods: document.get(&file::POD_SUBNET),
-                services: document.get(&file::SERVICE_SUBNET),
+                pods: *pods.first()?,
+                services: *services.first()?,
+                secondary: secondary.map(|(&pods, &services)| SecondarySubnets { pods, services }),
                 dns_domain: document.get(&file::DNS_DOMAIN),
                 has_bridge: document.get(&file::CNI),
                 has_dns: !document.get(&file::DNS_DISABLED),
@@ -143,8 +148,14 @@ mod tests {
     fn wrong_networks_and_keys_are_refused_and_no_key_is_repeated() {
         for (line, expected) in [
             ("network: {podSubnet: 10.100.0.0/16}", "overlaps cluster.network.serviceSubnet"),
-            ("network: {podSubnet: 'fd00::/16'}", "not an IPv4 subnet of /8 to /24"),
-            ("network: {serviceSubnet: 11.0.0.0/8}", "not an IPv4 subnet of /12 to /28"),
+            ("network: {podSubnet: 'fd00::/16'}", "not a subnet of /48 to /64"),
+            ("network: {podSubnet: 'fd00::/56'}", "needs the address families"),
+            ("network: {podSubnet: '10.1.0.0/16,fd00::/56'}", "needs the address families"),
+            (
+                "network: {podSubnet: '10.1.0.0/16,10.2.0.0/16'}",
+                "two subnets of one address family",
+            ),
+            ("network: {serviceSubnet: 11.0.0.0/8}", "not a subnet of /12 to /28"),
             ("network: {cni: {name: flannel}}", "not one of bridge, none"),
             ("secretboxEncryptionSecret: hunter2", "not 32 bytes in base64"),
         ] {

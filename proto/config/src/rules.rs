@@ -17,7 +17,7 @@ use super::problem::Problems;
 use super::schema::Schema;
 use super::tree::YamlNode;
 use super::tree::child_path;
-use muster_types::{NodeName, OperatorKey, OperatorRole};
+use muster_types::{NodeName, OperatorKey, OperatorRole, Subnet};
 
 /// Reports every violation. Returns typed access to the document if it has no problem at all.
 pub(super) fn check<'a>(
@@ -106,11 +106,16 @@ fn founders(root: &YamlNode, problems: &mut Problems) {
 }
 
 fn subnets(root: &YamlNode, problems: &mut Problems) {
-    if let (Some(pods), Some(services)) = (POD_SUBNET.find(root), SERVICE_SUBNET.find(root))
-        && pods.overlaps(&services)
-    {
-        let message = format!("{pods} overlaps {}, {services}", SERVICE_SUBNET.path());
-        problems.add(root.line_of(POD_SUBNET.path()), POD_SUBNET.path(), message);
+    let Some((pods, services)) = POD_SUBNET.find(root).zip(SERVICE_SUBNET.find(root)) else {
+        return;
+    };
+    let mut add =
+        |message| problems.add(root.line_of(POD_SUBNET.path()), POD_SUBNET.path(), message);
+    if pods.iter().map(Subnet::is_ipv6).ne(services.iter().map(Subnet::is_ipv6)) {
+        add(format!("needs the address families of {}, in the same order", SERVICE_SUBNET.path()));
+    }
+    for (pods, services) in pods.iter().zip(&services).filter(|(one, other)| one.overlaps(other)) {
+        add(format!("{pods} overlaps {}, {services}", SERVICE_SUBNET.path()));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Parsers of field values: one function per type; text in, value or error text out.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -326,13 +327,24 @@ pub(super) fn encryption_key(text: &str) -> Result<String, String> {
     }
 }
 
-/// An IPv4 subnet with a prefix of `shortest` to `longest` bits.
-pub(super) fn ipv4_subnet(text: &str, shortest: u8, longest: u8) -> Result<Subnet, String> {
-    let subnet: Subnet = text.parse()?;
-    if subnet.host(0).is_ipv4() && (shortest..=longest).contains(&subnet.prefix_length()) {
-        return Ok(subnet);
+/// One subnet, or one of each address family with a comma between them. `lengths`: the allowed prefixes of IPv4, and
+/// those of IPv6.
+pub(super) fn subnets(text: &str, lengths: [RangeInclusive<u8>; 2]) -> Result<Vec<Subnet>, String> {
+    let parse = |text: &str| {
+        let subnet: Subnet = text.parse()?;
+        let allowed = &lengths[usize::from(subnet.is_ipv6())];
+        if allowed.contains(&subnet.prefix_length()) {
+            return Ok(subnet);
+        }
+        Err(format!("{subnet} is not a subnet of /{} to /{}", allowed.start(), allowed.end()))
+    };
+    let subnets =
+        text.replacen(", ", ",", 1).split(',').map(parse).collect::<Result<Vec<_>, String>>()?;
+    match subnets[..] {
+        [_] => Ok(subnets),
+        [one, other] if one.is_ipv6() != other.is_ipv6() => Ok(subnets),
+        _ => Err(format!("{} has two subnets of one address family", quoted(text))),
     }
-    Err(format!("{subnet} is not an IPv4 subnet of /{shortest} to /{longest}"))
 }
 
 pub(super) const CNIS: &[&str] = &["bridge", "none"];

@@ -40,6 +40,7 @@ pub type Flags = BTreeMap<String, String>;
 /// Networks of a cluster, and the parts of them that Muster runs. Fixed when Kubernetes is enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterNetwork {
+    /// It is of the family of the nodes' addresses, and so is `services`.
     pub pods: Subnet,
     pub services: Subnet,
     /// Zone of the names of services, without a final dot.
@@ -50,6 +51,33 @@ pub struct ClusterNetwork {
     pub has_dns: bool,
     /// Muster runs kube-proxy.
     pub has_proxy: bool,
+    /// The subnets of the other address family, with dual stack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secondary: Option<SecondarySubnets>,
+}
+
+/// The subnets of a cluster's second address family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecondarySubnets {
+    pub pods: Subnet,
+    pub services: Subnet,
+}
+
+impl ClusterNetwork {
+    /// One subnet for each address family, the primary one first.
+    pub fn pod_subnets(&self) -> impl Iterator<Item = Subnet> + use<> {
+        [self.pods].into_iter().chain(self.secondary.map(|other| other.pods))
+    }
+
+    /// One subnet for each address family, the primary one first.
+    pub fn service_subnets(&self) -> impl Iterator<Item = Subnet> + use<> {
+        [self.services].into_iter().chain(self.secondary.map(|other| other.services))
+    }
+
+    /// Returns true if it has IPv6, alone or next to IPv4.
+    pub fn has_ipv6(&self) -> bool {
+        self.pod_subnets().any(|subnet| subnet.is_ipv6())
+    }
 }
 
 /// The name of an object of the API, as a manifest writes it.

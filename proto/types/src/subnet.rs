@@ -33,6 +33,10 @@ impl Subnet {
         self.covers(other) || other.covers(self)
     }
 
+    pub const fn is_ipv6(&self) -> bool {
+        self.address.is_ipv6()
+    }
+
     /// Length of the prefix, in bits.
     pub const fn prefix_length(&self) -> u8 {
         self.bits

@@ -1,12 +1,12 @@
 //! The source of this node's spec. A control-plane node issues its own certificates, without a leader. A worker
 //! asks a control-plane node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_config::{KubernetesConfig, KubernetesSettings};
-use muster_kubernetes::preflight::address_problem;
+use muster_kubernetes::preflight::{address_problem, secondary_address};
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::{FetchConfigReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
@@ -41,6 +41,7 @@ pub(super) struct SpecSource {
     config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
     settings: Option<KubernetesSettings>,
     issued_for: Names,
+    secondary_address: Option<IpAddr>,
     pub(super) keys: watch::Sender<Option<NodeKeys>>,
 }
 
@@ -58,6 +59,7 @@ impl SpecSource {
             config,
             settings: None,
             issued_for: Names::default(),
+            secondary_address: None,
             keys: watch::Sender::default(),
         }
     }
@@ -95,17 +97,17 @@ impl SpecSource {
             self.keys.send_replace(Some(keys.clone()));
             keys
         };
-        match address_problem(&network, address) {
-            Some(problem) => Err(problem),
-            None => Ok(NodeSpec {
-                name: self.node.name.clone(),
-                role: self.node.role,
-                address,
-                network,
-                flags,
-                keys,
-            }),
-        }
+        address_problem(&network, address).map_or(Ok(()), Err)?;
+        self.secondary_address = secondary_address(&network, address, self.secondary_address)?;
+        Ok(NodeSpec {
+            name: self.node.name.clone(),
+            role: self.node.role,
+            address,
+            secondary_address: self.secondary_address,
+            network,
+            flags,
+            keys,
+        })
     }
 
     /// Waits for this time, or for another configuration: an operator may restart a unit right after it.
@@ -157,6 +159,9 @@ impl SpecSource {
             addresses.find_map(|address| address_problem(&self.file.network, address.ip()))
         {
             return Err(problem);
+        }
+        if let Some(own) = self.node.status.get(|node| node.local_address) {
+            secondary_address(&self.file.network, own, None)?;
         }
         let key = self.file.encryption_key.as_ref().ok_or(
             "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64`",

@@ -2,6 +2,7 @@
 //! Annotations record what Muster has set, and it undoes nothing else.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use muster_types::Subnet;
 use muster_types::limits::MAX_VERSION;
@@ -31,13 +32,18 @@ pub(super) const OWN_CORDON: &str = "muster.internal/cordoned";
 /// Annotation with the name of the operator that has cordoned the node.
 pub(super) const CORDONED_BY: &str = "muster.internal/cordoned-by";
 
+/// IPv4 and IPv6.
+const FAMILIES: usize = 2;
+
 /// A node, as Kubernetes knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubernetesNode {
     /// Time of its registration (RFC 3339).
     pub(crate) created: String,
-    /// Addresses of its pods.
-    pub(crate) pods: Option<Subnet>,
+    /// Addresses of its pods: a subnet for each address family.
+    pub(crate) pods: Vec<Subnet>,
+    /// Its internal address of each family, as its kubelet reports it.
+    pub(crate) addresses: Vec<IpAddr>,
     /// Reason why it is not ready.
     pub(crate) problem: Option<String>,
     /// It is kept so that a change wakes the controller of Nodes.
@@ -48,9 +54,14 @@ impl Resource for KubernetesNode {
     const PATHS: &[&str] = &[PATH];
 
     fn read(object: &Value) -> Self {
+        let addresses =
+            items(&object["status"]["addresses"]).filter(|one| one["type"] == "InternalIP");
+        let addresses = addresses.filter_map(|one| text(&one["address"]).parse().ok());
+        let pods = items(&object["spec"]["podCIDRs"]).filter_map(|one| text(one).parse().ok());
         Self {
             created: text(&object["metadata"]["creationTimestamp"]).to_owned(),
-            pods: text(&object["spec"]["podCIDR"]).parse().ok(),
+            pods: pods.take(FAMILIES).collect(),
+            addresses: addresses.take(FAMILIES).collect(),
             problem: problem(object),
             is_cordoned: is_cordoned(object),
         }

@@ -10,7 +10,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::answer::Protocol;
-use crate::spec::DNS_ADDRESS;
+use crate::spec::DNS_ADDRESSES;
+
+pub(super) const PORT: u16 = 53;
 
 /// Time limit for one server. Resolvers of pods wait for 5 s, and there are at most three servers.
 const TIMEOUT: Duration = Duration::from_millis(1600);
@@ -26,8 +28,8 @@ pub(super) fn servers(resolv_conf: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<IpAddr>().ok()
     };
-    let all = resolv_conf.lines().filter_map(address).map(|ip| SocketAddr::new(ip, 53));
-    all.filter(|server| *server != DNS_ADDRESS).take(MAX_SERVERS).collect()
+    let all = resolv_conf.lines().filter_map(address).map(|ip| SocketAddr::new(ip, PORT));
+    all.filter(|server| !DNS_ADDRESSES.contains(&server.ip())).take(MAX_SERVERS).collect()
 }
 
 /// Returns the first server that has an answer, and the answer.

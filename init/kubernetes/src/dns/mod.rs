@@ -29,7 +29,7 @@ use crate::api::Client;
 use crate::api::watch::{self, Cache};
 use crate::host::failed;
 use crate::network::kernel;
-use crate::spec::{DNS_ADDRESS, KeyFile, SpecReceiver};
+use crate::spec::{KeyFile, SpecReceiver};
 
 /// Most queries over UDP that wait for another server. Further ones get SERVFAIL; those for the zone never wait.
 const MAX_FORWARDS: usize = 1024;
@@ -59,10 +59,11 @@ pub struct DnsServer {
 impl DnsServer {
     /// Adds the server's address to this machine and listens on it.
     pub async fn listen(specs: &SpecReceiver) -> io::Result<Self> {
-        kernel::add_local_address(DNS_ADDRESS.ip())?;
-        let action = format!("listen on {DNS_ADDRESS}");
-        let udp = UdpSocket::bind(DNS_ADDRESS).await.map_err(failed(&action))?;
-        let tcp = TcpListener::bind(DNS_ADDRESS).await.map_err(failed(&action))?;
+        let address = SocketAddr::new(specs.borrow().dns_address(), forward::PORT);
+        kernel::add_local_address(address.ip())?;
+        let action = format!("listen on {address}");
+        let udp = UdpSocket::bind(address).await.map_err(failed(&action))?;
+        let tcp = TcpListener::bind(address).await.map_err(failed(&action))?;
         let zone = Sender::new(Arc::new(Zone::new(&specs.borrow().network)));
         Ok(Self { udp, tcp, specs: specs.clone(), zone, upstreams: Sender::default() })
     }
@@ -116,7 +117,7 @@ impl DnsServer {
     /// Returns true for a pod or this machine. Other machines on the link can reach the address too.
     fn is_client(&self, source: IpAddr) -> bool {
         let spec = self.specs.borrow();
-        spec.network.pods.contains(source) || source == spec.address || source == DNS_ADDRESS.ip()
+        spec.network.pods.contains(source) || source == spec.address || source == spec.dns_address()
     }
 
     fn reply(&self, request: &[u8], protocol: Protocol) -> Option<Reply> {

@@ -79,6 +79,7 @@ fn every_kind_of_record_in_the_specification_is_answered() {
         ("CNAME outer.@", "www.example.com., NoError"),
         ("A inner.@", "10.96.0.7, web.@, NoError"),
         ("A 10-244-3-4.default.pod.cluster.local.", "10.244.3.4, NoError"),
+        ("AAAA fd00-1--4.default.pod.cluster.local.", "fd00:1::4, NoError"),
         ("PTR 99.0.96.10.in-addr.arpa.", "NXDomain"),
         ("PTR 1.2.0.192.in-addr.arpa.", "ask 1.2.0.192.in-addr.arpa."),
         ("AXFR cluster.local.", "NotImp"),

@@ -39,7 +39,7 @@ pub(super) enum Lookup {
 #[derive(Debug, Clone)]
 pub(super) struct Zone {
     origin: Name,
-    subnets: [Subnet; 2],
+    subnets: Vec<Subnet>,
     /// Empty until the services are known.
     records: HashMap<Name, Vec<(RecordType, HashSet<RData>)>>,
     /// Namespaces with hosts that were left out, because of the limits.
@@ -52,7 +52,7 @@ impl Zone {
         let origin = absolute(&network.dns_domain).unwrap_or_else(Name::root);
         Self {
             origin,
-            subnets: [network.pods, network.services],
+            subnets: network.pod_subnets().chain(network.service_subnets()).collect(),
             records: HashMap::new(),
             incomplete: BTreeSet::new(),
         }
@@ -184,15 +184,16 @@ impl Zone {
         }
     }
 
-    /// Returns the records of `A-B-C-D.NAMESPACE.pod`, or of a name above it.
+    /// Returns the records of `ADDRESS.NAMESPACE.pod` with dashes in the address, or of a name above it.
     fn pod(&self, name: &Name) -> Option<Vec<RData>> {
         let name = name.to_lowercase();
         let labels: Vec<_> = name.iter().rev().skip(self.origin.iter().len()).collect();
         match labels[..] {
             [b"pod"] | [b"pod", _] => Some(Vec::new()),
             [b"pod", _, dashed] => {
-                let address: IpAddr =
-                    str::from_utf8(dashed).ok()?.replace('-', ".").parse().ok()?;
+                let dashed = str::from_utf8(dashed).ok()?;
+                let with = |separator| dashed.replace('-', separator).parse::<IpAddr>().ok();
+                let address = with(".").or_else(|| with(":"))?;
                 Some(vec![address.into()])
             }
             _ => None,

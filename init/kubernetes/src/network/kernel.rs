@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use muster_machine::netlink::{change, dump};
 use muster_types::Subnet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+};
 use netlink_packet_route::route::{
     RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
@@ -24,15 +26,7 @@ const LOOPBACK: u32 = 1;
 /// Makes these the only routes of Muster. Returns the gateways that the kernel refuses, with the reasons.
 pub(super) fn set_routes(routes: &BTreeMap<Subnet, IpAddr>) -> io::Result<Vec<(IpAddr, String)>> {
     let mut missing: Vec<_> = routes.iter().map(|(to, via)| (route(*to, *via), *via)).collect();
-    let mut request = RouteMessage::default();
-    request.header.address_family = AddressFamily::Inet;
-    for message in
-        dump(RouteNetlinkMessage::GetRoute(request)).map_err(failed("list the routes"))?
-    {
-        let RouteNetlinkMessage::NewRoute(found) = message else { continue };
-        if found.header.protocol != PROTOCOL {
-            continue;
-        }
+    for found in [own_routes(AddressFamily::Inet)?, own_routes(AddressFamily::Inet6)?].concat() {
         let same = missing.iter().position(|(route, _)| {
             route.header.destination_prefix_length == found.header.destination_prefix_length
                 && route.attributes.iter().all(|attribute| found.attributes.contains(attribute))
@@ -53,9 +47,27 @@ pub(super) fn set_routes(routes: &BTreeMap<Subnet, IpAddr>) -> io::Result<Vec<(I
     Ok(missing.into_iter().filter_map(add).collect())
 }
 
+fn own_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
+    let mut request = RouteMessage::default();
+    request.header.address_family = family;
+    let all = dump(RouteNetlinkMessage::GetRoute(request)).map_err(failed("list the routes"))?;
+    let routes = all.into_iter().filter_map(|message| match message {
+        RouteNetlinkMessage::NewRoute(route) => Some(route),
+        _ => None,
+    });
+    // A kernel without IPv6 lists the routes of all families.
+    let is_own =
+        |header: &RouteHeader| header.protocol == PROTOCOL && header.address_family == family;
+    Ok(routes.filter(|route| is_own(&route.header)).collect())
+}
+
+const fn family_of(address: IpAddr) -> AddressFamily {
+    if address.is_ipv6() { AddressFamily::Inet6 } else { AddressFamily::Inet }
+}
+
 fn route(to: Subnet, via: IpAddr) -> RouteMessage {
     let mut route = RouteMessage::default();
-    route.header.address_family = AddressFamily::Inet;
+    route.header.address_family = family_of(via);
     route.header.destination_prefix_length = to.prefix_length();
     route.header.table = RouteHeader::RT_TABLE_MAIN;
     route.header.protocol = PROTOCOL;
@@ -77,14 +89,21 @@ pub(super) fn mtu(address: IpAddr) -> io::Result<u32> {
         .ok_or_else(|| io::Error::other(format!("no interface has the address {address}")))
 }
 
-/// Adds an IPv4 address to the loopback interface. It is never the source of an outgoing connection.
+/// Adds an address to the loopback interface. It is never the source of an outgoing connection.
 pub(crate) fn add_local_address(address: IpAddr) -> io::Result<()> {
     let mut message = AddressMessage::default();
-    message.header.family = AddressFamily::Inet;
-    message.header.prefix_len = 32;
+    message.header.family = family_of(address);
+    message.header.prefix_len = if address.is_ipv6() { 128 } else { 32 };
     message.header.scope = AddressScope::Host;
     message.header.index = LOOPBACK;
     message.attributes = vec![AddressAttribute::Local(address)];
+    if address.is_ipv6() {
+        // IPv6 ignores the scope, but avoids an address whose preferred lifetime is over (RFC 6724, rule 3).
+        let mut lifetimes = CacheInfo::default();
+        lifetimes.ifa_valid = u32::MAX;
+        message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+        message.header.flags = AddressHeaderFlags::Nodad;
+    }
     change(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
         .map_err(failed(format!("add the address {address}")))
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
+use muster_init::facts::is_container_interface;
 use muster_types::Subnet;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -19,17 +20,20 @@ use crate::host::{CNI_CONFIG_DIR, Host, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 
-/// Kernel parameters that must be 1. With the second, services work between the pods of one node.
-const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+/// Kernel parameters of bridges. With its filter on, services work between the pods of one node.
+const BRIDGE: &str = "/proc/sys/net/bridge";
+
+/// Kernel parameters of IPv6, in a directory for each interface.
+const IPV6: &str = "/proc/sys/net/ipv6/conf";
 
 /// The pod network as one node needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetwork {
     address: IpAddr,
-    all: Subnet,
-    /// `None` until Kubernetes has assigned it.
-    own: Option<Subnet>,
+    /// One for each address family.
+    all: Vec<Subnet>,
+    /// Empty until Kubernetes has assigned them.
+    own: Vec<Subnet>,
     /// The node of each other subnet.
     routes: BTreeMap<Subnet, IpAddr>,
 }
@@ -37,6 +41,7 @@ pub struct PodNetwork {
 impl PodNetwork {
     /// Plans the network. `members` has the address of each member by its name. A kubelet can register its
     /// Node with any subnet, so one that is outside of the cluster's, or overlaps that of an older Node, is ignored.
+    /// The directory has no addresses of the second family, so there a member's kubelet names its own gateway.
     pub fn plan(
         spec: &NodeSpec,
         nodes: &Objects<KubernetesNode>,
@@ -44,23 +49,31 @@ impl PodNetwork {
     ) -> Self {
         let mut plan = Self {
             address: spec.address,
-            all: spec.network.pods,
-            own: None,
+            all: spec.network.pod_subnets().collect(),
+            own: Vec::new(),
             routes: BTreeMap::new(),
         };
         let (mut nodes, mut taken) = (Vec::from_iter(nodes), BTreeSet::<Subnet>::new());
         nodes.sort_by_key(|(_, node)| &node.created);
-        for ((_, name), node) in nodes {
-            let Some(pods) = node.pods.filter(|pods| plan.all.covers(pods)) else { continue };
+        let subnets = nodes.into_iter().flat_map(|((_, name), node)| {
+            node.pods.iter().map(move |pods| (name, &node.addresses, *pods))
+        });
+        for (name, reported, pods) in subnets {
             let neighbours = [taken.range(..pods).next_back(), taken.range(pods..).next()];
-            if neighbours.into_iter().flatten().any(|other| other.overlaps(&pods)) {
+            if !plan.all.iter().any(|all| all.covers(&pods))
+                || neighbours.into_iter().flatten().any(|other| other.overlaps(&pods))
+            {
                 continue;
             }
             taken.insert(pods);
             if name == spec.name.as_str() {
-                plan.own = Some(pods);
+                plan.own.push(pods);
             } else if let Some(address) = members.get(name.as_str()) {
-                plan.routes.insert(pods, *address);
+                let via = [address]
+                    .into_iter()
+                    .chain(reported)
+                    .find(|via| via.is_ipv6() == pods.is_ipv6());
+                plan.routes.extend(via.map(|via| (pods, *via)));
             }
         }
         plan
@@ -68,19 +81,19 @@ impl PodNetwork {
 
     /// Makes this machine match the plan. Returns the gateways that the kernel refuses, with the reasons.
     pub async fn apply(&self, host: &Host) -> io::Result<Vec<(IpAddr, String)>> {
-        if !Path::new(BRIDGE_FILTER).exists() {
+        if !Path::new(BRIDGE).exists() {
             program::run(&host.program("modprobe"), &["br_netfilter"]).await?;
         }
-        self.add_filter_rules(host).await?;
+        for pods in &self.all {
+            add_filter_rules(host, *pods).await?;
+        }
         let this = self.clone();
         spawn_blocking(move || {
-            for path in [FORWARDING, BRIDGE_FILTER] {
-                fs::write(path, "1").map_err(failed(format!("set {path}")))?;
-            }
+            this.all.iter().try_for_each(|pods| enable_forwarding(*pods))?;
             let refused = kernel::set_routes(&this.routes)?;
-            if let Some(own) = this.own {
+            if !this.own.is_empty() {
                 let (dir, config) =
-                    (Path::new(CNI_CONFIG_DIR), cni_config(own, kernel::mtu(this.address)?));
+                    (Path::new(CNI_CONFIG_DIR), cni_config(&this.own, kernel::mtu(this.address)?));
                 create_private_directory(dir)?;
                 replace_if_changed(
                     &dir.join("10-muster.conflist"),
@@ -92,27 +105,57 @@ impl PodNetwork {
         })
         .await?
     }
+}
 
-    /// Lets the packets of pods pass, and masquerades those that leave the cluster.
-    async fn add_filter_rules(&self, host: &Host) -> io::Result<()> {
-        let (iptables, pods) = (host.program("iptables"), self.all);
-        for rule in [
-            format!("POSTROUTING -t nat -s {pods} ! -d {pods} -j MASQUERADE"),
-            format!("FORWARD -s {pods} -j ACCEPT"),
-            format!("FORWARD -d {pods} -j ACCEPT"),
-        ] {
-            let with =
-                |action| ["-w", action].into_iter().chain(rule.split(' ')).collect::<Vec<_>>();
-            if program::run(&iptables, &with("-C")).await.is_err() {
-                program::run(&iptables, &with("-A")).await?;
-            }
+const fn filter_of(pods: Subnet) -> &'static str {
+    if pods.is_ipv6() { "ip6tables" } else { "iptables" }
+}
+
+/// Lets the packets of pods pass, and masquerades those that leave the cluster.
+async fn add_filter_rules(host: &Host, pods: Subnet) -> io::Result<()> {
+    let iptables = host.program(filter_of(pods));
+    for rule in [
+        format!("POSTROUTING -t nat -s {pods} ! -d {pods} -j MASQUERADE"),
+        format!("FORWARD -s {pods} -j ACCEPT"),
+        format!("FORWARD -d {pods} -j ACCEPT"),
+    ] {
+        let with = |action| ["-w", action].into_iter().chain(rule.split(' ')).collect::<Vec<_>>();
+        if program::run(&iptables, &with("-C")).await.is_err() {
+            program::run(&iptables, &with("-A")).await?;
         }
-        Ok(())
     }
+    Ok(())
+}
+
+/// Makes this machine a router for the address family of a subnet. Blocks.
+fn enable_forwarding(pods: Subnet) -> io::Result<()> {
+    let set = |path: &str, value| fs::write(path, value).map_err(failed(format!("set {path}")));
+    let is_on = |path: &str| fs::read_to_string(path).is_ok_and(|value| value.trim() == "1");
+    set(&format!("{BRIDGE}/bridge-nf-call-{}", filter_of(pods)), "1")?;
+    if !pods.is_ipv6() {
+        return set("/proc/sys/net/ipv4/ip_forward", "1");
+    }
+    let forwarding = format!("{IPV6}/all/forwarding");
+    if is_on(&forwarding) {
+        return Ok(());
+    }
+    // With `accept_ra` at 1, a router ignores advertisements, and so loses its default route.
+    for interface in fs::read_dir(IPV6)? {
+        let name = interface?.file_name().to_string_lossy().into_owned();
+        let path = format!("{IPV6}/{name}/accept_ra");
+        if !["all", "default"].contains(&name.as_str())
+            && !is_container_interface(&name)
+            && is_on(&path)
+        {
+            set(&path, "2")?;
+        }
+    }
+    set(&forwarding, "1")
 }
 
 /// Returns the configuration of the CNI plugins. Leases of addresses are in memory: no pod survives a boot.
-fn cni_config(own: Subnet, mtu: u32) -> Value {
+fn cni_config(own: &[Subnet], mtu: u32) -> Value {
+    let ranges: Vec<_> = own.iter().map(|subnet| json!([{"subnet": subnet}])).collect();
     json!({
         "cniVersion": "0.4.0",
         "name": "muster",
@@ -125,7 +168,7 @@ fn cni_config(own: Subnet, mtu: u32) -> Value {
                 // A node that joins again gets another subnet.
                 "forceAddress": true,
                 "hairpinMode": true,
-                "ipam": {"type": "host-local", "ranges": [[{"subnet": own}]], "dataDir": "/run/muster/ipam"},
+                "ipam": {"type": "host-local", "ranges": ranges, "dataDir": "/run/muster/ipam"},
             },
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ],
@@ -152,7 +195,8 @@ mod tests {
                 (String::new(), name.to_owned()),
                 KubernetesNode {
                     created: times.next().unwrap().to_string(),
-                    pods: pods.parse().ok(),
+                    pods: vec![pods.parse().unwrap()],
+                    addresses: Vec::new(),
                     problem: None,
                     is_cordoned: false,
                 },
@@ -161,7 +205,24 @@ mod tests {
         let address = IpAddr::from([10, 0, 0, 2]);
         let members = ["a-thief", "honest", "outside", "inside"].map(|name| (name, address));
         let plan = PodNetwork::plan(&NodeSpec::example(), &nodes.into(), &members.into());
-        assert_eq!(plan.own, "10.244.0.0/24".parse().ok());
+        assert_eq!(plan.own, ["10.244.0.0/24".parse().unwrap()]);
         assert_eq!(plan.routes, [("10.244.1.0/24".parse().unwrap(), address)].into());
+    }
+
+    #[test]
+    fn a_kubelet_names_the_gateway_of_the_second_family_only() {
+        let node = crate::api::watch::Resource::read(&json!({
+            "spec": {"podCIDRs": ["10.244.1.0/24", "fd00:1:0:1::/64"]},
+            "status": {"addresses": [
+                {"type": "Hostname", "address": "fd00::9"},
+                {"type": "InternalIP", "address": "10.0.0.9"},
+                {"type": "InternalIP", "address": "fd00::2"},
+            ]},
+        }));
+        let nodes = [((String::new(), "other".to_owned()), node)].into();
+        let members = [("other", [10, 0, 0, 2].into())].into();
+        let plan = PodNetwork::plan(&NodeSpec::with_dual_stack(), &nodes, &members);
+        let routes: Vec<_> = plan.routes.iter().map(|(to, via)| format!("{to} {via}")).collect();
+        assert_eq!(routes, ["10.244.1.0/24 10.0.0.2", "fd00:1:0:1::/64 fd00::2"]);
     }
 }

@@ -43,7 +43,7 @@ fn render(unit: &mut Renderer<'_>) {
     let spec = unit.spec;
     unit.secure_serving(ApiServer);
     unit.flag("advertise-address", spec.address);
-    unit.flag("service-cluster-ip-range", spec.network.services);
+    unit.list("service-cluster-ip-range", spec.network.service_subnets());
 
     unit.flag("anonymous-auth", false);
     unit.flag("authorization-mode", "Node,RBAC");

@@ -62,8 +62,8 @@ fn render_controller_manager(unit: &mut Renderer<'_>) {
     unit.key(&["service-account-private-key-file"], ServiceAccountKey);
     unit.flag("use-service-account-credentials", true);
     unit.flag("allocate-node-cidrs", true);
-    unit.flag("cluster-cidr", unit.spec.network.pods);
-    unit.flag("service-cluster-ip-range", unit.spec.network.services);
+    unit.list("cluster-cidr", unit.spec.network.pod_subnets());
+    unit.list("service-cluster-ip-range", unit.spec.network.service_subnets());
     unit.flag("terminated-pod-gc-threshold", 1000);
     // It creates the default directory if that is missing, which its user may not.
     let plugins = "/run/muster/flex-volume";

@@ -188,6 +188,11 @@ impl Renderer<'_> {
         self.flags.insert(name.to_owned(), value.to_string());
     }
 
+    /// Sets a flag to values with commas between them.
+    pub(super) fn list(&mut self, name: &str, values: impl Iterator<Item = impl Display>) {
+        self.flag(name, values.map(|value| value.to_string()).collect::<Vec<_>>().join(","));
+    }
+
     /// Returns the path of one of the unit's keys.
     pub(super) fn key_path(&self, file: KeyFile) -> String {
         debug_assert!(self.unit.keys.contains(&file), "{} does not get {file:?}", self.unit.name);

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::definition::{CIPHER_SUITES, Definition, Dependency, Renderer, UnitProbe};
 use crate::host::CONTAINERD_SOCKET;
-use crate::spec::DNS_ADDRESS;
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
 
 pub(super) static UNIT: Definition = Definition {
@@ -25,7 +24,8 @@ pub(super) static UNIT: Definition = Definition {
 
 fn render(unit: &mut Renderer<'_>) {
     let (spec, host) = (unit.spec, unit.host);
-    let dns = if spec.network.has_dns { DNS_ADDRESS.ip() } else { spec.network.services.host(10) };
+    let dns =
+        if spec.network.has_dns { spec.dns_address() } else { spec.network.services.host(10) };
     // For the units and `musterd`: pods together get less than the machine has.
     let (cpu, memory) = match spec.role {
         Role::ControlPlane => ("250m", "1Gi"),
@@ -72,5 +72,5 @@ fn render(unit: &mut Renderer<'_>) {
     unit.file(&["config"], "config.json", config);
     unit.kubeconfig(&["kubeconfig"], KubeletClient);
     unit.flag("hostname-override", &spec.name);
-    unit.flag("node-ip", spec.address);
+    unit.list("node-ip", spec.addresses());
 }

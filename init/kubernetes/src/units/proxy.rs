@@ -1,5 +1,7 @@
 //! kube-proxy. It has no configuration file, with which it would ignore the operator's flags.
 
+use std::net::IpAddr;
+
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_init::units::etcd::Version;
@@ -33,12 +35,13 @@ fn render(unit: &mut Renderer<'_>) {
     unit.kubeconfig(&["kubeconfig"], ProxyClient);
     unit.flag("hostname-override", &spec.name);
     unit.flag("bind-address", spec.address);
-    unit.flag("cluster-cidr", spec.network.pods);
+    unit.list("cluster-cidr", spec.network.pod_subnets());
     // Another pod network may have to be configured for the mode, as Calico is.
     if unit.minor >= NFTABLES_SINCE && unit.host.has_nftables && spec.network.has_bridge {
         unit.flag("proxy-mode", "nftables");
         // As with iptables: a floating address serves node ports too.
-        unit.flag("nodeport-addresses", "0.0.0.0/0");
+        let any = |address: IpAddr| if address.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
+        unit.list("nodeport-addresses", spec.addresses().map(any));
     } else {
         unit.flag("proxy-mode", "iptables");
     }

@@ -57,6 +57,24 @@ fn each_minor_version_gets_its_flags() {
 }
 
 #[test]
+fn dual_stack_names_both_families_the_primary_one_first() {
+    let single = rendered(&NodeSpec::example(), 34);
+    let mut changed = rendered(&NodeSpec::with_dual_stack(), 34);
+    changed.retain(|line| !single.contains(line));
+    assert_eq!(
+        changed,
+        [
+            "kubelet --node-ip=10.0.0.1,fd00::1",
+            "kube-proxy --cluster-cidr=10.244.0.0/16,fd00:1::/56",
+            "kube-proxy --nodeport-addresses=0.0.0.0/0,::/0",
+            "kube-apiserver --service-cluster-ip-range=10.96.0.0/12,fd00:2::/112",
+            "kube-controller-manager --cluster-cidr=10.244.0.0/16,fd00:1::/56",
+            "kube-controller-manager --service-cluster-ip-range=10.96.0.0/12,fd00:2::/112",
+        ]
+    );
+}
+
+#[test]
 fn flags_of_the_operator_win_but_keep_node_restriction_and_no_flag_has_a_key() {
     let mut spec = NodeSpec::example();
     let flags = [("profiling", "true"), ("enable-admission-plugins", "AlwaysPullImages")];

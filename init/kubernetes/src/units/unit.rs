@@ -9,7 +9,7 @@ use muster_init::supervisor::{
 };
 use muster_init::units::etcd::Version;
 use muster_init::units::{UnitHealth, UnitStatus};
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::{Flags, KUBELET};
 use muster_types::text::sanitize;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -140,6 +140,8 @@ impl Unit {
             };
             let is_stale = started.borrow().as_ref().is_some_and(|(_, old)| {
                 old.address != spec.address
+                    || unit.name.as_str() == KUBELET
+                        && old.secondary_address != spec.secondary_address
                     || unit.read_once.is_some_and(|file| old.keys.get(file) != spec.keys.get(file))
             });
             if is_stale && self.supervisor.status().borrow().phase == ProcessPhase::Running {

@@ -26,18 +26,19 @@ table! {
         .doc("Key that encrypts Secrets in etcd. Keep a copy: a snapshot of etcd needs it.")
         .note("Workers do not need it. No node needs it in its file once Kubernetes runs.");
 
-    POD_SUBNET: Subnet =
+    POD_SUBNET: Vec<Subnet> =
         Field::with_default("cluster.network.podSubnet", &kind::POD_SUBNET, "10.244.0.0/16")
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)
-        .doc("Addresses of pods. Each node gets a /24.")
+        .doc("Addresses of pods. Each node gets a /24, or a /64 of IPv6.")
+        .note("For dual stack, name one subnet of each family. The first is of the family of the nodes' addresses.")
         .example("10.244.0.0/16");
 
-    SERVICE_SUBNET: Subnet =
+    SERVICE_SUBNET: Vec<Subnet> =
         Field::with_default("cluster.network.serviceSubnet", &kind::SERVICE_SUBNET, "10.96.0.0/12")
         .patchable(SAME_FOR_ALL)
         .disturbs(Disturbs::BirthOnly)
-        .doc("Addresses of services.")
+        .doc("Addresses of services, with the families of `podSubnet` in their order.")
         .example("10.96.0.0/12");
 
     DNS_DOMAIN: String =

@@ -155,12 +155,13 @@ impl Machine {
                 Ok(self.at_birth(path, value.clone()))
             }
             "cluster.network.podSubnets" | "cluster.network.serviceSubnets" => {
-                let is_ipv4 = value[0]
-                    .as_str()
-                    .is_some_and(|text| !text.contains(':') && text.parse::<Subnet>().is_ok());
-                let converted = (is_ipv4 && value[1].is_null())
-                    .then(|| self.at_birth(path.trim_end_matches('s'), value[0].clone()));
-                converted.ok_or_else(|| "Muster takes one IPv4 subnet".to_owned())
+                let subnet =
+                    |item: &Value| Some(item.as_str()?.parse::<Subnet>().ok()?.to_string());
+                let all: Option<Vec<_>> =
+                    value.as_array().into_iter().flatten().map(subnet).collect();
+                let all = all.filter(|all| matches!(all.len(), 1 | 2));
+                let all = all.ok_or("Muster takes one subnet of each address family")?;
+                Ok(self.at_birth(path.trim_end_matches('s'), all.join(",").into()))
             }
             "cluster.network.cni.name" => {
                 Ok(self.at_birth(path, json!(if text == "flannel" { "bridge" } else { "none" })))
