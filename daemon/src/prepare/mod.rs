@@ -244,10 +244,12 @@ impl Checked {
     /// Checks the machine for Kubernetes, for `--check`. A node that starts waits instead: the cluster needs it
     /// without Kubernetes too.
     pub fn check_kubernetes(&self) -> Result<(), Fatal> {
-        let Some(KubernetesConfig { binaries, network, .. }) = &self.config.kubernetes else {
+        let Some(KubernetesConfig { binaries, network, cri_socket, .. }) = &self.config.kubernetes
+        else {
             return Ok(());
         };
-        let host = Host::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir));
+        let host = Host::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir))
+            .with_cri_socket(cri_socket.clone());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

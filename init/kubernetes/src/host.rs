@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_types::kubernetes::CONTAINERD;
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::program::SYSTEM_PATH;
@@ -24,6 +25,9 @@ pub(crate) const REGISTRY_CONFIG_DIR: &str = "/etc/containerd/certs.d";
 /// Configuration of the built-in pod network.
 pub(crate) const CNI_CONFIG_DIR: &str = "/run/muster/cni";
 
+/// The directory in which other runtimes look for it, and other pod networks install theirs.
+pub(crate) const USUAL_CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
+
 /// Directories of CNI plugins: the usual one, Debian's, Fedora's.
 pub(crate) const CNI_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
 
@@ -39,6 +43,8 @@ pub struct Host {
     pub(crate) release: PathBuf,
     /// Directory of what survives a boot: images and logs.
     pub(crate) state_dir: PathBuf,
+    /// Socket of a container runtime that takes the place of Muster's containerd.
+    pub(crate) cri_socket: Option<PathBuf>,
     /// Directory with the plugins of the built-in pod network.
     pub(crate) cni_plugins: Option<&'static str>,
     /// systemd manages the cgroups.
@@ -61,6 +67,7 @@ impl Host {
             binaries: binaries.to_owned(),
             release: RELEASE_DIR.into(),
             state_dir: state_dir.to_owned(),
+            cri_socket: None,
             cni_plugins: CNI_PLUGIN_DIRS.into_iter().find(has_plugins),
             // As in sd_booted(3).
             has_systemd: Path::new("/run/systemd/system").is_dir(),
@@ -69,6 +76,22 @@ impl Host {
             has_nftables: false,
             resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
         }
+    }
+
+    /// Makes kubelet use the runtime at this socket, if there is one.
+    #[must_use]
+    pub fn with_cri_socket(self, cri_socket: Option<PathBuf>) -> Self {
+        Self { cri_socket, ..self }
+    }
+
+    /// Returns false for a unit whose work another program of this machine does.
+    pub fn runs(&self, unit: &str) -> bool {
+        unit != CONTAINERD || self.cri_socket.is_none()
+    }
+
+    /// Directory from which the runtime reads the configuration of the built-in pod network.
+    pub(crate) fn cni_config_dir(&self) -> &'static Path {
+        Path::new(if self.runs(CONTAINERD) { CNI_CONFIG_DIR } else { USUAL_CNI_CONFIG_DIR })
     }
 
     /// `PATH` of the units.

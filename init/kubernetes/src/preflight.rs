@@ -8,19 +8,19 @@ use muster_init::facts::{self, AddressKind};
 use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use rustix::fs::{StatVfsMountFlags, statvfs};
+use tokio::net::UnixStream;
 
 use crate::host::Host;
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT};
 use crate::units;
 
-/// Programs of the machine, each with its Debian package.
-const TOOLS: [(&str, &str); 6] = [
+/// Programs of Muster's own container runtime, each with its Debian package.
+const RUNTIME_TOOLS: [(&str, &str); 5] = [
     (CONTAINERD, "containerd"),
     ("ctr", "containerd"),
     ("containerd-shim-runc-v2", "containerd"),
     ("runc", "runc"),
     ("catatonit", "catatonit"),
-    ("iptables", "iptables"),
 ];
 
 /// Controllers without which kubelet does not start.
@@ -39,6 +39,14 @@ pub async fn problems(
     let mut found = program_problems(host, role, network).await;
     found.extend(address_problem(network, address));
     found.extend(secondary_address(network, address, None).err());
+    if let Some(socket) = &host.cri_socket
+        && let Err(error) = UnixStream::connect(socket).await
+    {
+        found.push(format!(
+            "no container runtime answers at {} ({error}): start it, or correct machine.kubernetes.criSocket",
+            socket.display()
+        ));
+    }
     if statvfs("/var/lib").is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         found.push("/var/lib is read-only: under systemd, install the drop-in deploy/kubernetes/musterd.conf".to_owned());
     }
@@ -71,7 +79,7 @@ pub fn port_problems(role: Role, network: &ClusterNetwork) -> Vec<String> {
 
 async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> Vec<String> {
     let (mut found, mut missing, mut versions) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for unit in units::of_node(role, network) {
+    for unit in units::of_node(role, network).filter(|unit| host.runs(unit.name.as_str())) {
         if !host.program(unit.name.as_str()).is_file() {
             missing.push(unit.name.as_str());
             continue;
@@ -95,7 +103,9 @@ async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> 
     {
         found.push("dual stack needs Kubernetes 1.21 or newer".to_owned());
     }
-    let tools = TOOLS.iter().filter(|(tool, _)| !host.program(tool).is_file());
+    let tools = RUNTIME_TOOLS.iter().filter(|_| host.runs(CONTAINERD));
+    let tools =
+        tools.chain(&[("iptables", "iptables")]).filter(|(tool, _)| !host.program(tool).is_file());
     let plugins = ("the CNI plugins", "containernetworking-plugins");
     let plugins = (network.has_bridge && host.cni_plugins.is_none()).then_some(&plugins);
     let (names, mut packages): (Vec<_>, Vec<_>) = tools.chain(plugins).copied().unzip();

@@ -19,7 +19,12 @@ pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
     }
     // runc has no directory before the first container.
     errors.extend(listed.err().filter(|_| Path::new(RUN_DIR).join("runc").exists()));
-    for directory in units::of_node(spec.role, &spec.network).map(units::Definition::directory) {
+    errors.extend(host.cri_socket.as_ref().map(|socket| {
+        io::Error::other(format!("the runtime at {} still runs its containers", socket.display()))
+    }));
+    let units =
+        units::of_node(spec.role, &spec.network).filter(|unit| host.runs(unit.name.as_str()));
+    for directory in units.map(units::Definition::directory) {
         errors.extend(
             tokio::fs::remove_dir_all(&directory)
                 .await

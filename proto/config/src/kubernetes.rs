@@ -21,6 +21,8 @@ use super::tree::{YamlNode, child_path};
 pub struct KubernetesConfig {
     /// Directory of the programs.
     pub binaries: PathBuf,
+    /// Socket of a container runtime that Muster does not run.
+    pub cri_socket: Option<PathBuf>,
     pub network: ClusterNetwork,
     /// 32 bytes in base64.
     pub encryption_key: Option<SecretText>,
@@ -34,6 +36,7 @@ impl KubernetesConfig {
         let secondary = pods.get(1).zip(services.get(1));
         Some(Self {
             binaries: document.get(&file::BINARIES)?,
+            cri_socket: document.get(&file::CRI_SOCKET),
             network: ClusterNetwork {
                 pods: *pods.first()?,
                 services: *services.first()?,

@@ -16,7 +16,8 @@ impl NodeCalls {
     pub(super) fn runtime(&self) -> Result<Arc<Runtime>, Status> {
         self.status.status.get(|node| node.kubernetes.runtime.clone()).ok_or_else(|| {
             Status::failed_precondition(
-                "it runs no containerd; set machine.kubernetes.binaries, or see what it waits for in `musterctl status`",
+                "Muster runs no containerd on it; see what it waits for in `musterctl status`, and \
+                 machine.kubernetes in its node.yaml",
             )
         })
     }

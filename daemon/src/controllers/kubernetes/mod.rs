@@ -19,10 +19,11 @@ use muster_kubernetes::balancer::Balancer;
 use muster_kubernetes::host::Host;
 use muster_kubernetes::runtime::Runtime;
 use muster_kubernetes::spec::{KeyFile, NodeSpec, SpecReceiver};
-use muster_kubernetes::units::{self, Unit};
+use muster_kubernetes::units::{self, Dependency, Unit};
 use muster_kubernetes::{preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::NodeId;
+use muster_types::kubernetes::CONTAINERD;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -82,10 +83,10 @@ impl KubernetesController {
         controllers.spawn("api-endpoint", shared.balancer.clone().serve(listener));
         self.start_controllers(&shared, &mut controllers);
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
-        let runtime = Arc::new(Runtime::new(&shared.host));
-        self.status.set_container_runtime(Arc::clone(&runtime));
-        let cleaned = Arc::clone(&runtime);
-        controllers.spawn("runtime", async move { cleaned.clean_up().await });
+        let runtime = shared
+            .host
+            .runs(CONTAINERD)
+            .then(|| self.start_runtime(&shared.host, &mut controllers));
         self.status.set_kubernetes_specs(shared.specs.clone());
         self.status.set_kubernetes_waiting(KubernetesPart::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
@@ -93,7 +94,9 @@ impl KubernetesController {
             _ => supervisors.drain().await,
         }
         drop(controllers);
-        if let Err(error) = runtime.debug.kill_all().await {
+        if let Some(runtime) = runtime
+            && let Err(error) = runtime.debug.kill_all().await
+        {
             error!(%error, "a debug container keeps running until the next start");
         }
         if self.status.reader().get(|node| node.stage == Stage::Removed) {
@@ -124,8 +127,9 @@ impl KubernetesController {
         source: &mut SpecSource,
     ) -> Result<(Host, NodeSpec, TcpListener), String> {
         let spec = source.current().await?;
+        let host = Host::inspect(&self.file.binaries, &self.state_dir);
         let (host, role) =
-            (Host::inspect(&self.file.binaries, &self.state_dir), self.node_calls.status.role);
+            (host.with_cri_socket(self.file.cri_socket.clone()), self.node_calls.status.role);
         select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
         let mut problems = preflight::problems(&host, role, &spec.network, spec.address).await;
         problems.extend(preflight::port_problems(role, &spec.network));
@@ -133,6 +137,15 @@ impl KubernetesController {
             return Err(problems.join("; "));
         }
         Ok((host, spec, Balancer::listen().map_err(|error| error.to_string())?))
+    }
+
+    /// Serves the operators' calls about the images and containers of Muster's own containerd.
+    fn start_runtime(&self, host: &Host, tasks: &mut Tasks) -> Arc<Runtime> {
+        let runtime = Arc::new(Runtime::new(host));
+        self.status.set_container_runtime(Arc::clone(&runtime));
+        let cleaned = Arc::clone(&runtime);
+        tasks.spawn("runtime", async move { cleaned.clean_up().await });
+        runtime
     }
 
     fn start_controllers(&self, shared: &Shared, tasks: &mut Tasks) {
@@ -182,12 +195,18 @@ impl KubernetesController {
     ) {
         let definitions =
             units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
-        for definition in definitions {
+        for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
             let (unit, supervisor) = Unit::new(definition, &shared.host, &shared.specs);
             let (name, nodes) = (definition.name, shared.nodes.clone());
             self.node_calls.add_log(name, unit.log.clone());
             let controller = UnitController {
                 definition,
+                after: match definition.after {
+                    Dependency::Unit(other) if !shared.host.runs(other.as_str()) => {
+                        Dependency::Nothing
+                    }
+                    after => after,
+                },
                 balancer: shared.balancer.clone(),
                 keys: shared.keys.clone(),
                 orders: self.node_calls.orders.watch(name),

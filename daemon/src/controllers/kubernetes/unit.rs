@@ -22,6 +22,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct UnitController {
     pub(super) definition: &'static Definition,
+    /// The condition of its first start on this machine.
+    pub(super) after: Dependency,
     pub(super) balancer: Balancer,
     pub(super) keys: watch::Receiver<Option<NodeKeys>>,
     pub(super) orders: UnitOrderWatcher,
@@ -65,7 +67,7 @@ impl UnitController {
     }
 
     fn missing_dependency(&self) -> Option<String> {
-        match self.definition.after {
+        match self.after {
             Dependency::Nothing => None,
             Dependency::Api => (!self.balancer.has_ready_server()).then(|| {
                 "an API server: none is ready on port 6443 of the control-plane nodes".to_owned()

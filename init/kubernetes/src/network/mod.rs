@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Objects;
-use crate::host::{CNI_CONFIG_DIR, Host, failed};
+use crate::host::{Host, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 
@@ -87,13 +87,12 @@ impl PodNetwork {
         for pods in &self.all {
             add_filter_rules(host, *pods).await?;
         }
-        let this = self.clone();
+        let (this, dir) = (self.clone(), host.cni_config_dir());
         spawn_blocking(move || {
             this.all.iter().try_for_each(|pods| enable_forwarding(*pods))?;
             let refused = kernel::set_routes(&this.routes)?;
             if !this.own.is_empty() {
-                let (dir, config) =
-                    (Path::new(CNI_CONFIG_DIR), cni_config(&this.own, kernel::mtu(this.address)?));
+                let config = cni_config(&this.own, kernel::mtu(this.address)?);
                 create_private_directory(dir)?;
                 replace_if_changed(
                     &dir.join("10-muster.conflist"),

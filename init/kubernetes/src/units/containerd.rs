@@ -8,6 +8,7 @@ use serde_json::json;
 use super::definition::{Definition, Dependency, Renderer, UnitProbe};
 use crate::host::{
     CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, REGISTRY_CONFIG_DIR, RUN_DIR,
+    USUAL_CNI_CONFIG_DIR,
 };
 use crate::images::SANDBOX_IMAGE;
 
@@ -28,7 +29,7 @@ fn render(unit: &mut Renderer<'_>) {
     // Other pod networks install themselves in the usual directories.
     let (plugins, networks) = match cni_plugins.filter(|_| unit.spec.network.has_bridge) {
         Some(plugins) => (plugins, CNI_CONFIG_DIR),
-        None => (CNI_PLUGIN_DIRS[0], "/etc/cni/net.d"),
+        None => (CNI_PLUGIN_DIRS[0], USUAL_CNI_CONFIG_DIR),
     };
     // A string of JSON is one of TOML.
     let root = json!(state_dir.join(CONTAINERD).to_string_lossy());

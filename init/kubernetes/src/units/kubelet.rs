@@ -1,5 +1,7 @@
 //! kubelet. Its directory is the usual one, `/var/lib/kubelet`, because storage drivers expect that.
 
+use std::path::Path;
+
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::Role;
@@ -55,7 +57,8 @@ fn render(unit: &mut Renderer<'_>) {
         // The default is below /usr, which may be read-only.
         "volumePluginDir": "/var/lib/kubelet/volumeplugins",
     });
-    let runtime = format!("unix://{CONTAINERD_SOCKET}");
+    let socket = host.cri_socket.as_deref().unwrap_or(Path::new(CONTAINERD_SOCKET));
+    let runtime = format!("unix://{}", socket.display());
     if unit.minor < 27 {
         unit.flag("container-runtime", "remote");
         unit.flag("container-runtime-endpoint", runtime);

@@ -15,6 +15,7 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
         release: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
+        cri_socket: None,
         cni_plugins: Some("/usr/lib/cni"),
         has_systemd: true,
         may_lower_oom_score: true,

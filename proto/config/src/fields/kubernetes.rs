@@ -19,6 +19,14 @@ table! {
         .doc("Runs Kubernetes from the programs in this directory.")
         .example("/opt/kubernetes");
 
+    CRI_SOCKET: Option<PathBuf> =
+        Field::optional("machine.kubernetes.criSocket", &kind::PATH, "Muster runs containerd")
+        .patchable(Always)
+        .disturbs(Disturbs::Restart(Musterd))
+        .doc("Socket of a container runtime that the machine runs itself, such as CRI-O.")
+        .note("`musterctl image` and `musterctl debug NODE` do not work with it.")
+        .example("/run/crio/crio.sock");
+
     ENCRYPTION_KEY: Option<SecretText> =
         Field::optional("cluster.secretboxEncryptionSecret", &kind::ENCRYPTION_KEY, "required to enable Kubernetes")
         .patchable(SAME_FOR_ALL)
