@@ -5,6 +5,7 @@
 mod child;
 mod privileges;
 mod run;
+mod seccomp;
 pub mod step;
 
 pub use child::{Command, StartCheck, StartRefusal};

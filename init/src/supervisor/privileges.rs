@@ -5,6 +5,8 @@ use std::process::Command;
 
 use rustix::fs::Mode;
 
+use super::seccomp;
+
 /// Privileges of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privileges {
@@ -12,7 +14,8 @@ pub enum Privileges {
     Inherited,
     /// Those of this process, with the umask 022: the users of containers read the files that it creates.
     ContainerHost,
-    /// This user and the group of the same number: no other group, no capability, `no_new_privs`.
+    /// This user and the group of the same number: no other group, no capability, `no_new_privs`, and a seccomp
+    /// filter.
     User(u32),
 }
 
@@ -23,18 +26,23 @@ impl Privileges {
             // The standard library also drops the supplementary groups.
             command.uid(id).gid(id);
         }
+        let filter = seccomp::FILTER.as_deref();
         let before_exec = move || {
             match self {
                 Self::Inherited => {}
                 Self::ContainerHost => {
                     rustix::process::umask(Mode::WGRP | Mode::WOTH);
                 }
-                Self::User(_) => rustix::thread::set_no_new_privs(true)?,
+                Self::User(_) => {
+                    rustix::thread::set_no_new_privs(true)?;
+                    // A kernel may have no filters. The process still has no privileges.
+                    filter.and_then(|filter| seccompiler::apply_filter(filter).ok());
+                }
             }
             Ok(())
         };
         #[expect(unsafe_code, reason = "the only way to change a process between fork and exec")]
-        // SAFETY: the closure makes at most one system call. It allocates nothing and takes no lock.
+        // SAFETY: the closure only makes system calls. It allocates nothing and takes no lock.
         unsafe {
             command.pre_exec(before_exec);
         }

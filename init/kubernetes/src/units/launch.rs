@@ -18,7 +18,7 @@ use crate::host::{Host, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
 use crate::spec::{NodeSpec, SpecReceiver};
 
-/// Mode of a unit's files: its group reads them, and only root changes them.
+/// Mode of the files of a unit with a user of its own: its group reads them, and only root changes them.
 const FILE_MODE: u32 = 0o640;
 
 /// Mode of its directory. New files get the group of the directory.
@@ -90,7 +90,7 @@ impl Launcher {
         let host = Host { has_nftables, ..self.host.clone() };
         let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
-            replace_if_changed(Path::new(path), content.as_bytes(), FILE_MODE)?;
+            replace_if_changed(Path::new(path), content.as_bytes(), self.file_mode())?;
         }
         if let Some(path) = rendered.writable {
             make_directory(Path::new(path), (self.user(), self.user()), 0o700)?;
@@ -112,7 +112,7 @@ impl Launcher {
             replace_if_changed(
                 Path::new(&self.unit.key_path(*file)),
                 spec.keys.get(*file).as_bytes(),
-                FILE_MODE,
+                self.file_mode(),
             )?;
         }
         Ok(spec)
@@ -130,6 +130,10 @@ impl Launcher {
     /// Only the API server has data that depend on its version.
     fn version_file(&self) -> Option<PathBuf> {
         (self.unit.name.as_str() == API_SERVER).then(|| self.host.state_dir.join("version"))
+    }
+
+    fn file_mode(&self) -> u32 {
+        if self.user() == 0 { PRIVATE_MODE } else { FILE_MODE }
     }
 
     fn user(&self) -> u32 {

@@ -2,6 +2,7 @@
 //! [`of_node`].
 
 mod api_server;
+mod cgroup;
 mod containerd;
 mod controllers;
 mod definition;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_init::logs::{Log, LogConfig};
 use muster_init::supervisor::{
-    Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
+    Policy, Privileges, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };
 use muster_init::units::etcd::Version;
 use muster_init::units::{UnitHealth, UnitStatus};
@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::cgroup;
 use super::definition::Definition;
 use super::health::Prober;
 use super::launch::Launcher;
@@ -109,6 +110,12 @@ impl Unit {
     }
 
     async fn probe(&self, nodes: &Cache<KubernetesNode>, pid: u32) {
+        let unit = self.launcher.unit;
+        let is_limited = matches!(unit.privileges, Privileges::User(_));
+        let entered = spawn_blocking(move || cgroup::enter(unit.name.as_str(), pid, is_limited));
+        if let Ok(Err(error)) = entered.await {
+            warn!(unit = %unit.name, %error, "a unit stays in the cgroup of musterd");
+        }
         let (mut prober, mut interval) =
             (Prober::new(&self.launcher, nodes, pid), FIRST_PROBE_INTERVAL);
         loop {
