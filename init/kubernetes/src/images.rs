@@ -1,7 +1,5 @@
-//! Images that a node has without a registry: the sandbox image, and the archives in `images/` next to the
-//! programs of Kubernetes.
+//! The sandbox image, which a node builds by itself.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -10,7 +8,6 @@ use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::task::spawn_blocking;
-use tracing::{info, warn};
 
 use crate::host::{CONTAINERD_SOCKET, Host, RUN_DIR, failed};
 use crate::program;
@@ -18,31 +15,8 @@ use crate::program;
 /// Image of the process that holds the namespaces of a pod.
 pub(crate) const SANDBOX_IMAGE: &str = "muster.internal/pause:1";
 
-/// Interval at which the images are checked.
+/// Interval at which it is checked.
 pub(crate) const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Imports each archive, and again when it has changed. Runs until it is dropped.
-pub(crate) async fn import_archives(host: Host) {
-    let mut imported = BTreeMap::new();
-    loop {
-        for entry in fs::read_dir(host.binaries.join("images")).into_iter().flatten().flatten() {
-            let path = entry.path();
-            let Ok(changed) = path.metadata().and_then(|metadata| metadata.modified()) else {
-                continue;
-            };
-            if path.extension().is_none_or(|end| end != "tar")
-                || imported.get(&path) == Some(&changed)
-            {
-                continue;
-            }
-            match import(&host, &path).await {
-                Ok(()) => drop(imported.insert(path, changed)),
-                Err(error) => warn!(%error, "cannot import an archive of images"),
-            }
-        }
-        tokio::time::sleep(IMAGE_INTERVAL).await;
-    }
-}
 
 /// Imports the sandbox image if it is missing. kubelet may delete it from a full disk.
 pub(crate) async fn ensure_sandbox_image(host: &Host) -> io::Result<()> {
@@ -56,14 +30,8 @@ pub(crate) async fn ensure_sandbox_image(host: &Host) -> io::Result<()> {
         fs::write(&path, sandbox_image(&fs::read(program)?)?).map(|()| path)
     });
     let path = written.await?.map_err(failed("build the sandbox image"))?;
-    import(host, &path).await?;
+    ctr(host, &["import", &path.to_string_lossy()]).await?;
     fs::remove_file(path)
-}
-
-async fn import(host: &Host, archive: &Path) -> io::Result<()> {
-    ctr(host, &["import", &archive.to_string_lossy()]).await?;
-    info!(archive = %archive.display(), "images imported");
-    Ok(())
 }
 
 async fn ctr(host: &Host, arguments: &[&str]) -> io::Result<String> {

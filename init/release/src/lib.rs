@@ -23,7 +23,7 @@ pub use chunk_set::ChunkSet;
 pub use chunks::{CHUNK, ChunkHasher};
 pub use digest::{Digest, DigestError};
 pub use manifest::{
-    Architecture, Chunk, Component, ComponentName, Manifest, ManifestError, NameError,
+    Architecture, Chunk, Component, ComponentName, IMAGES, Manifest, ManifestError, NameError,
 };
 pub use semver::Version;
 pub use signature::{KeyId, MAX_KEYS, PublicKey, PublicKeyError, Signature, SignatureError};

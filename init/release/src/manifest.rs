@@ -26,6 +26,9 @@ const MAX_SIZE: u64 = 1 << 30;
 /// The component that every release has.
 const MUSTERD: &str = "musterd";
 
+/// The component that is no program: an archive of container images.
+pub const IMAGES: &str = "images";
+
 /// The contents of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, Manifest, SignedManifest, Version, write_archive,
+    Architecture, CHUNK, ChunkHasher, Component, IMAGES, Manifest, SignedManifest, Version,
+    write_archive,
 };
 use muster_types::{FeatureLevel, kubernetes};
 use tokio::process::Command;
@@ -27,7 +28,7 @@ const PROGRAMS: [&str; 3] = ["musterd", "musterctl", "etcd"];
 /// Time limit for `--version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Build the release FILE from the programs in DIR: musterd, and musterctl, etcd and Kubernetes if they are there
+/// Build the release FILE from DIR: musterd, and musterctl, etcd, Kubernetes and images.tar if they are there
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl release build dist muster-0.2.0.release\n  \
@@ -69,7 +70,8 @@ impl Build {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }
         let pending = PendingUserFile::create(file)?;
-        let present: Vec<_> = paths.iter().filter(|path| path.is_file()).collect();
+        let images = path_of(directory, IMAGES);
+        let present: Vec<_> = paths.iter().chain([&images]).filter(|path| path.is_file()).collect();
         let architecture = architecture(&present)?;
         let (mut version, feature_level) = self.version(&paths[0]).await?;
         let kubernetes = self.kubernetes(&paths[PROGRAMS.len()..]).await?;
@@ -91,7 +93,7 @@ impl Build {
         let mut program: Option<File> = None;
         let read = |chunk: &muster_release::Chunk<'_>, bytes: &mut Vec<u8>| {
             if chunk.offset == 0 {
-                program = Some(File::open(directory.join(chunk.component.name.as_str()))?);
+                program = Some(File::open(path_of(directory, chunk.component.name.as_str()))?);
             }
             let program = program.as_mut().ok_or(io::ErrorKind::NotFound)?;
             program.take(CHUNK as u64).read_to_end(bytes).map(drop)
@@ -134,6 +136,11 @@ impl Build {
         }
         Ok(found)
     }
+}
+
+/// Returns the file of a component.
+fn path_of(directory: &Path, component: &str) -> PathBuf {
+    directory.join(component).with_extension(if component == IMAGES { "tar" } else { "" })
 }
 
 /// Returns the output of `--version`.
@@ -185,7 +192,7 @@ fn describe(path: &Path) -> Result<Component, ReleaseError> {
             len => hasher.update(&buffer[..len]),
         }
     }
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = path.file_stem().unwrap_or_default().to_string_lossy();
     Ok(Component::new(name.parse().expect("one of the programs"), hasher))
 }
 

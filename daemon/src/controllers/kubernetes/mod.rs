@@ -1,6 +1,7 @@
 //! Kubernetes on this node: waits until the machine and the cluster are ready for it, then runs its units and
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
+mod images;
 mod manifests;
 mod network;
 mod nodes;
@@ -30,6 +31,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use self::images::ImageImporter;
 use self::source::SpecSource;
 use self::unit::UnitController;
 use crate::api::node_calls::NodeCalls;
@@ -139,12 +141,19 @@ impl KubernetesController {
         Ok((host, spec, Balancer::listen().map_err(|error| error.to_string())?))
     }
 
-    /// Serves the operators' calls about the images and containers of Muster's own containerd.
+    /// Starts the care of the images and debug containers of Muster's own containerd.
     fn start_runtime(&self, host: &Host, tasks: &mut Tasks) -> Arc<Runtime> {
         let runtime = Arc::new(Runtime::new(host));
         self.status.set_container_runtime(Arc::clone(&runtime));
         let cleaned = Arc::clone(&runtime);
         tasks.spawn("runtime", async move { cleaned.clean_up().await });
+        let importer = ImageImporter {
+            images: Arc::clone(&runtime.images),
+            binaries: self.file.binaries.clone(),
+            releases: self.node_calls.releases.clone(),
+            status: self.status.reader(),
+        };
+        tasks.spawn("images", importer.run());
         runtime
     }
 

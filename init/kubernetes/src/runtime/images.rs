@@ -118,11 +118,16 @@ impl Images {
     }
 
     /// Imports an uploaded archive, and returns its images.
+    pub async fn import(&self, archive: ArchiveDigest) -> io::Result<Vec<Image>> {
+        let file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
+        self.import_file(file, &archive.to_string()).await
+    }
+
+    /// Imports an archive, and returns its images. The log calls it `archive`.
     ///
     /// `ctr` names an image before it unpacks it, so a damaged one would replace a good one. Therefore the archive is
     /// first imported into a namespace that kubelet does not see.
-    pub async fn import(&self, archive: ArchiveDigest) -> io::Result<Vec<Image>> {
-        let mut file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
+    pub async fn import_file(&self, mut file: File, archive: &str) -> io::Result<Vec<Image>> {
         let mut has_trial = self.has_trial.lock().await;
         *has_trial = true;
         self.end_trial().await?;
@@ -136,7 +141,7 @@ impl Images {
         let images = tried.map_err(failed("use the archive, and no image was changed"))?;
         import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
         for Image { name, digest, .. } in &images {
-            info!(%archive, image = name, digest, "image imported");
+            info!(archive, image = name, digest, "image imported");
         }
         Ok(images)
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
 use serde_json::Value;
 use tokio::net::UnixStream;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use super::definition::UnitProbe;
 use super::launch::Launcher;
@@ -16,7 +16,7 @@ use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Cache;
 use crate::api::{ApiError, Client, rbac, text};
 use crate::host::CONTAINERD_SOCKET;
-use crate::images::{IMAGE_INTERVAL, ensure_sandbox_image, import_archives};
+use crate::images::{IMAGE_INTERVAL, ensure_sandbox_image};
 use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
 
 /// Time limit of a probe.
@@ -32,8 +32,6 @@ pub(super) struct Prober {
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
     first_renewal: Option<Value>,
-    /// Imports the archives of images, which may take minutes.
-    importer: JoinSet<()>,
     pid: u32,
 }
 
@@ -52,7 +50,6 @@ impl Prober {
             client,
             proven_at: None,
             first_renewal: None,
-            importer: JoinSet::new(),
             pid,
         }
     }
@@ -82,9 +79,6 @@ impl Prober {
             ensure_sandbox_image(&self.launcher.host)
                 .await
                 .map_err(|error| Waiting(error.to_string()))?;
-            if self.importer.is_empty() {
-                self.importer.spawn(import_archives(self.launcher.host.clone()));
-            }
             self.proven_at = Some(Instant::now());
         }
         Ok(())

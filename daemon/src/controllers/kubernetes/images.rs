@@ -1,0 +1,118 @@
+//! Imports the images that this node has without a registry: those of the releases, and the archives `images/*.tar` next
+//! to the programs of Kubernetes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use muster_init::units::{UnitHealth, UnitName};
+use muster_kubernetes::runtime::Images;
+use muster_release::{Architecture, Digest, IMAGES};
+use muster_types::error::chain;
+use muster_types::kubernetes::CONTAINERD;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::releases::Releases;
+use crate::status::StatusReader;
+
+/// Interval at which new archives are noticed.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delay after the first failure of an archive. It doubles each time, up to the second value.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_hours(1);
+
+/// An archive of images.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Archive {
+    /// With the time of its last change.
+    File(PathBuf, SystemTime),
+    Release(Digest),
+}
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub(super) struct ImageImporter {
+    pub(super) images: Arc<Images>,
+    /// Directory of the programs of Kubernetes.
+    pub(super) binaries: PathBuf,
+    pub(super) releases: Releases,
+    pub(super) status: StatusReader,
+}
+
+impl ImageImporter {
+    /// Imports each archive once. Runs until it is dropped.
+    pub(super) async fn run(self) {
+        // The time of the next attempt, and the delay before it. `None` once it is imported.
+        let mut attempts: BTreeMap<Archive, Option<(Instant, Duration)>> = BTreeMap::new();
+        loop {
+            sleep(INTERVAL).await;
+            if !self.has_containerd() {
+                continue;
+            }
+            let archives = [files(&self.binaries.join("images")), self.releases()].concat();
+            attempts.retain(|known, _| archives.contains(known));
+            for archive in archives {
+                let delay = match attempts.get(&archive) {
+                    None => FIRST_RETRY_DELAY,
+                    Some(Some((at, delay))) if *at <= Instant::now() => {
+                        MAX_RETRY_DELAY.min(*delay * 2)
+                    }
+                    Some(_) => continue,
+                };
+                let error = Box::pin(self.import(&archive)).await.err();
+                if let Some(error) = &error {
+                    warn!(?archive, error, "cannot import an archive of images");
+                }
+                attempts.insert(archive, error.map(|_| (Instant::now() + delay, delay)));
+            }
+        }
+    }
+
+    fn has_containerd(&self) -> bool {
+        self.status.get(|node| {
+            let unit = node.units.get(&UnitName::new(CONTAINERD));
+            unit.is_some_and(|unit| unit.status.health == UnitHealth::Healthy)
+        })
+    }
+
+    /// Returns the releases of the catalogue that are on this node and have images for it, the newest last.
+    fn releases(&self) -> Vec<Archive> {
+        let complete = self.status.get(|node| crate::status::complete(&node.releases));
+        let mut stored: Vec<_> =
+            complete.iter().filter_map(|one| self.releases.store().get(one)).collect();
+        stored.retain(|release| {
+            let manifest = release.signed().manifest();
+            Some(manifest.architecture) == Architecture::of_this_build()
+                && manifest.component(IMAGES).is_some()
+        });
+        stored.sort_by_key(|release| release.signed().manifest().version.clone());
+        stored.iter().map(|release| Archive::Release(release.digest())).collect()
+    }
+
+    async fn import(&self, archive: &Archive) -> Result<(), String> {
+        let path = match archive {
+            Archive::File(path, _) => path.clone(),
+            Archive::Release(digest) => {
+                self.releases.program(digest, IMAGES).await.map_err(|error| chain(&error))?
+            }
+        };
+        let file = fs::File::open(&path).map_err(|error| error.to_string())?;
+        let imported = self.images.import_file(file, &path.to_string_lossy()).await;
+        imported.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+fn files(directory: &Path) -> Vec<Archive> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let archive = |path: PathBuf| {
+        let changed = path.metadata().and_then(|metadata| metadata.modified()).ok()?;
+        (path.extension()? == "tar").then_some(Archive::File(path, changed))
+    };
+    let mut archives: Vec<_> = paths.filter_map(archive).collect();
+    archives.sort();
+    archives
+}
