@@ -1,7 +1,7 @@
 //! A cluster in the lab: one configuration file, a host per node, and an operator's machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cluster_id_on_disk;
 use crate::ctl::{CommandOutput, binary, output_of};
 use crate::dns::Dns;
-use crate::lab::{Host, Lab, Process};
+use crate::lab::{Families, Host, Lab, Process};
 use crate::machines::{Machines, PROGRAMS};
 use crate::version::Version;
 use crate::wait::until;
@@ -49,6 +49,8 @@ pub struct Plan {
     pub newer_etcd: &'static [&'static str],
     /// Every node runs Kubernetes.
     pub has_kubernetes: bool,
+    /// Those of the machines, and of pods and services.
+    pub families: Families,
 }
 
 /// Returns the path of etcd 3.5.
@@ -69,6 +71,7 @@ impl Plan {
             discovery: Discovery::Static,
             newer_etcd: &[],
             has_kubernetes: false,
+            families: Families::Ipv4,
         }
     }
 
@@ -141,15 +144,15 @@ impl Cluster {
     /// Makes hosts `cp-1…` and `worker-1…`, and `node.yaml` as `musterctl init` writes it, except
     /// for the discovery section. Starts nothing.
     pub fn plan(lab: &Lab, plan: &Plan) -> Result<Self> {
-        let operator = lab.host("operator")?;
+        let operator = lab.host("operator")?.with(plan.families)?;
         let mut nodes = BTreeMap::new();
         for number in 1..=plan.control_planes {
             let name = format!("cp-{number}");
-            nodes.insert(name.clone(), Node::new(lab.host(&name)?));
+            nodes.insert(name.clone(), Node::new(lab.host(&name)?.with(plan.families)?));
         }
         for number in 1..=plan.workers {
             let name = format!("worker-{number}");
-            nodes.insert(name.clone(), Node::new(lab.host(&name)?));
+            nodes.insert(name.clone(), Node::new(lab.host(&name)?.with(plan.families)?));
         }
         let addresses: BTreeMap<String, Ipv4Addr> =
             nodes.iter().map(|(name, node)| (name.clone(), node.host.address())).collect();
@@ -183,6 +186,14 @@ impl Cluster {
         let text = std::fs::read_to_string(out.join("node.yaml"))?;
         let mut document: Value = serde_saphyr::from_str(&text).context("node.yaml of init")?;
         document["machine"]["discovery"] = self.discovery_section();
+        if plan.families != Families::Ipv4 {
+            let both =
+                |v4, v6| if plan.families == Families::Both { format!("{v4},{v6}") } else { v6 };
+            document["cluster"]["network"] = json!({
+                "podSubnet": both("10.244.0.0/16", "fd00:244::/56".to_owned()),
+                "serviceSubnet": both("10.96.0.0/12", "fd00:96::/112".to_owned()),
+            });
+        }
         let mut patches =
             vec![json!({"match": {"name": "worker-*"}, "patch": {"machine": {"type": "worker"}}})];
         for name in plan.newer_etcd {
@@ -215,9 +226,7 @@ impl Cluster {
                     .nodes
                     .iter()
                     .filter(|(name, _)| name.starts_with("cp-"))
-                    .map(|(_, node)| {
-                        format!("{}:{}", node.host.address(), muster_types::DEFAULT_PORT)
-                    })
+                    .map(|(_, node)| SocketAddr::new(node.host.ip(), muster_types::DEFAULT_PORT))
                     .collect();
                 json!({"mdns": false, "static": peers})
             }
@@ -365,7 +374,7 @@ impl Cluster {
             .nodes
             .iter()
             .filter(|(name, _)| name.starts_with("cp-"))
-            .map(|(_, node)| node.host.address().to_string())
+            .map(|(_, node)| node.host.ip().to_string())
             .collect();
         let mut all: Vec<&str> = args.to_vec();
         for endpoint in &endpoints {
@@ -376,7 +385,7 @@ impl Cluster {
 
     /// Runs `musterctl` with this node as its only endpoint.
     pub fn ctl_at(&self, name: &str, args: &[&str]) -> Result<CommandOutput> {
-        let endpoint = self.node(name).host.address().to_string();
+        let endpoint = self.node(name).host.ip().to_string();
         let mut all: Vec<&str> = args.to_vec();
         all.extend(["--endpoint", &endpoint]);
         self.ctl_bare(&all)

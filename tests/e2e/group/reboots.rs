@@ -1,4 +1,4 @@
-//! Reboots by a driver. It records its calls, and the test switches the machine off and on.
+//! Reboots, shutdowns and resets by a driver. It records its calls, and the test switches the machine off and on.
 
 use std::fs;
 
@@ -60,6 +60,43 @@ fn machines_prepare_first_reboot_in_order_and_only_another_boot_counts() {
         cluster.reboot("worker-1")?;
         let end = cluster.run("rollout status --watch")?;
         ensure!(end.code == Some(1) && end.out.contains("it fell back"), "{end:?}");
+        cluster.run("rollout abort")?.success()?;
+        cluster.until_shown("reset cp-1 --yes", "the last control-plane node")?;
+        a_machine_that_is_off_holds_the_slot(&mut cluster)
+    });
+}
+
+fn a_machine_that_is_off_holds_the_slot(cluster: &mut Cluster) -> Result<()> {
+    cluster.run("shutdown worker-2 --settle 1s")?.success()?;
+    until_called(cluster, "worker-2 poweroff", 1)?;
+    cluster.stop("worker-2")?;
+    let off = cluster.run("rollout status --watch")?.success()?;
+    ensure!(off.contains("disrupted"), "{off}");
+    ensure!(cluster.run("restart -n worker-1")?.failure(1)?.contains("is not over"));
+    cluster.start("worker-2")?;
+    until_called(cluster, "worker-2 poweroff", 2)?;
+    cluster.reboot("worker-2")?;
+    cluster.until_shown("rollout status", "is finished")
+}
+
+#[test]
+fn a_control_plane_node_is_reset_and_joins_as_a_new_one() {
+    scenario("reset", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.etcd_put("kept", "1")?;
+        cluster.write_hook("driver", DRIVER)?;
+        let state = cluster.node("cp-2").host.dir().join("state");
+        let key = fs::read(state.join("identity.key"))?;
+        ensure!(cluster.run("reset cp-2")?.failure(2)?.contains("--yes"));
+        cluster.run("reset cp-2 --power-off --yes --settle 1s --watch")?.success()?;
+        until_called(&cluster, "cp-2 poweroff", 1)?;
+        let left = ["identity.key", "raft", "etcd"].map(|name| state.join(name).exists());
+        ensure!(left == [false; 3], "{left:?}");
+        cluster.reboot("cp-2")?;
+        cluster.until_complete()?;
+        ensure!(fs::read(state.join("identity.key"))? != key && cluster.etcd_get("kept")? == "1");
         Ok(())
     });
 }

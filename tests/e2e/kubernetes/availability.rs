@@ -1,20 +1,24 @@
-//! Three control-plane nodes and a worker: from power-on to a workload, then through restarts and power cuts.
+//! Three control-plane nodes and a worker with dual stack: from power-on to a workload, then through restarts and power
+//! cuts.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, anyhow, ensure};
 use muster_tests::ctl::CommandOutput;
+use muster_tests::lab::Families;
 use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::{Cluster, Plan, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
 use super::manifests::{config_map, set_manifests};
+use super::rotation::{ALL_KEYS, NEW_KEY};
 use super::{images, status};
 
 #[test]
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
     exclusive_scenario("kubernetes", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1).kubernetes())?;
+        let plan = Plan { families: Families::Both, ..Plan::of(3).workers(1).kubernetes() };
+        let mut cluster = Cluster::plan(lab, &plan)?;
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
         kubectl.until_nodes("True True True True")?;
@@ -78,6 +82,19 @@ fn pods_reach_each_other(kubectl: &Kubectl) -> Result<()> {
     for host in [&format!("{}:8080", other.address), &service, "web"] {
         kubectl.until(&get(host), &other.name)?;
     }
+    let second = |object: &str, path: &str| {
+        kubectl.run(&format!("get {object} -o jsonpath={{{path}}}"))?.success()
+    };
+    kubectl
+        .run(r#"patch service web -p {"spec":{"ipFamilyPolicy":"RequireDualStack"}}"#)?
+        .success()?;
+    let pod = second(&format!("pod {}", other.name), ".status.podIPs[1].ip")?;
+    let service = second("service web", ".spec.clusterIPs[1]")?;
+    for host in [format!("[{pod}]:8080"), format!("[{service}]")] {
+        kubectl.until(&get(&host), &other.name)?;
+    }
+    let lookup = format!("exec {} -- nslookup -type=aaaa web.default.svc.cluster.local.", one.name);
+    until_shown(&service, || kubectl.run(&lookup))?;
     // A pod reaches itself through its service, and its address is not translated on the way to another.
     kubectl.until(&get("web.default.svc.cluster.local"), &one.name)?;
     until_shown(&one.address, || kubectl.run(&format!("logs {}", other.name)))
@@ -85,7 +102,8 @@ fn pods_reach_each_other(kubectl: &Kubectl) -> Result<()> {
 
 /// Replaces the keys of Kubernetes. All machines lose their power in the second phase.
 fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
-    let rotate = "pki rotate kubernetes front-proxy service-account --settle 2s --watch";
+    let key = cluster.operator.dir().join(NEW_KEY);
+    let rotate = &format!("pki rotate {ALL_KEYS} --key-file {} --settle 2s --watch", key.display());
     let renewed = |cluster: &Cluster| Kubectl::new(cluster, &["--embed", "--force"]);
     under_load(cluster, &renewed(cluster)?, rotate)?.failure(1)?;
     let kubectl = renewed(cluster)?;
@@ -100,6 +118,7 @@ fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
     let kubectl = renewed(cluster)?;
     cluster.run("rollout resume")?.success()?;
     under_load(cluster, &kubectl, "rollout status --watch")?.success()?;
+    kubectl.run("get secrets --all-namespaces")?.success()?;
     kubectl.until_served()
 }
 
@@ -116,8 +135,10 @@ pub(super) fn under_load(
         while !rollout.is_finished() {
             let start = Instant::now();
             // A write: kubectl repeats a read whose connection is cut.
-            let written = local
-                .run(&format!("create configmap write-{}", UNIX_EPOCH.elapsed()?.as_micros()))?;
+            let written = local.run(&format!(
+                "create secret generic write-{}",
+                UNIX_EPOCH.elapsed()?.as_micros()
+            ))?;
             // The endpoint is a part of the worker's `musterd`, which a rotation restarts.
             if written.code != Some(0) {
                 let status = cluster.run("rollout status -o json")?.json()?;

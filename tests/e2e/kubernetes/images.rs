@@ -87,6 +87,24 @@ pub(super) fn one_upload_reaches_all_nodes(cluster: &Cluster, kubectl: &Kubectl)
     Ok(())
 }
 
+const OF_RELEASE: &str = "lab.example/released:1";
+
+/// Adds an image to the operator's directory of a release.
+pub(super) fn add_to_release(cluster: &Cluster, release: &str) -> Result<()> {
+    let script =
+        format!("{AS_DOCKER}; mkdir -p ../{release}; mv ../image.tar ../{release}/images.tar");
+    with_image(&cluster.operator, OF_RELEASE, &script).map(drop)
+}
+
+/// Waits until every node has that image.
+pub(super) fn until_released(cluster: &Cluster) -> Result<()> {
+    eventually("the image of the release", || {
+        let nodes = listed(cluster, OF_RELEASE, "node")?;
+        ensure!(nodes == json!(cluster.names()), "{nodes}");
+        Ok(())
+    })
+}
+
 /// The same cluster, while cp-3 is off.
 pub(super) fn a_lost_node_does_not_stop_an_import(cluster: &Cluster) -> Result<()> {
     let name = "lab.example/late:1";

@@ -2,15 +2,14 @@
 
 use anyhow::{Result, ensure};
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::lab::inside;
+use muster_tests::lab::{Families, inside};
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
 use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
-use super::manifests::{config_map, set_manifests, until_applied};
-use super::{cordons, debug};
+use super::{cordons, debug, restore, rotation};
 
 #[test]
 fn all_problems_of_a_machine_are_reported_at_once() {
@@ -37,14 +36,16 @@ fn all_problems_of_a_machine_are_reported_at_once() {
 }
 
 fn pod_routes(cluster: &Cluster) -> Result<String> {
-    output_of(cluster.node("cp-1").host.command("ip").args(["route", "show", "proto", "77"]))?
+    output_of(cluster.node("cp-1").host.command("ip").args(["-6", "route", "show", "proto", "77"]))?
         .success()
 }
 
+/// The machines have IPv6 only.
 #[test]
-fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed() {
+fn a_worker_is_drained_rebooted_and_reset_and_then_the_cluster_is_restored() {
     exclusive_scenario("kubernetes-worker", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1).kubernetes())?;
+        let plan = Plan { families: Families::Ipv6, ..Plan::of(1).workers(1).kubernetes() };
+        let mut cluster = Cluster::plan(lab, &plan)?;
         enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
@@ -63,7 +64,7 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         debug::a_container_gets_its_input_and_ends_with_its_caller(&cluster)?;
         debug::no_container_outlives_musterd(&cluster, "restart -n worker-1 --settle 1s --watch")?;
         kubectl.until(line, &containers)?;
-        keys_are_rotated_while_the_pods_run(&cluster)?;
+        rotation::keys_are_rotated_while_the_pods_run(&cluster)?;
         kubectl.until(line, &containers)?;
 
         kubectl
@@ -100,93 +101,55 @@ fn a_worker_is_drained_for_a_reboot_only_and_leaves_nothing_when_it_is_removed()
         // The second pod fits on no other node.
         kubectl.deploy::<2>()?;
         cordons::a_drain_moves_the_pods_that_have_a_controller(&cluster, &kubectl)?;
-        a_removed_worker_leaves_nothing(&cluster, &kubectl)
+        a_worker_that_is_reset_leaves_nothing_and_joins_again(&mut cluster, &kubectl)?;
+        restore::a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
+            &mut cluster,
+            &kubectl,
+        )
     });
 }
 
-fn a_removed_worker_leaves_nothing(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+/// It joins again with a clock that is two hours behind. Only `musterd` has that clock: Go ignores libfaketime.
+fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
+    cluster: &mut Cluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
     ensure!(pod_routes(cluster)?.lines().count() == 1, "{}", pod_routes(cluster)?);
-    let remains =
-        || shell(&cluster.node("worker-1").host, "pgrep -lx httpd; ls kubelet/*-client.pem");
+    let host = cluster.node("worker-1").host.clone();
+    let remains = || shell(&host, "pgrep -lx httpd; ls kubelet/*-client.pem");
     ensure!(remains()?.out.lines().count() == 2, "{:?}", remains());
-    cluster.ctl(&["node", "remove", "worker-1", "--yes"])?.success()?;
+    let pods = host.dir().join("var/lib/kubelet/pods");
+    let old_pods: Vec<_> = pods.read_dir()?.map(|pod| Ok(pod?.path())).collect::<Result<_>>()?;
+    cluster.write_hook("driver", r#"touch "$1""#)?;
+    cluster.run("reset worker-1 --yes --watch")?.success()?;
     kubectl.until("get nodes -o name", "node/cp-1")?;
     eventually("its route, containers and keys to go", || {
+        cluster.operator.dir().join("reboot").metadata()?;
         ensure!(remains()?.out.is_empty(), "{:?}", remains());
         ensure!(pod_routes(cluster)?.is_empty());
         Ok(())
-    })
-}
-
-#[test]
-fn a_snapshot_and_the_file_of_the_nodes_bring_the_workload_and_its_secrets_back() {
-    exclusive_scenario("kubernetes-snapshot", |old_lab| {
-        let mut old = Cluster::plan(old_lab, &Plan::of(1).kubernetes())?;
-        old.start_all()?;
-        let kubectl = until_ready(&old)?;
-        kubectl.deploy::<1>()?;
-        kubectl.run("create secret generic kept --from-literal=word=hunter2")?.success()?;
-        set_manifests(&old, &config_map("name: old", "b"), &[])?;
-        kubectl.until("get configmap old -o name", "configmap/old")?;
-        until_applied(&old)?;
-        let snapshot = old_lab.dir().join("snapshot").display().to_string();
-        old.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
-        old.kill("cp-1")?;
-
-        scenario("kubernetes-restore", |lab| {
-            let mut new = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
-            let (mut document, config) = (new.document()?, new.config.clone());
-            let key = "secretboxEncryptionSecret";
-            document["cluster"][key] = old.document()?["cluster"][key].take();
-            new.write_config(&config, &document)?;
-            new.start_with("cp-1", &config, &["--restore-etcd", &snapshot])?;
-            let kubectl = until_ready(&new)?;
-            kubectl
-                .until("get secret kept -o go-template={{.data.word|base64decode}}", "hunter2")?;
-            // The new cluster deletes nothing that the manifests of the old one had.
-            set_manifests(&new, &config_map("name: new", "b"), &[])?;
-            kubectl.until("get configmap new -o name", "configmap/new")?;
-            until_applied(&new)?;
-            kubectl.run("get configmap old")?.success()?;
-            kubectl.until_served()
-        });
-        Ok(())
-    });
-}
-
-fn keys_are_rotated_while_the_pods_run(cluster: &Cluster) -> Result<()> {
-    let embedded = Kubectl::new(cluster, &["--embed"])?;
-    let token = embedded.run("create token default")?.success()?;
-    let with_token = || {
-        shell(
-            &cluster.node("worker-1").host,
-            &format!(
-                "curl -s --noproxy '*' --cacert kubelet/ca.pem -H 'Authorization: Bearer {}' https://127.0.0.1:7445/api",
-                token.trim()
-            ),
-        )
-    };
-    cluster
-        .run("pki rotate kubernetes front-proxy service-account --settle 1s --allow-outage")?
-        .success()?;
-    for _ in 0..2 {
-        let paused = cluster.run("rollout status --watch")?.failure(1)?;
-        ensure!(paused.contains("first renew the files"), "{paused}");
-        until_shown("APIVersions", with_token)?;
-        Kubectl::new(cluster, &[])?.until_served()?;
-        cluster.run("rollout resume")?.success()?;
-    }
-    cluster.run("rollout status --watch")?.success()?;
-    let kubectl = Kubectl::new(cluster, &[])?;
-    eventually("the authorities of extension servers", || {
-        let published = kubectl
-            .run("get -n kube-system configmap extension-apiserver-authentication -o yaml")?
-            .success()?;
-        ensure!(published.matches("BEGIN").count() == 2, "{published}");
-        Ok(())
     })?;
-    until_shown("Unauthorized", with_token)?;
-    until_shown("logged in", || embedded.run("get nodes --insecure-skip-tls-verify"))
+    ensure!(!host.dir().join("state/kubernetes/containerd").exists());
+    ensure!(
+        old_pods.iter().any(|pod| pod.exists()),
+        "the pod without a controller has no directory"
+    );
+
+    host.set_clock(-2 * 3600)?;
+    cluster.reboot("worker-1")?;
+    cluster.until_shown("health", "behind this node's")?;
+    ensure!(!old_pods.iter().any(|pod| pod.exists()), "{old_pods:?}");
+    kubectl.until_nodes("True True")?;
+    let line =
+        "get pods -l app=web --field-selector=spec.nodeName=worker-1,status.phase=Running -o name";
+    eventually("a pod on the new node to reach the service", || {
+        let pod = kubectl.run(line)?.success()?;
+        kubectl
+            .run(&format!("exec {} -- timeout 5 wget -qO- http://web/hostname", pod.trim()))?
+            .success()
+    })?;
+    cluster.run("node remove worker-1 --yes")?.success()?;
+    cluster.kill("worker-1")
 }
 
 fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut Cluster) -> Result<()> {

@@ -11,5 +11,7 @@ mod machine;
 mod manifests;
 mod one_node;
 mod proxy;
+mod restore;
+mod rotation;
 mod status;
 mod upgrade;

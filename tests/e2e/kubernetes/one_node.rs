@@ -110,6 +110,7 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
             &format!("Uid:\t{user}\t{user}\t{user}"),
             "CapPrm:\t0000000000000000",
             "NoNewPrivs:\t1",
+            "Seccomp:\t2",
         ] {
             ensure!(status.contains(line), "{unit}: {status}");
         }
@@ -118,6 +119,12 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
             shell(host, &format!("{find} -readable -printf '%h\\n' | uniq; {find} -writable"))?.out;
         ensure!(readable.trim() == unit, "{unit} has access to {readable}");
     }
+    for unit in ["containerd", "kubelet", "kube-proxy", "kube-apiserver", "kube-scheduler"] {
+        let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", pid(host, unit)?))?;
+        ensure!(cgroups.contains(&format!("/muster/{unit}\n")), "{unit}: {cgroups}");
+    }
+    let limits = "find /sys/fs/cgroup -path '*/muster/*/pids.max' -exec grep -lx 4096 {} +";
+    ensure!(shell(host, limits)?.out.lines().count() == 3, "{:?}", shell(host, limits));
     let ignored = fs::read_to_string(host.dir().join("state/kubernetes/log/kubelet.log"))?
         .contains("lenient decoding");
     ensure!(!ignored, "kubelet does not know a field of its configuration");

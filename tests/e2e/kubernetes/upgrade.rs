@@ -10,6 +10,7 @@ use muster_tests::{Cluster, Plan, Version, eventually, exclusive_scenario};
 use muster_types::kubernetes::{KUBELET, PROGRAMS as NAMES};
 
 use super::availability::under_load;
+use super::images;
 use super::kubectl::{Kubectl, configure};
 
 /// Imports a release whose programs call themselves this version. Each runs `lines` before the installed one.
@@ -55,8 +56,8 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         let present = minors(&cluster)?[0];
         let next = present + 1;
         let upgrade = format!("upgrade --kubernetes 1.{next} --settle 2s --watch");
+        images::add_to_release(&cluster, "0.2.0")?;
         if let Some(programs) = real {
-            std::fs::create_dir(cluster.operator.dir().join("0.2.0"))?;
             for name in NAMES {
                 let to = cluster.operator.dir().join("0.2.0").join(name);
                 std::os::unix::fs::symlink(Path::new(&programs).join(name), to)?;
@@ -68,6 +69,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
             cluster.run(&format!("{upgrade} --allow-outage"))?.success()?;
         }
         ensure!(minors(&cluster)? == [next], "{:?}", minors(&cluster));
+        images::until_released(&cluster)?;
 
         import_script(&cluster, "0.3.0", "", Version::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;

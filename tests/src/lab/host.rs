@@ -1,6 +1,6 @@
 //! Host of the lab: a network namespace, a host name, an address, a directory.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -31,6 +31,14 @@ pub fn fake_clock(file: &Path) -> Result<[String; 4]> {
     ])
 }
 
+/// The address families of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Families {
+    Ipv4,
+    Ipv6,
+    Both,
+}
+
 /// Machine of the lab.
 #[derive(Debug, Clone)]
 pub struct Host {
@@ -39,6 +47,7 @@ pub struct Host {
     lan: String,
     port: String,
     address: Ipv4Addr,
+    families: Families,
     dir: PathBuf,
     /// Mount namespace; `None` until the host has disks.
     pub(super) mounts: Option<MountNamespace>,
@@ -52,6 +61,7 @@ impl Host {
             lan: lab.lan(),
             port: format!("p{number}"),
             address: Ipv4Addr::new(10, 77, 0, number),
+            families: Families::Ipv4,
             dir: lab.dir().join(name),
             mounts: None,
         };
@@ -80,6 +90,37 @@ impl Host {
 
     pub fn address(&self) -> Ipv4Addr {
         self.address
+    }
+
+    /// Its address of IPv4, or of IPv6 if it has only that.
+    pub fn ip(&self) -> IpAddr {
+        if self.families == Families::Ipv6 {
+            self.ipv6_address().into()
+        } else {
+            self.address.into()
+        }
+    }
+
+    fn ipv6_address(&self) -> Ipv6Addr {
+        Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, self.address.octets()[3].into())
+    }
+
+    /// Gives a new host addresses of these families. That of IPv6 is in `fd77::/64`.
+    pub fn with(self, families: Families) -> Result<Self> {
+        let ip = |line: &str| {
+            run(
+                "ip",
+                &["-n", &self.namespace].into_iter().chain(line.split(' ')).collect::<Vec<_>>(),
+            )
+        };
+        if families != Families::Ipv4 {
+            ip(&format!("addr add {}/64 dev eth0 nodad", self.ipv6_address()))?;
+            ip("-6 route add default dev eth0")?;
+        }
+        if families == Families::Ipv6 {
+            ip("-4 addr flush dev eth0")?;
+        }
+        Ok(Self { families, ..self })
     }
 
     /// Directory of this host.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 pub use disk::Disk;
-pub use host::{Host, fake_clock};
+pub use host::{Families, Host, fake_clock};
 pub use inside::{enter_network, inside};
 pub use process::Process;
 

@@ -1,0 +1,74 @@
+//! A new cluster from the snapshot of one whose keys were rotated. Its machine runs a containerd of its own, and the clock
+//! of its `musterd` is two hours ahead.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use muster_tests::lab::Families;
+use muster_tests::{Cluster, Plan, Version, scenario};
+
+use super::kubectl::{Kubectl, until_ready};
+use super::machine::shell;
+use super::manifests::{config_map, set_manifests, until_applied};
+use super::rotation::{NEW_KEY, READ_SECRET};
+
+const SOCKET: &str = "/run/other/containerd/containerd.sock";
+
+/// Makes the machine start a containerd before `musterd`. `old` has the configuration and the sandbox image for it.
+fn add_runtime(new: &mut Cluster, old: &Cluster) -> Result<()> {
+    let script = format!(
+        "ctr -a containerd/containerd.sock -n k8s.io images export {0}/pause.tar muster.internal/pause:1 &&
+         sed 's|/run/muster/cni|/etc/cni/net.d|; s|/run/muster|/run/other|; s|^root = .*|root = \"/var/lib/other\"|' \
+           containerd/config.toml >{0}/containerd.toml",
+        new.operator.dir().display()
+    );
+    shell(&old.node("cp-1").host, &script)?.success()?;
+    let script = format!(
+        "umask 022; env -u LD_PRELOAD containerd --config containerd.toml >containerd.log 2>&1 &
+         for archive in pause.tar /run/kubernetes/images/busybox.tar; do
+           until ctr -a {SOCKET} -n k8s.io images import $archive; do sleep 0.2; done
+         done
+         exec {} \"$@\"",
+        Version::default().musterd()?.display()
+    );
+    new.write_hook("boot", &script)?;
+    new.node_mut("cp-1").installed = Some(new.config.with_file_name("boot"));
+    Ok(())
+}
+
+pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
+    old: &mut Cluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    set_manifests(old, &config_map("name: old", "b"), &[])?;
+    kubectl.until("get configmap old -o name", "configmap/old")?;
+    until_applied(old)?;
+    let snapshot = old.operator.dir().join("snapshot").display().to_string();
+    old.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
+
+    scenario("kubernetes-restore", |lab| {
+        let mut new =
+            Cluster::plan(lab, &Plan { families: Families::Ipv6, ..Plan::of(1).kubernetes() })?;
+        add_runtime(&mut new, old)?;
+        old.kill("cp-1")?;
+        let (mut document, config) = (new.document()?, new.config.clone());
+        let key = fs::read_to_string(old.operator.dir().join(NEW_KEY))?;
+        document["cluster"]["secretboxEncryptionSecret"] = key.trim().into();
+        document["machine"]["kubernetes"]["criSocket"] = SOCKET.into();
+        new.write_config(&config, &document)?;
+        new.node("cp-1").host.set_clock(2 * 3600)?;
+        new.start_with("cp-1", &config, &["--restore-etcd", &snapshot])?;
+        let kubectl = until_ready(&new)?;
+        kubectl.until(READ_SECRET, "hunter2")?;
+        // The new cluster deletes nothing that the manifests of the old one had.
+        set_manifests(&new, &config_map("name: new", "b"), &[])?;
+        kubectl.until("get configmap new -o name", "configmap/new")?;
+        until_applied(&new)?;
+        kubectl.run("get configmap old")?.success()?;
+        let units = new.run("services")?.success()?;
+        ensure!(units.contains("kubelet") && !units.contains("containerd"), "{units}");
+        new.until_shown("image list", "runs no containerd")?;
+        kubectl.until_served()
+    });
+    Ok(())
+}
