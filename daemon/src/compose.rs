@@ -30,6 +30,7 @@ use crate::disruptions::Disruptions;
 use crate::fatal::Fatal;
 use crate::member::MemberRuntime;
 use crate::node_paths::NodePaths;
+use crate::node_reset;
 use crate::own_addresses::AddressWatcher;
 use crate::ports::{self, OperatorPort};
 use crate::prepare::Prepared;
@@ -274,6 +275,7 @@ fn formation(
         token_id: prepared.token.id.to_string(),
         expect: usize::from(config.cluster.expect),
         founders: config.cluster.founders.clone(),
+        is_join_only: node_reset::was_reset(prepared.state.path()),
         birth_fields: prepared.birth_fields(),
         feature_level: muster_state::feature_level::SUPPORTED,
         wall_clock: clock::now_millis,

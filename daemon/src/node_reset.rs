@@ -1,8 +1,8 @@
-//! The reset of this node, after the cluster has removed it. The file `reset` orders it, and is deleted last. So a
+//! The reset of this node, after the cluster has removed it. The file `reset` orders it, and goes last. So a
 //! reset that is interrupted continues at the next start, and no node starts from a part of its state.
 //!
-//! The state is deleted before the driver runs, so a machine that stays off has no key. kubelet's directory is deleted
-//! in the next boot: until then, volumes may be mounted in it.
+//! The state is deleted before the driver runs, so a machine that stays off has no key. Nothing that is mounted
+//! is deleted. So the rest of kubelet's directory follows in the next boot.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,12 @@ const KEPT: [&str; 9] = [
     "kubernetes-release",
 ];
 
+/// Directories that may be a disk of their own, or a link to one. Any other link or mount may be a backup.
+const OWN_DISKS: [&str; 3] = ["etcd", "raft", "kubernetes"];
+
+/// The name of the order once it is carried out.
+const JOIN_ONLY: &str = "join-only";
+
 const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// Time limit of the driver.
@@ -56,11 +62,16 @@ fn encode(then: PowerAction, boot: &str) -> String {
 }
 
 /// Returns the last step, and the boot in which the order came. Later lines are ignored.
-fn decode(text: &str) -> (PowerAction, &str) {
+fn decode(text: &str) -> Option<(PowerAction, &str)> {
     let mut lines = text.lines();
-    let is_off = lines.next() == Some(driver_action(PowerAction::PowerOff));
-    let then = if is_off { PowerAction::PowerOff } else { PowerAction::Reboot };
-    (then, lines.next().unwrap_or_default())
+    let (action, boot) = lines.next().zip(lines.next())?;
+    let mut known = [PowerAction::Reboot, PowerAction::PowerOff].into_iter();
+    Some((known.find(|then| driver_action(*then) == action)?, boot))
+}
+
+/// Returns true if this node has had a cluster before its last reset.
+pub fn was_reset(state_dir: &Path) -> bool {
+    state_dir.join(JOIN_ONLY).exists()
 }
 
 /// Continues the reset of a removed node that has stopped. Succeeds once it can start as a new node. Blocks.
@@ -68,26 +79,26 @@ fn decode(text: &str) -> (PowerAction, &str) {
 /// # Errors
 /// [`Fatal::Removed`] if no reset is ordered, and [`Fatal::Machine`] until the machine has booted.
 pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
-    let Ok(text) = fs::read_to_string(state_dir.join(RESET)) else {
-        return Err(Fatal::Removed(state_dir.to_owned()));
-    };
-    let (then, ordered_in) = decode(&text);
+    // Another directory may have a file of that name, or another user may have put it there.
+    StateDir::check_layout(state_dir)?;
+    let text = fs::read_to_string(state_dir.join(RESET)).unwrap_or_default();
+    let (then, ordered_in) = decode(&text).ok_or_else(|| Fatal::Removed(state_dir.to_owned()))?;
     let _lock = StateDir::lock(state_dir)?;
     let failed = |error: io::Error| {
         Fatal::state(state_dir, format!("cannot reset this node: {error}"), &error)
     };
-    delete_state(state_dir).map_err(failed)?;
+    let mounts = muster_machine::mount_points().map_err(failed)?;
+    delete_state(state_dir, &mounts).map_err(failed)?;
+    if StateDir::kubernetes_in(state_dir).exists() {
+        empty(Path::new(KUBELET_DIR), &mounts).map_err(failed)?;
+    }
     if boot_id().is_ok_and(|boot| boot.to_string() == ordered_in) {
         return Err(Fatal::Machine(match run_driver(config_dir, then) {
             Ok(()) => "this node was reset; it joins as a new node after the next boot".to_owned(),
             Err(why) => format!("this node was reset, but {why}; reboot the machine"),
         }));
     }
-    if StateDir::kubernetes_in(state_dir).exists() {
-        let mounts = muster_machine::mount_points().map_err(failed)?;
-        empty(Path::new(KUBELET_DIR), &mounts).map_err(failed)?;
-    }
-    fs::remove_file(state_dir.join(RESET)).map_err(failed)?;
+    fs::rename(state_dir.join(RESET), state_dir.join(JOIN_ONLY)).map_err(failed)?;
     info!("the reset is complete; starting as a new node");
     Ok(())
 }
@@ -102,32 +113,22 @@ fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
     }
 }
 
-/// Deletes the node's keys and data. A directory may be another disk, or a link to one: that stays, and is emptied.
-fn delete_state(state_dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(state_dir)? {
-        let path = entry?.path();
-        if KEPT.iter().any(|kept| path.ends_with(kept)) {
-            continue;
-        }
-        if !path.is_dir() {
-            fs::remove_file(&path)?;
-            continue;
-        }
-        empty(&path, &BTreeSet::new())?;
-        // It shows that kubelet has run.
-        if path != StateDir::kubernetes_in(state_dir) && !path.is_symlink() {
-            fs::remove_dir(&path).or_else(ignore_mount)?;
+/// Deletes the node's keys and data.
+fn delete_state(state_dir: &Path, mounts: &BTreeSet<PathBuf>) -> io::Result<()> {
+    let state_dir = state_dir.canonicalize()?;
+    let mut kept = mounts.clone();
+    kept.extend(KEPT.map(|name| state_dir.join(name)));
+    for path in OWN_DISKS.map(|name| state_dir.join(name)) {
+        empty(&path, mounts)?;
+        // That of Kubernetes shows that kubelet has run.
+        if path.is_symlink() || path == StateDir::kubernetes_in(&state_dir) {
+            kept.insert(path);
         }
     }
-    sync(state_dir)
+    empty(&state_dir, &kept)
 }
 
-/// The order must not be gone while a deletion can still be lost.
-fn sync(directory: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(fs::File::open(directory)?)?)
-}
-
-/// Deletes the content of a directory, except for the directories `kept`. Follows no link below it.
+/// Deletes the content of a directory, except for the paths `kept`. Follows no link below it.
 fn empty(directory: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
     let directory = match directory.canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -142,19 +143,12 @@ fn empty(directory: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
             true => fs::remove_dir_all(&entry),
             false => fs::remove_file(&entry),
         };
-        deleted.or_else(ignore_mount).map_err(|error| {
+        deleted.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot delete {}: {error}", entry.display()))
         })?;
     }
-    sync(&directory)
-}
-
-/// A mount point cannot be deleted, and neither can the directories above it.
-fn ignore_mount(error: io::Error) -> io::Result<()> {
-    match error.kind() {
-        io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty => Ok(()),
-        _ => Err(error),
-    }
+    // The order must not be gone while a deletion can still be lost.
+    Ok(rustix::fs::syncfs(fs::File::open(directory)?)?)
 }
 
 #[cfg(test)]
@@ -175,7 +169,7 @@ mod tests {
         let text = encode(PowerAction::PowerOff, "a-b");
         let sample = muster_compat::check("node/reset.txt", text.as_bytes());
         let newer = String::from_utf8(sample).unwrap() + "a new line\n";
-        assert_eq!(decode(&newer), (PowerAction::PowerOff, "a-b"));
+        assert_eq!(decode(&newer), Some((PowerAction::PowerOff, "a-b")));
     }
 
     #[test]
@@ -190,6 +184,8 @@ mod tests {
         create(root, &[&gone[..], &kept].concat());
         symlink(root.join("disk"), state.join("etcd")).unwrap();
         symlink(root.join("other"), state.join("raft/link")).unwrap();
+        symlink(root.join("other"), state.join("backups")).unwrap();
+        fs::write(state.join(RESET), "").unwrap();
         assert!(matches!(proceed(&state, root), Err(Fatal::Removed(_))));
         assert!(gone.iter().all(|file| root.join(file).exists()), "without an order");
 
@@ -203,6 +199,16 @@ mod tests {
         fs::write(state.join(RESET), encode(PowerAction::Reboot, "earlier")).unwrap();
         proceed(&state, root).unwrap();
         StateDir::check(&state).unwrap();
+        assert!(was_reset(&state));
+    }
+
+    #[test]
+    fn an_order_in_another_directory_deletes_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        create(root.path(), &["file"]);
+        order(root.path(), PowerAction::Reboot).unwrap();
+        assert!(matches!(proceed(root.path(), root.path()), Err(Fatal::StateDir { .. })));
+        assert!(root.path().join("file").exists());
     }
 
     #[test]

@@ -65,6 +65,10 @@ impl RolloutObserver {
         Self { ready: Some(BTreeMap::new()), ..self }
     }
 
+    pub const fn group(&self) -> &Group {
+        &self.group
+    }
+
     /// The calls about this node.
     pub fn own(&self) -> &NodeCalls {
         &self.own

@@ -53,6 +53,11 @@ impl StateDir {
         if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
             return Err(Fatal::Removed(path.to_owned()));
         }
+        Self::check_layout(path)
+    }
+
+    /// The same, also for the directory of a removed node.
+    pub(crate) fn check_layout(path: &Path) -> Result<(), Fatal> {
         let problem = |problem: String| Fatal::StateDir { path: path.to_owned(), problem };
         let failed = |what: &str, error: io::Error| failed(path, what, &error);
         let meta = match fs::symlink_metadata(path) {

@@ -1,6 +1,6 @@
 //! `pki`: lists authorities and certificates, and replaces keys.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::builder::PossibleValuesParser;
@@ -63,15 +63,15 @@ const KEYS: [(&str, Key); 6] = [
 const MAX_KEY_FILE: usize = 1024;
 
 /// Returns the key in a file. A new one is on the disk before the cluster gets it.
-fn read_or_create_key(path: PathBuf, is_dry_run: bool) -> Result<String, FileError> {
-    match files::read(&path, MAX_KEY_FILE) {
+fn read_or_create_key(path: &Path, is_dry_run: bool) -> Result<String, FileError> {
+    match files::read(path, MAX_KEY_FILE) {
         Err(error) if error.is_missing() => {
             let key = EncryptionKey::generate().expose();
             if !is_dry_run {
-                files::create_all(&[(path.clone(), format!("{}\n", *key).as_bytes())])?;
+                files::create_all(&[(path.to_owned(), format!("{}\n", *key).as_bytes())])?;
                 print_notice(&format!(
-                    "Wrote the new key to {}. Keep it: later snapshots of etcd need it as \
-                     cluster.secretboxEncryptionSecret.",
+                    "Wrote the new key to {}. Keep it, and the old one: a snapshot of etcd needs the key of its time as \
+                     cluster.secretboxEncryptionSecret. Take a snapshot when the rotation is finished.",
                     path.display()
                 ));
             }
@@ -85,7 +85,7 @@ impl PkiCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         if let Self::Rotate(Rotate { keys, pause, key_file, start }) = self {
             let key_file = key_file.filter(|_| keys.iter().any(|key| key == "secrets"));
-            let encryption_key = key_file.map(|path| read_or_create_key(path, start.dry_run));
+            let encryption_key = key_file.map(|path| read_or_create_key(&path, start.dry_run));
             let named = KEYS.into_iter().filter(|(name, _)| keys.iter().any(|key| key == name));
             let rotation = disruption::Rotate {
                 keys: named.map(|(_, key)| key.into()).collect(),

@@ -108,10 +108,8 @@ impl MemberRuntime {
         let observer = RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
         let context =
             OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
-        let context = Arc::new(context);
-        let rollouts = rollout::run(group.clone(), observer, Arc::clone(&context), stop.clone());
-        tasks.spawn("rollout", rollouts);
-        let port = self.operator_port;
+        let (context, port) = (Arc::new(context), self.operator_port);
+        tasks.spawn("rollout", rollout::run(Arc::clone(&context), observer, stop.clone()));
         let serve = operator::serve(port, group, server_certificate, context, stop.clone());
         tasks.spawn("operators", serve);
         Ok(())

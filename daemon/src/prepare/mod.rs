@@ -260,6 +260,8 @@ impl Checked {
             network,
             self.addresses.first.local,
         ));
+        let address = self.addresses.first.local;
+        problems.extend(runtime.block_on(preflight::lesser_problems(&host, network, address)));
         if StateDir::check_not_in_use(&self.state_dir).is_ok() {
             problems.extend(preflight::port_problems(self.config.role, network));
         }

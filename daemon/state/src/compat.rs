@@ -22,6 +22,7 @@ use crate::fixtures::{
     ADMIN, Replica, START, address, admit, by, create, etcd_id, found, founding_token, grant, id,
     key, name, operator_key, release, report, token_id, verifier,
 };
+use crate::rollout::samples::{newer_starts, reencryption};
 use crate::{
     Actor, Checkpoint, ClusterState, Command, Consent, Operator, Outcome, Refusal, RefusalKind,
     Release, Report, TimestampedCommand,
@@ -144,8 +145,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     ];
     commands.extend(commands_of_level_two());
     commands.extend(crate::rollout::samples::commands());
-    commands.extend(crate::rollout::samples::newer_starts());
-    commands.extend(crate::rollout::samples::reencryption());
+    commands.extend(newer_starts().into_iter().chain(reencryption()));
     commands.extend(crate::tests::events::samples());
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));

@@ -18,7 +18,7 @@ use muster_types::{NodeId, NodeName};
 
 use super::command::Remove;
 use super::{
-    ApplyContext, ClusterState, Outcome, PowerAction, QuorumEvidence, Refusal, RefusalKind,
+    Actor, ApplyContext, ClusterState, Outcome, PowerAction, QuorumEvidence, Refusal, RefusalKind,
 };
 use etcd_quorum::EtcdQuorum;
 use refusal::{OR_REMOVE, at_risk, no_majority};
@@ -131,7 +131,9 @@ impl ClusterState {
             if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
                 return Err(refusal);
             }
-            self.remove_member(at, &node, self.reset_of(&node));
+            // An operator's own removal of that node keeps its data.
+            let reset = self.power_action_of(&node).filter(|_| remove.by == Actor::Cluster);
+            self.remove_member(at, &node, reset);
         }
         Ok(Outcome::Removed { node, name })
     }

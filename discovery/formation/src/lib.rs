@@ -54,6 +54,8 @@ pub struct Settings {
     pub expect: usize,
     /// The names of the founders if the config lists them; otherwise empty.
     pub founders: Vec<NodeName>,
+    /// This node was a member of a cluster before, and takes part in no birth.
+    pub is_join_only: bool,
     /// The birth fields by path; public values only.
     pub birth_fields: BTreeMap<String, String>,
     /// Highest feature level of the replicated state that this node supports.
@@ -136,7 +138,7 @@ pub fn prepare<N: Network>(
     network: N,
     discovery: Discovery,
 ) -> Result<(Formation, FormationTask<N>), FormationError> {
-    let Settings { identity, name, role, mut addresses, token_id, .. } = settings;
+    let Settings { identity, name, role, mut addresses, token_id, is_join_only, .. } = settings;
     let Settings { expect, founders, birth_fields, feature_level, wall_clock, hook, .. } = settings;
     let params = BirthParams {
         me: identity.node_id(),
@@ -156,8 +158,10 @@ pub fn prepare<N: Network>(
         clock: None,
     };
     let birth = driver::BirthDriver::new(params, identity, store, hook)?;
-    let planner =
-        FormationPlanner::new(LocalNode { candidate, expect, founders }, Instant::now().into_std());
+    let planner = FormationPlanner::new(
+        LocalNode { candidate, expect, founders, is_join_only },
+        Instant::now().into_std(),
+    );
     let (requests, inbox) = mpsc::channel(INBOX);
     let inputs = task::Inputs { inbox, discovery, addresses, feature_level, wall_clock };
     let task = FormationTask::new(planner, birth, network, inputs);

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_files::{PRIVATE_MODE, replace_if_changed};
 use muster_types::kubernetes::CONTAINERD;
 use rustix::thread::{CapabilitySet, capabilities};
 
@@ -24,6 +25,12 @@ pub(crate) const REGISTRY_CONFIG_DIR: &str = "/etc/containerd/certs.d";
 
 /// Configuration of the built-in pod network.
 pub(crate) const CNI_CONFIG_DIR: &str = "/run/muster/cni";
+
+/// Name of its file.
+pub(crate) const CNI_CONFIG: &str = "10-muster.conflist";
+
+/// Has the socket of the runtime that has run pods in this boot.
+const RUNTIME_FILE: &str = "/run/muster/runtime";
 
 /// The directory in which other runtimes look for it, and other pod networks install theirs.
 pub(crate) const USUAL_CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
@@ -87,6 +94,26 @@ impl Host {
     /// Returns false for a unit whose work another program of this machine does.
     pub fn runs(&self, unit: &str) -> bool {
         unit != CONTAINERD || self.cri_socket.is_none()
+    }
+
+    /// Socket of the runtime of pods.
+    pub(crate) fn runtime_socket(&self) -> String {
+        self.cri_socket.as_deref().unwrap_or(Path::new(CONTAINERD_SOCKET)).display().to_string()
+    }
+
+    /// Records the runtime until the next boot.
+    pub(crate) fn record_runtime(&self) -> io::Result<()> {
+        Ok(replace_if_changed(
+            Path::new(RUNTIME_FILE),
+            self.runtime_socket().as_bytes(),
+            PRIVATE_MODE,
+        )
+        .map(drop)?)
+    }
+
+    /// Returns the socket of another runtime that has run pods in this boot.
+    pub(crate) fn other_runtime(&self) -> Option<String> {
+        fs::read_to_string(RUNTIME_FILE).ok().filter(|socket| *socket != self.runtime_socket())
     }
 
     /// Directory from which the runtime reads the configuration of the built-in pod network.

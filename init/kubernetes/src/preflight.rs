@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::path::PathBuf;
 
 use muster_init::facts::{self, AddressKind};
 use muster_types::Role;
@@ -10,7 +11,7 @@ use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::net::UnixStream;
 
-use crate::host::Host;
+use crate::host::{CNI_CONFIG, Host};
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT};
 use crate::units;
 
@@ -38,15 +39,7 @@ pub async fn problems(
     }
     let mut found = program_problems(host, role, network).await;
     found.extend(address_problem(network, address));
-    found.extend(secondary_address(network, address, None).err());
-    if let Some(socket) = &host.cri_socket
-        && let Err(error) = UnixStream::connect(socket).await
-    {
-        found.push(format!(
-            "no container runtime answers at {} ({error}): start it, or correct machine.kubernetes.criSocket",
-            socket.display()
-        ));
-    }
+    found.extend(runtime_problems(host, network));
     if statvfs("/var/lib").is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         found.push("/var/lib is read-only: under systemd, install the drop-in deploy/kubernetes/musterd.conf".to_owned());
     }
@@ -61,6 +54,47 @@ pub async fn problems(
             ));
         }
     }
+    found
+}
+
+/// Returns the problems that hold back no start, because the control plane works with them.
+pub async fn lesser_problems(
+    host: &Host,
+    network: &ClusterNetwork,
+    address: IpAddr,
+) -> Vec<String> {
+    let mut found = Vec::from_iter(secondary_address(network, address, None).err());
+    if let Some(socket) = &host.cri_socket
+        && let Err(error) = UnixStream::connect(socket).await
+    {
+        found.push(format!(
+            "no container runtime answers at {} ({error}): start it, or correct machine.kubernetes.criSocket",
+            socket.display()
+        ));
+    }
+    found
+}
+
+fn runtime_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+    let mut found = Vec::new();
+    // Both runtimes would run each pod.
+    if let Some(other) = host.other_runtime() {
+        found.push(format!(
+            "the runtime at {other} may still run this node's pods: reboot the machine"
+        ));
+    }
+    let files = fs::read_dir(host.cni_config_dir()).into_iter().flatten().flatten();
+    // A runtime takes the first file, also one that sorts later while Muster has not written its own.
+    let is_other = |path: &PathBuf| {
+        !path.ends_with(CNI_CONFIG)
+            && path
+                .extension()
+                .is_some_and(|end| ["conf", "conflist", "json"].iter().any(|one| end == *one))
+    };
+    let others = files.map(|file| file.path()).filter(|path| network.has_bridge && is_other(path));
+    found.extend(
+        others.map(|path| format!("{} is another pod network: move it away", path.display())),
+    );
     found
 }
 
@@ -137,7 +171,8 @@ pub fn address_problem(network: &ClusterNetwork, address: IpAddr) -> Option<Stri
 }
 
 /// Returns this machine's address of the second family; `None` without dual stack. It is on the interface of the
-/// primary one, and stays `last` as long as the machine has that.
+/// primary one, and stays `last` as long as the machine has that. A unique local address comes before one of a provider,
+/// whose prefix may change.
 ///
 /// # Errors
 /// The reason why the machine has none, with the remedy.
@@ -154,9 +189,12 @@ pub fn secondary_address(
     let others = all.iter().filter(|own| {
         Some(&own.interface) == interface
             && own.address.is_ipv6() == is_ipv6
-            && own.kind == AddressKind::Primary
+            && (own.kind == AddressKind::Primary || Some(own.address) == last)
     });
-    let address = others.map(|own| own.address).min_by_key(|address| Some(*address) != last);
+    let is_unique_local =
+        |address: &IpAddr| matches!(address, IpAddr::V6(v6) if v6.is_unique_local());
+    let address =
+        others.map(|own| own.address).min_by_key(|one| (Some(*one) != last, !is_unique_local(one)));
     let address = address.ok_or_else(|| {
         format!(
             "dual stack needs an {} address on the interface of {primary}: add one",

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::host::{Host, RUN_DIR, failed};
+use crate::host::{CNI_CONFIG, Host, RUN_DIR, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
@@ -22,6 +22,8 @@ pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
     errors.extend(host.cri_socket.as_ref().map(|socket| {
         io::Error::other(format!("the runtime at {} still runs its containers", socket.display()))
     }));
+    // Another node will get its subnet.
+    tokio::fs::remove_file(host.cni_config_dir().join(CNI_CONFIG)).await.ok();
     let units =
         units::of_node(spec.role, &spec.network).filter(|unit| host.runs(unit.name.as_str()));
     for directory in units.map(units::Definition::directory) {

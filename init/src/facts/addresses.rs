@@ -135,7 +135,10 @@ fn classify(
             own.address.is_ipv4() && before.any(|(_, other)| other.network() == own.network());
         let is_floating =
             own.is_host() && all.any(|(_, other)| !other.is_host() && !is_local(other.address));
-        if is_local(own.address) {
+        // IPv6 has no scope "host". Such an address is deprecated instead, as that of DNS for pods is.
+        let is_for_this_machine =
+            interface == "lo" && flags.any(own.address, Ipv6Flags::DEPRECATED);
+        if is_local(own.address) || is_for_this_machine {
             AddressKind::Local
         } else if is_container_interface(interface) {
             AddressKind::Container

@@ -234,13 +234,13 @@ const SUBNETS_PATTERN: &str = "^[0-9A-Fa-f.:]+/[0-9]+(, ?[0-9A-Fa-f.:]+/[0-9]+)?
 /// Each node gets a /24 or a /64 of it. Kubernetes divides a subnet into at most 2^16 parts.
 pub(super) static POD_SUBNET: Kind<Vec<Subnet>> =
     Kind::text(["subnet, or two with a comma", "subnets"], SUBNETS_PATTERN, |text| {
-        value::subnets(text, [8..=24, 48..=64])
+        value::subnets(text, &[8..=24, 48..=64])
     });
 
 /// The API server refuses a larger one.
 pub(super) static SERVICE_SUBNET: Kind<Vec<Subnet>> =
     Kind::text(["subnet, or two with a comma", "subnets"], SUBNETS_PATTERN, |text| {
-        value::subnets(text, [12..=28, 108..=124])
+        value::subnets(text, &[12..=28, 108..=124])
     });
 
 /// True for the built-in pod network.

@@ -329,7 +329,10 @@ pub(super) fn encryption_key(text: &str) -> Result<String, String> {
 
 /// One subnet, or one of each address family with a comma between them. `lengths`: the allowed prefixes of IPv4, and
 /// those of IPv6.
-pub(super) fn subnets(text: &str, lengths: [RangeInclusive<u8>; 2]) -> Result<Vec<Subnet>, String> {
+pub(super) fn subnets(
+    text: &str,
+    lengths: &[RangeInclusive<u8>; 2],
+) -> Result<Vec<Subnet>, String> {
     let parse = |text: &str| {
         let subnet: Subnet = text.parse()?;
         let allowed = &lengths[usize::from(subnet.is_ipv6())];

@@ -96,6 +96,7 @@ fn a_control_plane_node_is_reset_and_joins_as_a_new_one() {
         ensure!(left == [false; 3], "{left:?}");
         cluster.reboot("cp-2")?;
         cluster.until_complete()?;
+        ensure!(state.join("join-only").exists());
         ensure!(fs::read(state.join("identity.key"))? != key && cluster.etcd_get("kept")? == "1");
         Ok(())
     });

@@ -25,7 +25,7 @@ pub(crate) enum PowerCommand {
     /// Drain a node, remove it and delete its state; after its reboot it joins as a new node
     #[command(after_help = "Examples:\n  \
         musterctl reset worker-1 --watch\n  \
-        musterctl reset cp-3 --power-off --yes        a machine that leaves for good")]
+        musterctl reset cp-3 --power-off --yes        it stays off; at a boot it joins again")]
     Reset {
         /// Switch the machine off in place of the reboot
         #[arg(long)]
@@ -86,7 +86,7 @@ impl PowerCommand {
             is_confirmed || start.dry_run,
             &format!("a reset deletes the data of {names}"),
             &format!(
-                "Remove {names} from the cluster, and delete keys, images and the data of pods?"
+                "Remove {names} from the cluster, and delete its state and the data of its pods? node.yaml stays."
             ),
         )?;
         start.drain_policy = drain_policy;

@@ -115,7 +115,7 @@ impl Start {
         {
             return Err(OlderCluster.into());
         }
-        let is_privileged = matches!(&kind, Kind::Rotate(_) | Kind::Reset(_))
+        let is_privileged = matches!(&kind, Kind::Rotate(_) | Kind::Shutdown(_) | Kind::Reset(_))
             || matches!(&kind, Kind::Reboot(reboot) if !reboot.os.is_empty());
         // Trust, reissue, drop.
         let phases = if matches!(kind, Kind::Rotate(_)) { 3 } else { 1 };

@@ -15,6 +15,9 @@ use crate::output::Output;
 /// Interval between two looks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Looks in a row after which a machine that does not answer counts as off.
+const SILENT_LOOKS: u32 = 3;
+
 /// Time for which the cluster may not answer: the default deadline of a node.
 const OUTAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -47,7 +50,7 @@ pub(super) async fn list_rollouts(api: &mut Api) -> Result<ListRolloutsReply, Ca
 /// Shows the last rollout until it is over or paused. No node may answer for a while: during an election,
 /// or while the only one restarts.
 pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
-    let mut failing_since = None;
+    let (mut failing_since, mut silent_looks) = (None, 0);
     loop {
         let ListRolloutsReply { mut rollouts, waiting_for, now_ms } = match list_rollouts(api).await
         {
@@ -69,10 +72,9 @@ pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Fa
         };
         failing_since = None;
         let last = rollouts.pop();
-        let end = match &last {
-            Some(rollout) if !is_switched_off(rollout, &waiting_for) => end(rollout),
-            _ => Some(Ok(())),
-        };
+        let is_off = last.as_ref().is_some_and(|rollout| is_switched_off(rollout, &waiting_for));
+        silent_looks = if is_off { silent_looks + 1 } else { 0 };
+        let end = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS).map_or(Some(Ok(())), end);
         out.begin_repetition();
         out.show(&RolloutView::new(last, waiting_for, now_ms))?;
         if let Some(end) = end {

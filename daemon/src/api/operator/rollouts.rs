@@ -7,10 +7,11 @@ use muster_messages::operator::control_rollout_request::Action;
 use muster_messages::operator::disruption::Kind;
 use muster_state::command::{ControlRollout, RolloutAction, RolloutStep};
 use muster_state::rollout::{
-    Disruption, NodeProgress, Rollout, RolloutDecision, RolloutObservation, RolloutPhase,
-    SettleTime, next_step, obstacles, view,
+    Disruption, DrainPolicy, NodeProgress, Rollout, RolloutDecision, RolloutObservation,
+    RolloutPhase, SettleTime, next_step, obstacles, view,
 };
 use muster_state::{Actor, ClusterState, Command, Refusal, RefusalKind};
+use muster_types::wire::IS_OFF;
 use muster_types::{LogIndex, NodeId};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -21,7 +22,7 @@ use super::rollout_request::{parse_start, select};
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
 use crate::rollout_observer::{RolloutObserver, relevant};
-use crate::user_check;
+use crate::{rollout_orders, user_check};
 
 /// Time for which the start of a rollout waits for nodes that still check its plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -194,7 +195,21 @@ impl OperatorContext {
             return Ok(Vec::new());
         }
         let observed = self.observe(state, Some(rollout), relevant(state, rollout)).await?;
-        Ok(reasons(state, rollout, &observed))
+        let mut reasons = reasons(state, rollout, &observed);
+        // No person may take a machine that still has pods for one that is off.
+        let drains = self.node_calls.status.status.get(|own| own.kubernetes.drains.clone());
+        for holder in rollout.disrupted() {
+            let order = rollout_orders::for_holder(state, holder.node, &drains, cluster_now(state));
+            let name = state.name_or_id(&holder.node);
+            if let Some(why) = order.and_then(|(_, undrained)| undrained)
+                && rollout.options.drain_policy != DrainPolicy::Force
+                && let Some(reason) =
+                    reasons.iter_mut().find(|one| **one == format!("{name} {IS_OFF}"))
+            {
+                *reason = format!("{name} does not answer; {why}");
+            }
+        }
+        Ok(reasons)
     }
 
     pub(super) async fn observe(

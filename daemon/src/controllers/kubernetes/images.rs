@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_init::units::{UnitHealth, UnitName};
-use muster_kubernetes::runtime::Images;
+use muster_kubernetes::runtime::{Existing, Images};
 use muster_release::{Architecture, Digest, IMAGES};
 use muster_types::error::chain;
 use muster_types::kubernetes::CONTAINERD;
@@ -79,7 +79,7 @@ impl ImageImporter {
         })
     }
 
-    /// Returns the releases of the catalogue that are on this node and have images for it, the newest last.
+    /// Returns the releases of the catalogue that are on this node and have images for it.
     fn releases(&self) -> Vec<Archive> {
         let complete = self.status.get(|node| crate::status::complete(&node.releases));
         let mut stored: Vec<_> =
@@ -89,19 +89,20 @@ impl ImageImporter {
             Some(manifest.architecture) == Architecture::of_this_build()
                 && manifest.component(IMAGES).is_some()
         });
-        stored.sort_by_key(|release| release.signed().manifest().version.clone());
         stored.iter().map(|release| Archive::Release(release.digest())).collect()
     }
 
     async fn import(&self, archive: &Archive) -> Result<(), String> {
-        let path = match archive {
-            Archive::File(path, _) => path.clone(),
+        let (path, existing) = match archive {
+            Archive::File(path, _) => (path.clone(), Existing::Replace),
+            // It reaches all nodes at once, and no rollback would undo it.
             Archive::Release(digest) => {
-                self.releases.program(digest, IMAGES).await.map_err(|error| chain(&error))?
+                let path = self.releases.program(digest, IMAGES).await;
+                (path.map_err(|error| chain(&error))?, Existing::Keep)
             }
         };
         let file = fs::File::open(&path).map_err(|error| error.to_string())?;
-        let imported = self.images.import_file(file, &path.to_string_lossy()).await;
+        let imported = self.images.import_file(file, &path.to_string_lossy(), existing).await;
         imported.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -12,6 +12,7 @@ use muster_kubernetes::balancer::Balancer;
 use muster_kubernetes::dns::DnsServer;
 use muster_kubernetes::host::Host;
 use muster_kubernetes::network::PodNetwork;
+use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::Trust;
 use muster_types::kubernetes::API_SERVER_PORT;
@@ -78,7 +79,11 @@ pub(super) async fn keep_pod_network(
                         warn!(?refused, "no route to the pods of nodes that are not on this link");
                     }
                     logged = refused;
-                    off_link(&known, &logged)
+                    let missing =
+                        secondary_address(&spec.network, spec.address, spec.secondary_address)
+                            .err();
+                    let missing = missing.map(|why| format!("the pod network: {why}"));
+                    missing.or_else(|| off_link(&known, &plan, &logged))
                 }
             };
             status.set_kubernetes_waiting(KubernetesPart::PodNetwork, problem.as_deref());
@@ -95,10 +100,13 @@ pub(super) async fn keep_pod_network(
 
 /// Returns the problem of a node without a route to the pods of a control-plane node. A worker on another link
 /// reports that itself, and must not keep all other nodes from being ready.
-fn off_link(trust: &Trust, refused: &[(std::net::IpAddr, String)]) -> Option<String> {
+fn off_link(
+    trust: &Trust,
+    plan: &PodNetwork,
+    refused: &[(std::net::IpAddr, String)],
+) -> Option<String> {
     trust.control_plane().find_map(|(_, peer)| {
-        let address = peer.addresses.first()?.ip();
-        let (_, why) = refused.iter().find(|(via, _)| *via == address)?;
+        let (address, why) = refused.iter().find(|(via, _)| plan.is_gateway(peer.name.as_str(), *via))?;
         Some(format!("a route to the pods of {} at {address} ({why}): the pod network `bridge` needs all nodes on one link", peer.name))
     })
 }

@@ -98,7 +98,9 @@ impl SpecSource {
             keys
         };
         address_problem(&network, address).map_or(Ok(()), Err)?;
-        self.secondary_address = secondary_address(&network, address, self.secondary_address)?;
+        // Without it the first family still works. The pod network reports that.
+        let last = self.secondary_address;
+        self.secondary_address = secondary_address(&network, address, last).unwrap_or(last);
         Ok(NodeSpec {
             name: self.node.name.clone(),
             role: self.node.role,

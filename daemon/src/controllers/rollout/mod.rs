@@ -27,11 +27,11 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until `stop`. A reset removes its node through `operators`, as `node remove` does.
 pub async fn run(
-    group: Group,
-    observer: RolloutObserver,
     operators: Arc<OperatorContext>,
+    observer: RolloutObserver,
     stop: CancellationToken,
 ) {
+    let group = observer.group().clone();
     let mut observer = observer.with_history();
     let mut safeguards = Safeguards::new(observer.own(), group.clone());
     let mut states = group.watch_state();

@@ -85,19 +85,19 @@ impl ClusterState {
         self.member(node).is_some_and(Member::is_control_plane)
     }
 
-    /// The slot of a node that is reset is free before it has joined again, so nothing would keep the control plane
-    /// from shrinking.
+    /// The slot of a node that is reset is free before it has joined again, so nothing would keep the cluster from
+    /// losing all its nodes.
     fn check_reset(&self, nodes: &[NodeId]) -> Result<(), Refusal> {
-        match nodes.iter().filter(|node| self.is_control_plane(node)).count() {
-            2.. => Err(refuse(
-                RefusalKind::Invalid,
-                "reset one control-plane node at a time, and wait until it has joined again",
-            )),
-            1 if self.control_plane_ids().len() == 1 => Err(refuse(
+        match nodes {
+            [node] if self.control_plane_ids() == [*node].into() => Err(refuse(
                 RefusalKind::LastControlPlane,
                 "the last control-plane node cannot be reset; join another one first",
             )),
-            _ => Ok(()),
+            [_] => Ok(()),
+            _ => Err(refuse(
+                RefusalKind::Invalid,
+                "reset one node at a time, and wait until it has joined again",
+            )),
         }
     }
 
@@ -223,12 +223,8 @@ impl ClusterState {
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
         let removed = self.change_rollout(at, id, |rollout| {
             let found = rollout.node(node)?;
-            if is_reset {
-                let granted_at = found.since;
-                return rollout.free_slot(at, (node, granted_at), None);
-            }
             if found.progress != NodeProgress::Done {
-                found.set(at, NodeProgress::Skipped);
+                found.set(at, if is_reset { NodeProgress::Done } else { NodeProgress::Skipped });
             }
             Ok(())
         });

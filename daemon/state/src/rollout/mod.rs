@@ -72,12 +72,14 @@ impl Disruption {
         matches!(self, Self::Upgrade { .. } | Self::Rollback { .. })
     }
 
-    /// The call that its author must be allowed to make. An operating system of the author's choice runs as root.
+    /// The call that its author must be allowed to make. An operating system of the author's choice runs as root,
+    /// and no call switches a machine on again.
     pub const fn required_method(&self) -> OperatorMethod {
         match self {
-            Self::Reboot { os: Some(_) } | Self::Rotate { .. } | Self::Reset { .. } => {
-                OperatorMethod::StartPrivilegedRollout
-            }
+            Self::Reboot { os: Some(_) }
+            | Self::Rotate { .. }
+            | Self::Shutdown
+            | Self::Reset { .. } => OperatorMethod::StartPrivilegedRollout,
             _ => OperatorMethod::StartRollout,
         }
     }
@@ -305,8 +307,8 @@ impl ClusterState {
     }
 
     /// Returns the end of the reset for which this node holds the slot.
-    pub(super) fn reset_of(&self, node: &NodeId) -> Option<PowerAction> {
-        let rollout = self.rollout().filter(|rollout| rollout.phase != RolloutPhase::Aborted)?;
+    pub(super) fn power_action_of(&self, node: &NodeId) -> Option<PowerAction> {
+        let rollout = self.rollout()?;
         let Disruption::Reset { then } = rollout.disruption else { return None };
         self.holds_slot(node, rollout.id).then_some(then)
     }

@@ -80,7 +80,18 @@ pub fn next_step(
         return RolloutDecision::Wait(waits);
     }
     if rollout.must_reencrypt() {
-        return RolloutDecision::Propose(RolloutStep::Reencrypt);
+        // An etcd that is behind would keep Secrets of the old key, and a recovery might take its data.
+        let found = obstacles(
+            state,
+            observed,
+            &observed.evidence.leader,
+            (SettleTime(Duration::ZERO), true),
+        );
+        return if found.is_empty() {
+            RolloutDecision::Propose(RolloutStep::Reencrypt)
+        } else {
+            RolloutDecision::Wait(found)
+        };
     }
     next_grant(state, rollout, observed, now).unwrap_or_else(|gate| {
         waits.extend(gate);

@@ -20,6 +20,11 @@ const BEFORE_ISSUE: &str = "all members trust the new keys, which sign next; fir
 const BEFORE_DROP: &str = "the new keys sign, and the old ones are dropped next; first renew the files of \
     `musterctl kubeconfig` and `musterctl etcd client-config`, and give pods an hour to renew their tokens";
 
+const BEFORE_ENCRYPTION: &str = "all API servers can read the new key, which encrypts next; until the end of the \
+    rotation, a snapshot of etcd then cannot be restored";
+const BEFORE_REENCRYPTION: &str = "the new key encrypts, and all Secrets are written again next; until then a \
+    snapshot of etcd cannot be restored";
+
 /// Each key that can be replaced, with its value in messages.
 pub const KEYS: [(RotatedKey, rotate::Key); 6] = [
     (RotatedKey::Authority(AuthorityKind::Machine), rotate::Key::Machine),
@@ -69,10 +74,18 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
         }
         Pause::Failed { node } => format!("{} has failed", state.name_or_id(node)),
         Pause::ByLeader { reason } => reason.clone(),
-        Pause::ForClients => match rollout.disruption {
-            Disruption::Rotate { phase: RotationPhase::Trust, .. } => BEFORE_ISSUE.to_owned(),
-            _ => BEFORE_DROP.to_owned(),
-        },
+        Pause::ForClients => {
+            let Disruption::Rotate { keys, phase, .. } = &rollout.disruption else {
+                return String::new();
+            };
+            let (of_others, of_secrets) = match phase {
+                RotationPhase::Trust => (BEFORE_ISSUE, BEFORE_ENCRYPTION),
+                RotationPhase::Issue | RotationPhase::Drop => (BEFORE_DROP, BEFORE_REENCRYPTION),
+            };
+            let of_others = keys.iter().any(|key| *key != RotatedKey::Secrets).then_some(of_others);
+            let of_secrets = keys.contains(&RotatedKey::Secrets).then_some(of_secrets);
+            of_others.into_iter().chain(of_secrets).collect::<Vec<_>>().join("; ")
+        }
     }
 }
 

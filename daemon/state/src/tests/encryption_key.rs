@@ -65,8 +65,14 @@ fn the_old_key_stays_until_the_secrets_are_encrypted_again_however_the_phase_end
             restart(&mut replica, &[3]);
         }
         assert_eq!(keys(&replica.restored()), "I E E1");
-        let next = next_step(&replica.state, last(&replica), &observed(), replica.now);
-        assert_eq!(next, RolloutDecision::Propose(RolloutStep::Reencrypt));
+        if !is_removed {
+            let mut observed = observed();
+            let next = next_step(&replica.state, last(&replica), &observed, replica.now);
+            assert_eq!(next, RolloutDecision::Propose(RolloutStep::Reencrypt));
+            observed.nodes.get_mut(&id(3)).unwrap().waiting_for = Some("its etcd".to_owned());
+            let next = next_step(&replica.state, last(&replica), &observed, replica.now);
+            assert_eq!(next, RolloutDecision::Wait(vec!["node-3 waits for its etcd".to_owned()]));
+        }
         replica.done(step(&replica, RolloutStep::Reencrypt));
         assert_eq!(keys(&replica.restored()), "I");
     }

@@ -21,8 +21,8 @@ fn control(replica: &mut Replica, action: RolloutAction) {
     replica.done(Command::ControlRollout(ControlRollout { rollout, action, by: by(ADMIN) }));
 }
 
-fn remove(replica: &mut Replica, node: u8) -> Option<PowerAction> {
-    replica.run(Command::Remove(Remove { node: id(node), by: Actor::Cluster, force: false }));
+fn remove(replica: &mut Replica, node: u8, by: Actor) -> Option<PowerAction> {
+    replica.run(Command::Remove(Remove { node: id(node), by, force: false }));
     replica.restored().tombstone(&id(node)).unwrap().reset
 }
 
@@ -38,7 +38,7 @@ fn decide(replica: &Replica, is_done: bool) -> RolloutDecision {
 #[test]
 fn a_machine_that_is_off_keeps_the_slot_without_a_deadline() {
     let mut replica = cluster();
-    replica.done(start(Disruption::Shutdown, &[4, 5], OPERATOR));
+    replica.done(start(Disruption::Shutdown, &[4, 5], ADMIN));
     replica.done(grant(&replica, 4));
     replica.advance(3_600_000);
     let mut off = observed();
@@ -51,10 +51,15 @@ fn a_machine_that_is_off_keeps_the_slot_without_a_deadline() {
 }
 
 #[test]
-fn a_reset_is_for_admins_and_one_control_plane_node_of_several() {
+fn a_reset_is_for_admins_and_one_node_that_is_not_the_last() {
     let mut replica = cluster();
-    assert_eq!(replica.refused(start(RESET, &[4], OPERATOR)).kind, RefusalKind::NotAllowed);
-    assert_eq!(replica.refused(start(RESET, &[1, 2], ADMIN)).kind, RefusalKind::Invalid);
+    for disruption in [RESET, Disruption::Shutdown] {
+        assert_eq!(
+            replica.refused(start(disruption, &[4], OPERATOR)).kind,
+            RefusalKind::NotAllowed
+        );
+    }
+    assert_eq!(replica.refused(start(RESET, &[4, 5], ADMIN)).kind, RefusalKind::Invalid);
     let refusal = Replica::with_etcd(1).refused(start(RESET, &[1], ADMIN));
     assert_eq!(refusal.kind, RefusalKind::LastControlPlane);
 }
@@ -62,7 +67,7 @@ fn a_reset_is_for_admins_and_one_control_plane_node_of_several() {
 #[test]
 fn only_the_drained_holder_of_a_running_reset_is_removed_and_told_to_delete_its_state() {
     let mut replica = cluster();
-    replica.done(start(RESET, &[4, 5], ADMIN));
+    replica.done(start(RESET, &[4], ADMIN));
     replica.done(grant(&replica, 4));
     assert!(matches!(decide(&replica, false), RolloutDecision::Wait(_)));
     control(&mut replica, RolloutAction::Pause);
@@ -70,16 +75,16 @@ fn only_the_drained_holder_of_a_running_reset_is_removed_and_told_to_delete_its_
     control(&mut replica, RolloutAction::Resume);
     assert_eq!(decide(&replica, true), RolloutDecision::Remove(id(4)));
     assert_eq!(
-        (remove(&mut replica, 5), remove(&mut replica, 4)),
+        (remove(&mut replica, 5, Actor::Cluster), remove(&mut replica, 4, Actor::Cluster)),
         (None, Some(PowerAction::Reboot))
     );
     let progress: Vec<_> = last(&replica).nodes.iter().map(|node| node.progress.clone()).collect();
-    assert_eq!(progress, [NodeProgress::Done, NodeProgress::Skipped]);
+    assert_eq!(progress, [NodeProgress::Done]);
     assert_eq!(replica.state.rollout(), None);
 }
 
 #[test]
-fn an_aborted_reset_frees_the_slot_and_deletes_nothing() {
+fn an_aborted_reset_frees_the_slot_and_an_operators_removal_deletes_nothing() {
     let mut replica = cluster();
     replica.done(start(RESET, &[4], ADMIN));
     replica.done(grant(&replica, 4));
@@ -89,5 +94,5 @@ fn an_aborted_reset_frees_the_slot_and_deletes_nothing() {
         next,
         RolloutDecision::Propose(RolloutStep::FreeSlot { failure: Some(_), .. })
     ));
-    assert_eq!(remove(&mut replica, 4), None);
+    assert_eq!(remove(&mut replica, 4, by(ADMIN)), None);
 }

@@ -13,6 +13,9 @@ use super::{
 use crate::birth::{BirthRecord, Founder};
 use crate::candidate::{Candidate, CandidateState};
 
+/// A node that cannot reach its former cluster would found a second one with the same token.
+const JOIN_ONLY: &str = "a cluster to join: this node was reset; to found a new one, delete `join-only` in its state directory, and restart it";
+
 impl FormationPlanner {
     /// Decides on the next step while nothing is promised.
     pub fn decide(&mut self, record: &BirthRecord, now: Instant) -> Action {
@@ -63,6 +66,7 @@ impl FormationPlanner {
     pub fn birth_obstacle(&self, now: Instant) -> Option<String> {
         self.duplicate_identity(now)
             .or_else(|| self.living_cluster(now))
+            .or_else(|| self.own.is_join_only.then(|| JOIN_ONLY.to_owned()))
             .or_else(|| self.unset_clock())
             .or_else(|| self.clock_difference(now))
             .or_else(|| self.too_many_candidates(now))
@@ -165,7 +169,7 @@ impl FormationPlanner {
 
     /// Selects the founders to propose, or returns what is missing.
     fn select_founders(&mut self, now: Instant) -> Action {
-        let LocalNode { candidate: own, expect, founders } = &self.own;
+        let LocalNode { candidate: own, expect, founders, .. } = &self.own;
         if !self.own.may_found(&own.name) {
             return wait(format!("the founders {} to found the cluster", list(founders)), None);
         }

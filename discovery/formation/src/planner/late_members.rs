@@ -60,7 +60,12 @@ enum Outcome {
 /// Runs one new machine until it founds or joins.
 fn run(timing: Timing) -> Outcome {
     let (start, all) = (Instant::now(), candidates(4));
-    let own = LocalNode { candidate: all[0].clone(), expect: 3, founders: Vec::new() };
+    let own = LocalNode {
+        candidate: all[0].clone(),
+        expect: 3,
+        founders: Vec::new(),
+        is_join_only: false,
+    };
     let mut planner = FormationPlanner::new(own, start);
     let mut member = all[MEMBER].clone();
     member.state = CandidateState::Member(ClusterId::from_bytes([7; 32]));

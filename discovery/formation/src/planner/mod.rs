@@ -73,6 +73,8 @@ pub struct LocalNode {
     pub expect: usize,
     /// The names of the founders if the config lists them, otherwise empty.
     pub founders: Vec<NodeName>,
+    /// This node was a member of a cluster before, and takes part in no birth.
+    pub is_join_only: bool,
 }
 
 impl LocalNode {

@@ -62,7 +62,12 @@ impl Scenario {
     /// once.
     fn of(me: usize, count: usize) -> Self {
         let (start, all) = (Instant::now(), candidates(count));
-        let own = LocalNode { candidate: all[me].clone(), expect: 3, founders: Vec::new() };
+        let own = LocalNode {
+            candidate: all[me].clone(),
+            expect: 3,
+            founders: Vec::new(),
+            is_join_only: false,
+        };
         let mut planner = FormationPlanner::new(own, start);
         planner.on_search_answered(u64::MAX);
         Self { planner, start, all, searches: 1 }

@@ -102,6 +102,7 @@ impl Node {
             expect: 3,
             founders: Vec::new(),
             birth_fields: BTreeMap::new(),
+            is_join_only: false,
             feature_level: FeatureLevel::FIRST,
             wall_clock: || UnixMillis::from_millis(1_900_000_000_000),
             hook: FailPointHook::noop(),

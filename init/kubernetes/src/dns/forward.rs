@@ -1,10 +1,12 @@
 //! Queries to the DNS servers of the machine, and the framing of DNS over TCP.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
+use rustix::net::netdevice::name_to_index;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -25,11 +27,20 @@ pub(super) const BUFFER: usize = 4096;
 
 /// Returns the servers in a resolv.conf, without this one.
 pub(super) fn servers(resolv_conf: &str) -> Vec<SocketAddr> {
-    let address = |line: &str| {
-        line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<IpAddr>().ok()
-    };
-    let all = resolv_conf.lines().filter_map(address).map(|ip| SocketAddr::new(ip, PORT));
+    let server =
+        |line: &str| parse_server(line.strip_prefix("nameserver")?.split_whitespace().next()?);
+    let all = resolv_conf.lines().filter_map(server);
     all.filter(|server| !DNS_ADDRESSES.contains(&server.ip())).take(MAX_SERVERS).collect()
+}
+
+/// Reads an address. A link-local one has the name or the index of its interface after a `%`.
+fn parse_server(text: &str) -> Option<SocketAddr> {
+    let Some((address, interface)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse().ok()?, PORT));
+    };
+    let by_name = || name_to_index(UnixDatagram::unbound().ok()?, interface).ok();
+    let index = interface.parse().ok().or_else(by_name)?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
 }
 
 /// Returns the first server that has an answer, and the answer.

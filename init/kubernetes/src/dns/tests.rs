@@ -114,6 +114,12 @@ fn the_server_never_forwards_to_itself() {
     assert_eq!(servers, ["[::1]:53".parse().unwrap()]);
 }
 
+#[test]
+fn a_link_local_server_has_its_interface() {
+    let servers = super::forward::servers("nameserver fe80::1%lo\nnameserver fe80::1%7\n");
+    assert_eq!(servers, ["[fe80::1%1]:53", "[fe80::1%7]:53"].map(|one| one.parse().unwrap()));
+}
+
 /// Anyone with one namespace could have made every node keep millions of records.
 #[test]
 fn one_namespace_cannot_fill_the_zone() {

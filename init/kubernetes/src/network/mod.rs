@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Objects;
-use crate::host::{Host, failed};
+use crate::host::{CNI_CONFIG, Host, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 
@@ -36,6 +36,8 @@ pub struct PodNetwork {
     own: Vec<Subnet>,
     /// The node of each other subnet.
     routes: BTreeMap<Subnet, IpAddr>,
+    /// The name of the member of each of these gateways.
+    gateways: BTreeSet<(IpAddr, String)>,
 }
 
 impl PodNetwork {
@@ -52,6 +54,7 @@ impl PodNetwork {
             all: spec.network.pod_subnets().collect(),
             own: Vec::new(),
             routes: BTreeMap::new(),
+            gateways: BTreeSet::new(),
         };
         let (mut nodes, mut taken) = (Vec::from_iter(nodes), BTreeSet::<Subnet>::new());
         nodes.sort_by_key(|(_, node)| &node.created);
@@ -74,9 +77,15 @@ impl PodNetwork {
                     .chain(reported)
                     .find(|via| via.is_ipv6() == pods.is_ipv6());
                 plan.routes.extend(via.map(|via| (pods, *via)));
+                plan.gateways.extend(via.map(|via| (*via, name.clone())));
             }
         }
         plan
+    }
+
+    /// Returns true if the pods of this member are routed to this address.
+    pub fn is_gateway(&self, member: &str, address: IpAddr) -> bool {
+        self.gateways.contains(&(address, member.to_owned()))
     }
 
     /// Makes this machine match the plan. Returns the gateways that the kernel refuses, with the reasons.
@@ -95,7 +104,7 @@ impl PodNetwork {
                 let config = cni_config(&this.own, kernel::mtu(this.address)?);
                 create_private_directory(dir)?;
                 replace_if_changed(
-                    &dir.join("10-muster.conflist"),
+                    &dir.join(CNI_CONFIG),
                     config.to_string().as_bytes(),
                     PRIVATE_MODE,
                 )?;

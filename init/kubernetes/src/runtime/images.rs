@@ -48,6 +48,14 @@ pub struct Image {
     pub size: u64,
 }
 
+/// The treatment of an image whose name is in an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    Replace,
+    /// An archive with another image of that name is refused.
+    Keep,
+}
+
 /// The images that kubelet can use.
 #[derive(Debug)]
 pub struct Images {
@@ -120,14 +128,19 @@ impl Images {
     /// Imports an uploaded archive, and returns its images.
     pub async fn import(&self, archive: ArchiveDigest) -> io::Result<Vec<Image>> {
         let file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
-        self.import_file(file, &archive.to_string()).await
+        self.import_file(file, &archive.to_string(), Existing::Replace).await
     }
 
     /// Imports an archive, and returns its images. The log calls it `archive`.
     ///
     /// `ctr` names an image before it unpacks it, so a damaged one would replace a good one. Therefore the archive is
     /// first imported into a namespace that kubelet does not see.
-    pub async fn import_file(&self, mut file: File, archive: &str) -> io::Result<Vec<Image>> {
+    pub async fn import_file(
+        &self,
+        mut file: File,
+        archive: &str,
+        existing: Existing,
+    ) -> io::Result<Vec<Image>> {
         let mut has_trial = self.has_trial.lock().await;
         *has_trial = true;
         self.end_trial().await?;
@@ -139,6 +152,9 @@ impl Images {
         let tried = tried.await;
         *has_trial = self.end_trial().await.is_err();
         let images = tried.map_err(failed("use the archive, and no image was changed"))?;
+        if existing == Existing::Keep && !has_new_images(&images, &list(&self.ctr).await?)? {
+            return Ok(images);
+        }
         import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
         for Image { name, digest, .. } in &images {
             info!(archive, image = name, digest, "image imported");
@@ -234,6 +250,17 @@ fn check_names(images: &[Image]) -> Result<(), String> {
     if images.is_empty() { Err(format!("it has no image with a name; {advice}")) } else { Ok(()) }
 }
 
+/// Returns true if `new` has a name that `present` lacks. Fails if it would change the image of a name.
+fn has_new_images(new: &[Image], present: &[Image]) -> io::Result<bool> {
+    let old = |image: &Image| present.iter().find(|old| old.name == image.name);
+    match new.iter().find(|image| old(image).is_some_and(|old| old.digest != image.digest)) {
+        Some(Image { name, .. }) => Err(io::Error::other(format!(
+            "it would replace {name}, so none of its images was imported; give the new one another tag"
+        ))),
+        None => Ok(new.iter().any(|image| old(image).is_none())),
+    }
+}
+
 /// Reads the table of `ctr images list`. Its first columns are name, type, digest, and size with a unit.
 pub(super) fn parse_list(table: &str) -> Vec<Image> {
     let image = |line: &str| {
@@ -257,6 +284,16 @@ fn parse_size(number: &str, unit: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_release_adds_images_and_replaces_none() {
+        let list = |rows: &str| parse_list(&format!("REF TYPE DIGEST SIZE\n{rows}"));
+        let check = |rows| has_new_images(&list(rows), &list("a t 1")).ok();
+        assert_eq!(
+            ["a t 1", "a t 1\nb t 2", "a t 2\nb t 2"].map(check),
+            [Some(false), Some(true), None]
+        );
+    }
 
     #[test]
     fn an_archive_needs_full_names_and_may_not_have_the_sandbox_image() {

@@ -11,7 +11,7 @@ mod uploads;
 use std::sync::Arc;
 
 pub use debug::{DebugContainers, DebugEvent, DebugRequest, DebugSession};
-pub use images::{Image, Images};
+pub use images::{Existing, Image, Images};
 pub use reference::ImageReference;
 pub use uploads::{ArchiveDigest, Chunk};
 

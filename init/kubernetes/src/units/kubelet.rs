@@ -1,7 +1,5 @@
 //! kubelet. Its directory is the usual one, `/var/lib/kubelet`, because storage drivers expect that.
 
-use std::path::Path;
-
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::Role;
@@ -9,7 +7,6 @@ use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use serde_json::json;
 
 use super::definition::{CIPHER_SUITES, Definition, Dependency, Renderer, UnitProbe};
-use crate::host::CONTAINERD_SOCKET;
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
 
 pub(super) static UNIT: Definition = Definition {
@@ -57,8 +54,7 @@ fn render(unit: &mut Renderer<'_>) {
         // The default is below /usr, which may be read-only.
         "volumePluginDir": "/var/lib/kubelet/volumeplugins",
     });
-    let socket = host.cri_socket.as_deref().unwrap_or(Path::new(CONTAINERD_SOCKET));
-    let runtime = format!("unix://{}", socket.display());
+    let runtime = format!("unix://{}", host.runtime_socket());
     if unit.minor < 27 {
         unit.flag("container-runtime", "remote");
         unit.flag("container-runtime-endpoint", runtime);

@@ -8,7 +8,7 @@ use std::{fs, io};
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::supervisor::{Command, Privileges, ProcessSpec, StartRefusal};
 use muster_init::units::etcd::Version;
-use muster_types::kubernetes::{API_SERVER, PROXY};
+use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 use tokio::sync::watch;
 
 use super::definition::Definition;
@@ -85,6 +85,9 @@ impl Launcher {
         }
         create_private_directory(&self.log_dir())?;
         let spec = self.write_keys()?;
+        if self.unit.name.as_str() == KUBELET {
+            self.host.record_runtime()?;
+        }
         let has_nftables =
             self.unit.name.as_str() == PROXY && runtime.block_on(has_nftables(&self.host));
         let host = Host { has_nftables, ..self.host.clone() };

@@ -1,10 +1,9 @@
 //! kube-proxy. It has no configuration file, with which it would ignore the operator's flags.
 
-use std::net::IpAddr;
-
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_init::units::etcd::Version;
+use muster_types::Subnet;
 use muster_types::kubernetes::PROXY;
 
 use super::definition::{Definition, Dependency, Renderer, UnitProbe};
@@ -40,8 +39,8 @@ fn render(unit: &mut Renderer<'_>) {
     if unit.minor >= NFTABLES_SINCE && unit.host.has_nftables && spec.network.has_bridge {
         unit.flag("proxy-mode", "nftables");
         // As with iptables: a floating address serves node ports too.
-        let any = |address: IpAddr| if address.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
-        unit.list("nodeport-addresses", spec.addresses().map(any));
+        let any = |pods: Subnet| if pods.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
+        unit.list("nodeport-addresses", spec.network.pod_subnets().map(any));
     } else {
         unit.flag("proxy-mode", "iptables");
     }

@@ -72,3 +72,13 @@ fn two_machines_with_one_address_found_nothing_until_each_has_its_own() {
     scenario.waits(Duration::from_secs(6));
     assert_eq!(scenario.proposes(Duration::from_secs(6) + STABLE_TIME), ["m0", "m1", "m2"]);
 }
+
+#[test]
+fn a_node_that_was_reset_takes_part_in_no_birth() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.reaches(&[1, 2], MET);
+    let now = scenario.start + MET;
+    assert_eq!(scenario.planner.birth_obstacle(now), None);
+    scenario.planner.own.is_join_only = true;
+    assert!(scenario.planner.birth_obstacle(now).unwrap().contains("was reset"));
+}
