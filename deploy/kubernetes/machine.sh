@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs a command as if on a machine of its own, so that several nodes of Kubernetes fit on one. For the demo and
-# the tests; as root, in the node's network namespace. It is no protection against the command.
+# Runs a command as if on a machine of its own, so that several nodes of Kubernetes fit on one. For local clusters
+# and the tests; as root, in the node's network namespace. It is no protection against the command.
 #
 #   machine.sh DISK PROGRAMS COMMAND...
-#   machine.sh --clean                   removes the cgroups of machines that have ended
+#   machine.sh --clean [PID...]          removes the cgroups of machines that have ended
 #
 # The machine has its own processes, mounts, cgroups and /run. Its /var/lib, /var/log and changes of /etc are in
 # the directory DISK. The directory PROGRAMS is at /run/kubernetes. SIGKILL is its power cut.
@@ -46,17 +46,30 @@ enter_cgroup() {
   done
 }
 
+# Removes these cgroups of machines, unless the machine runs. One whose processes are still ending is left for the
+# next time.
+remove_cgroups() {
+  local old
+  for old; do
+    grep -qs '^State:.[^ZX]' "/proc/${old##*-}/status" || find "$old" -depth -type d -delete 2>/dev/null || true
+  done
+}
+
 case $1 in
   --outside)
     shift
     mount_cgroups
     for parent in "${parents[@]}"; do
-      for old in "$parent"/muster-machine-*; do
-        # One whose processes are still ending is left for the next time.
-        [[ -e /proc/${old##*-} ]] || find "$old" -depth -type d -delete 2>/dev/null || true
-      done
+      remove_cgroups "$parent"/muster-machine-*
     done
-    [[ $1 != --clean ]] || exit 0
+    if [[ $1 == --clean ]]; then
+      # With cgroup v1, those of these machines are below the cgroup of the shell that has started them.
+      for pid in "${@:2}"; do
+        mapfile -t found < <(find $cgroups -type d -name "muster-machine-$pid" -prune 2>/dev/null)
+        remove_cgroups "${found[@]}"
+      done
+      exit
+    fi
     exec unshare --ipc --pid --kill-child --mount-proc "$0" --enter "muster-machine-$$" "$@"
     ;;
   --enter)

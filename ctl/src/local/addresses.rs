@@ -1,10 +1,12 @@
-//! Loopback addresses for one cluster: a block `127.X.Y.0/24`. Linux accepts all of 127.0.0.0/8.
+//! Addresses for one cluster: a block `127.X.Y.0/24`, or a private one with Kubernetes. Linux accepts all of
+//! 127.0.0.0/8.
 
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT};
 
 /// Range of X to search: far from 127.0.0.0/16, where distributions put their resolvers.
@@ -14,6 +16,15 @@ const LAST: u8 = 127;
 /// Offset of the workers' addresses within a block. Control-plane nodes start at 1.
 const WORKERS: u8 = 100;
 
+/// The caller's address within a private block, above those of the workers.
+const CALLER: u8 = 254;
+
+/// Ranges of private blocks, in the order of preference. None is in the default subnets of pods and Services.
+const PRIVATE: [[u8; 2]; 3] = [[10, 77], [172, 29], [192, 168]];
+
+/// Shortest prefix of a route to a network. A VPN replaces the default route with shorter ones.
+const MIN_PREFIX: u32 = 8;
+
 /// Number of blocks to try.
 const TRIES: usize = 64;
 
@@ -21,7 +32,7 @@ const TRIES: usize = 64;
 /// socket that is not bound to an address holds it in every block, usually for seconds.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Error of [`LoopbackBlock::find`].
+/// Error of [`AddressBlock::find_loopback`].
 #[derive(Debug, thiserror::Error)]
 #[error(
     "no free loopback addresses in {TRIES} tries, the last at {last} (stop the process that \
@@ -32,17 +43,37 @@ pub(crate) struct AddressError {
     source: io::Error,
 }
 
-/// A block of loopback addresses, `127.X.Y.0/24`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LoopbackBlock(u8, u8);
+/// An IPv4 subnet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Subnet {
+    address: Ipv4Addr,
+    prefix: u32,
+}
 
-impl fmt::Display for LoopbackBlock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "127.{}.{}.0/24", self.0, self.1)
+impl Subnet {
+    /// Parses `ADDRESS/PREFIX` or a single address.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
+        Some(Self { address: address.parse().ok()?, prefix: prefix.parse().ok()? })
     }
 }
 
-impl LoopbackBlock {
+/// A block of addresses, `A.B.C.0/24`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AddressBlock([u8; 3]);
+
+impl fmt::Display for AddressBlock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/24", self.host(0))
+    }
+}
+
+impl AddressBlock {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let [a, b, c, _] = Subnet::parse(text)?.address.octets();
+        Some(Self([a, b, c]))
+    }
+
     /// Address of the n-th control-plane node, from 1.
     pub(crate) fn control_plane(self, number: u8) -> IpAddr {
         self.host(number)
@@ -53,13 +84,38 @@ impl LoopbackBlock {
         self.host(WORKERS.saturating_add(number))
     }
 
-    fn host(self, last: u8) -> IpAddr {
-        Ipv4Addr::new(127, self.0, self.1, last).into()
+    /// Address of the real machine in a private block.
+    pub(super) fn caller(self) -> IpAddr {
+        self.host(CALLER)
     }
 
-    /// Finds a block in which all ports of the nodes are free. Waits while none is, half a minute at
+    /// Name of the real machine's link to a private block, within Linux's limit of 15 bytes.
+    pub(super) fn link_name(self) -> String {
+        format!("muster-{}", HEXLOWER.encode(&self.0))
+    }
+
+    fn host(self, last: u8) -> IpAddr {
+        let [a, b, c] = self.0;
+        Ipv4Addr::new(a, b, c, last).into()
+    }
+
+    pub(super) fn overlaps(self, other: Subnet) -> bool {
+        let [a, b, c] = self.0;
+        let common = (u32::from_be_bytes([a, b, c, 0]) ^ other.address.to_bits()).leading_zeros();
+        other.prefix >= MIN_PREFIX && common >= other.prefix.min(24)
+    }
+
+    /// Finds a private block outside of `used`. `random` selects the first one to try.
+    pub(super) fn find_private(used: &[Subnet], random: u8) -> Option<Self> {
+        let blocks =
+            |[a, b]: [u8; 2]| (0..=u8::MAX).map(move |c| Self([a, b, c.wrapping_add(random)]));
+        let is_free = |block: &Self| !used.iter().any(|subnet| block.overlaps(*subnet));
+        PRIVATE.into_iter().flat_map(blocks).find(is_free)
+    }
+
+    /// Finds a loopback block in which all ports of the nodes are free. Waits while none is, half a minute at
     /// most. `random` selects the blocks to try.
-    pub(crate) fn find(
+    pub(crate) fn find_loopback(
         control_planes: u8,
         workers: u8,
         random: impl FnMut() -> u16,
@@ -76,7 +132,7 @@ impl LoopbackBlock {
         let mut failure = None;
         for _ in 0..TRIES {
             let [high, low] = random().to_be_bytes();
-            let block = Self(FIRST + high % (LAST - FIRST + 1), low);
+            let block = Self([127, FIRST + high % (LAST - FIRST + 1), low]);
             match block.probe(control_planes, workers) {
                 Ok(()) => return Ok(block),
                 Err(error) => failure = Some(error),
@@ -108,19 +164,19 @@ mod tests {
     use super::*;
 
     /// Calls `find_with` with these numbers, and returns the pauses as well.
-    fn find(random: &[[u8; 2]]) -> (Result<LoopbackBlock, AddressError>, usize) {
+    fn find(random: &[[u8; 2]]) -> (Result<AddressBlock, AddressError>, usize) {
         let mut numbers = random.iter().cycle().map(|pair| u16::from_be_bytes(*pair));
         let mut pauses = 0;
-        let found = LoopbackBlock::find_with(3, 1, || numbers.next().unwrap(), |_| pauses += 1);
+        let found = AddressBlock::find_with(3, 1, || numbers.next().unwrap(), |_| pauses += 1);
         (found, pauses)
     }
 
     #[test]
     fn a_block_in_use_is_passed_over() {
-        let taken = LoopbackBlock(77, 3);
+        let taken = AddressBlock([127, 77, 3]);
         let _listener = TcpListener::bind((taken.control_plane(2), DEFAULT_PORT)).unwrap();
         let (found, pauses) = find(&[[13, 3], [13, 4]]);
-        assert_eq!((found.unwrap(), pauses), (LoopbackBlock(77, 4), 1));
+        assert_eq!((found.unwrap(), pauses), (AddressBlock([127, 77, 4]), 1));
         let (error, pauses) = find(&[[13, 3]]);
         assert_eq!((error.unwrap_err().last, pauses), (taken.control_plane(2), TRIES));
     }
@@ -128,7 +184,7 @@ mod tests {
     /// `cluster create` failed because an outgoing connection had been given port 50000.
     #[test]
     fn a_port_that_an_outgoing_connection_holds_is_waited_for() {
-        let block = LoopbackBlock(77, 5);
+        let block = AddressBlock([127, 77, 5]);
         let outgoing = UdpSocket::bind((block.control_plane(3), DEFAULT_PORT)).unwrap();
         outgoing.connect((block.control_plane(1), 9)).unwrap();
         let mut outgoing = Some(outgoing);
@@ -137,15 +193,27 @@ mod tests {
             pauses += 1;
             outgoing = outgoing.take().filter(|_| pauses < 3);
         };
-        let found = LoopbackBlock::find_with(3, 1, || u16::from_be_bytes([13, 5]), pause);
+        let found = AddressBlock::find_with(3, 1, || u16::from_be_bytes([13, 5]), pause);
         assert_eq!((found.unwrap(), pauses), (block, 3));
+    }
+
+    #[test]
+    fn a_private_block_avoids_the_routes_of_the_machine() {
+        let find = |routes: &[&str]| {
+            let used: Vec<_> = routes.iter().filter_map(|route| Subnet::parse(route)).collect();
+            AddressBlock::find_private(&used, 255).map(|block| block.to_string())
+        };
+        assert_eq!(find(&["default", "0.0.0.0/1", "10.77.254.0/24"]).unwrap(), "10.77.255.0/24");
+        assert_eq!(find(&["10.77.255.9", "10.77.0.0/23"]).unwrap(), "10.77.2.0/24");
+        assert_eq!(find(&["10.0.0.0/8"]).unwrap(), "172.29.255.0/24");
+        assert_eq!(find(&["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]), None);
     }
 
     #[test]
     fn every_block_is_loopback_and_no_two_nodes_share_an_address() {
         for random in [0, 255, 256, u16::MAX] {
             let [high, low] = u16::to_be_bytes(random);
-            let block = LoopbackBlock(FIRST + high % (LAST - FIRST + 1), low);
+            let block = AddressBlock([127, FIRST + high % (LAST - FIRST + 1), low]);
             assert!(block.control_plane(7).is_loopback());
             assert_ne!(block.control_plane(99), block.worker(1));
         }

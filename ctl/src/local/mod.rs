@@ -1,4 +1,4 @@
-//! Local clusters: processes on this machine, on their own loopback addresses.
+//! Local clusters: processes on this machine, on their own loopback addresses or in namespaces.
 //!
 //! A local cluster is a directory: `cluster.yaml` (its nodes and their processes), `node.yaml`, and
 //! per node its state and its log. The only thing outside the directory is the context of the same
@@ -6,14 +6,14 @@
 
 mod addresses;
 mod log;
+mod machines;
 mod process;
 mod program;
 mod record;
 
-pub(crate) use self::addresses::{AddressError, LoopbackBlock};
+pub(crate) use self::addresses::{AddressBlock, AddressError};
 pub(crate) use self::log::last_log_line;
-pub(crate) use self::process::{Process, ProcessError};
+pub(crate) use self::machines::{MachineError, Machines, PROGRAMS_DIR, find_block};
+pub(crate) use self::process::Process;
 pub(crate) use self::program::{ProgramError, Programs};
-pub(crate) use self::record::{
-    ClusterRecord, ClusterRecordError, FORMAT as RECORD_FORMAT, LocalNode, stop_all,
-};
+pub(crate) use self::record::{ClusterRecord, ClusterRecordError, LocalNode};

@@ -91,6 +91,23 @@ impl Process {
         self.open().is_some()
     }
 
+    /// Returns the children of a running process that has one thread.
+    pub(super) fn children(&self) -> Vec<Self> {
+        let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid));
+        let listed = listed.unwrap_or_default();
+        let children = listed.split_whitespace().filter_map(|pid| Self::of(pid.parse().ok()?).ok());
+        let children = children.collect();
+        // Last: only then were they this process's.
+        if self.is_alive() { children } else { Vec::new() }
+    }
+
+    /// Sends SIGKILL, and does not wait. [`Self::stop`] reports a process that remains.
+    pub(super) fn kill(&self) {
+        if let Some(pidfd) = self.open() {
+            pidfd_send_signal(&pidfd, Signal::KILL).ok();
+        }
+    }
+
     /// Sends SIGTERM, waits, then sends SIGKILL. Returns false if the process was not running.
     pub(crate) async fn stop(&self, grace: Duration) -> Result<bool, ProcessError> {
         let failed = |source| ProcessError::Stop { pid: self.pid, source };

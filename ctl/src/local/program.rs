@@ -33,6 +33,10 @@ impl Programs {
         Ok(Self { musterd, init })
     }
 
+    pub(crate) fn musterd(&self) -> &Path {
+        &self.musterd
+    }
+
     /// Returns the program that runs a node, and its arguments. `arguments`: those of `musterd`.
     pub(super) fn command(&self, state: &Path, arguments: Vec<String>) -> (&Path, Vec<String>) {
         let Some(init) = &self.init else { return (&self.musterd, arguments) };

@@ -12,6 +12,8 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use super::addresses::AddressBlock;
+use super::machines::{MachineError, Machines, STATE_DIR, remove_cgroups};
 use super::process::{GRACE_PERIOD, Process, ProcessError, processes_with_open};
 use super::program::Programs;
 use crate::files::{self, FileError};
@@ -26,6 +28,10 @@ const MAX: usize = 256 << 10;
 pub(crate) enum ClusterRecordError {
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    Machine(#[from] MachineError),
+    #[error("{} has no valid block of addresses", .0.display())]
+    Block(PathBuf),
     #[error("{} is not the record of a local cluster", path.display())]
     Malformed { path: PathBuf, source: Box<serde_saphyr::Error> },
     #[error("{} was {newer}", path.display())]
@@ -62,8 +68,9 @@ fn processes(pids: &[u32]) -> String {
     }
 }
 
-/// Format of the record that this build writes, and the newest it reads.
-pub(crate) const FORMAT: u32 = 1;
+/// Newest format that this build reads. Only a record with `kubernetes` has it: a version without that field
+/// would start such nodes on the real machine.
+const FORMAT: u32 = 2;
 
 /// Record of a local cluster, written by `cluster create`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,9 +79,11 @@ pub(crate) struct ClusterRecord {
     #[serde(default = "format::first")]
     pub(crate) format: u32,
     pub(crate) name: String,
-    /// Loopback block, `127.X.Y.0/24`.
+    /// Block of the nodes' addresses, `A.B.C.0/24`.
     pub(crate) block: String,
     pub(crate) nodes: Vec<LocalNode>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kubernetes: Option<Machines>,
 }
 
 /// A node of a local cluster.
@@ -99,6 +108,7 @@ impl LocalNode {
         self.process.as_ref().is_some_and(Process::is_alive)
     }
 
+    /// State directory of `musterd`, or the disk of its machine.
     fn state(&self, cluster: &Path) -> PathBuf {
         self.directory(cluster).join("state")
     }
@@ -111,16 +121,22 @@ impl LocalNode {
     pub(crate) fn start(
         &self,
         programs: &Programs,
+        machines: Option<&Machines>,
         cluster: &Path,
         log: &File,
     ) -> Result<Process, ProcessError> {
         let state = self.state(cluster);
-        let (program, arguments) = programs.command(&state, self.arguments(cluster));
+        let command = |state: &Path| programs.command(state, self.arguments(cluster, state));
+        if let Some(machines) = machines {
+            let command = command(&Path::new("/").join(STATE_DIR));
+            return machines.start((cluster, &state), self.address, command, log);
+        }
+        let (program, arguments) = command(&state);
         Process::start(program, &arguments, log)
     }
 
     /// Command-line arguments for this node's `musterd`.
-    fn arguments(&self, cluster: &Path) -> Vec<String> {
+    fn arguments(&self, cluster: &Path, state: &Path) -> Vec<String> {
         let path = |path: PathBuf| path.display().to_string();
         vec![
             "--config".to_owned(),
@@ -130,12 +146,22 @@ impl LocalNode {
             "--address".to_owned(),
             self.address.to_string(),
             "--state-dir".to_owned(),
-            path(self.state(cluster)),
+            path(state.to_owned()),
         ]
     }
 }
 
 impl ClusterRecord {
+    pub(crate) fn new(
+        name: &str,
+        block: AddressBlock,
+        nodes: Vec<LocalNode>,
+        kubernetes: Option<Machines>,
+    ) -> Self {
+        let format = if kubernetes.is_some() { FORMAT } else { format::first() };
+        Self { format, name: name.to_owned(), block: block.to_string(), nodes, kubernetes }
+    }
+
     pub(crate) fn path(directory: &Path) -> PathBuf {
         directory.join(FILE)
     }
@@ -163,9 +189,63 @@ impl ClusterRecord {
         Ok(files::replace(&Self::path(directory), text.as_bytes())?)
     }
 
+    fn processes(&self) -> Vec<Process> {
+        self.nodes.iter().filter_map(|node| node.process.clone()).collect()
+    }
+
+    /// With Kubernetes, creates the network unless nodes run in it. Nodes that have lost theirs are stopped.
+    pub(crate) async fn start_network(
+        &mut self,
+        directory: &Path,
+    ) -> Result<(), ClusterRecordError> {
+        let Some(mut machines) = self.kubernetes.clone() else { return Ok(()) };
+        if machines.bridge.as_ref().is_some_and(Process::is_alive) && self.has_running_node() {
+            return Ok(remove_cgroups(directory, &self.processes())?);
+        }
+        self.stop(directory).await?;
+        let block = AddressBlock::parse(&self.block)
+            .ok_or_else(|| ClusterRecordError::Block(Self::path(directory)))?;
+        machines.start_bridge(block)?;
+        self.kubernetes = Some(machines.clone());
+        // At once, so that `destroy` finds the process even if this program is killed.
+        self.write(directory)?;
+        Ok(machines.connect(directory, block)?)
+    }
+
+    fn has_running_node(&self) -> bool {
+        self.nodes.iter().any(LocalNode::is_running)
+    }
+
     /// Stops all nodes concurrently. Returns how many were still running.
-    pub(crate) async fn stop(&self) -> Result<usize, ProcessError> {
-        stop_all(self.nodes.iter().filter_map(|node| node.process.clone())).await
+    pub(crate) async fn stop(&self, directory: &Path) -> Result<usize, MachineError> {
+        self.stop_nodes(directory, self.processes()).await
+    }
+
+    /// Like [`Self::stop`], for nodes that never start again. Machines get no time to shut down.
+    pub(crate) async fn discard(&self, directory: &Path) -> Result<usize, MachineError> {
+        let running = self.running().0.len();
+        if self.kubernetes.is_some() {
+            self.processes().iter().flat_map(Process::children).for_each(|init| init.kill());
+        }
+        self.stop(directory).await.map(|_| running)
+    }
+
+    /// Stops these nodes concurrently, and the network with the last one. Returns how many were still running.
+    pub(crate) async fn stop_nodes(
+        &self,
+        directory: &Path,
+        nodes: Vec<Process>,
+    ) -> Result<usize, MachineError> {
+        let Some(machines) = &self.kubernetes else { return Ok(stop_all(nodes).await?) };
+        let running = nodes.iter().filter(|node| node.is_alive()).count();
+        // A machine's process ignores SIGTERM. Its child is the machine's init, which ends last.
+        stop_all(nodes.iter().flat_map(Process::children).collect()).await?;
+        stop_all(nodes.clone()).await?;
+        if !self.has_running_node() {
+            machines.stop_bridge().await?;
+        }
+        remove_cgroups(directory, &nodes)?;
+        Ok(running)
     }
 
     /// Names of the nodes whose process runs, and of the others.
@@ -179,7 +259,13 @@ impl ClusterRecord {
     /// Fails if a `musterd` that is not on record runs in the directory of a node.
     pub(crate) fn check_startable(&self, directory: &Path) -> Result<(), ClusterRecordError> {
         let mut stopped = self.nodes.iter().filter(|node| !node.is_running());
-        stopped.try_for_each(|node| check_not_in_use(node.state(directory)))
+        stopped.try_for_each(|node| check_not_in_use(self.locked_by(node, directory)))
+    }
+
+    /// Returns the directory that a node's `musterd` locks.
+    fn locked_by(&self, node: &LocalNode, directory: &Path) -> PathBuf {
+        let state = node.state(directory);
+        if self.kubernetes.is_some() { state.join(STATE_DIR) } else { state }
     }
 
     /// Fails if the directory holds a file that the cluster did not create, or if a `musterd` that
@@ -187,17 +273,18 @@ impl ClusterRecord {
     pub(crate) fn check_removable(&self, directory: &Path) -> Result<(), ClusterRecordError> {
         let mut ours = vec![directory.join("node.yaml"), Self::path(directory)];
         ours.extend(self.nodes.iter().map(|node| node.directory(directory)));
+        ours.extend(self.kubernetes.iter().map(|_| Machines::script(directory)));
         check_entries(directory, &ours)?;
         for node in &self.nodes {
-            let state = node.state(directory);
-            match check_entries(&node.directory(directory), &[state.clone(), node.log(directory)]) {
+            let ours = [node.state(directory), node.log(directory)];
+            match check_entries(&node.directory(directory), &ours) {
                 Err(ClusterRecordError::Inspect { source, .. })
                     if source.kind() == ErrorKind::NotFound => {}
                 other => other?,
             }
             // A recorded process that is alive is the one that holds the lock.
             if !node.is_running() {
-                check_not_in_use(state)?;
+                check_not_in_use(self.locked_by(node, directory))?;
             }
         }
         Ok(())
@@ -218,6 +305,7 @@ impl ClusterRecord {
                 Ok(()) | Err(_) => {}
             }
         }
+        files::remove(&Machines::script(directory))?;
         files::remove(&directory.join("node.yaml"))?;
         files::remove(&Self::path(directory))?;
         fs::remove_dir(directory).map_err(|e| failed(directory, e))
@@ -225,9 +313,7 @@ impl ClusterRecord {
 }
 
 /// Stops processes concurrently. Returns how many were still running.
-pub(crate) async fn stop_all(
-    processes: impl Iterator<Item = Process>,
-) -> Result<usize, ProcessError> {
+async fn stop_all(processes: Vec<Process>) -> Result<usize, ProcessError> {
     let mut stops = JoinSet::new();
     for process in processes {
         stops.spawn(async move { process.stop(GRACE_PERIOD).await });
@@ -293,29 +379,38 @@ mod tests {
             address: "127.64.0.1".parse().unwrap(),
             process: None,
         };
-        ClusterRecord {
-            format: FORMAT,
-            name: "demo".to_owned(),
-            block: "127.64.0.0/24".to_owned(),
-            nodes: vec![node],
-        }
+        ClusterRecord::new("demo", AddressBlock::parse("127.64.0.0/24").unwrap(), vec![node], None)
     }
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
         let mut record = record();
         record.nodes[0].process = Some(Process::sample());
+        check_sample("ctl/cluster.yaml", &record);
+    }
+
+    #[test]
+    fn so_is_one_with_kubernetes() {
+        let block = AddressBlock::parse("10.77.3.0/24").unwrap();
+        let node = LocalNode { address: block.control_plane(1), ..record().nodes.remove(0) };
+        let machines =
+            Machines { programs: "/opt/kubernetes".into(), bridge: Some(Process::sample()) };
+        let record = ClusterRecord::new("demo", block, vec![node], Some(machines));
+        check_sample("ctl/cluster-with-kubernetes.yaml", &record);
+    }
+
+    fn check_sample(name: &str, record: &ClusterRecord) {
         let dir = tempfile::tempdir().unwrap();
         record.write(dir.path()).unwrap();
         let path = ClusterRecord::path(dir.path());
-        let sample = muster_compat::check("ctl/cluster.yaml", &fs::read(&path).unwrap());
+        let sample = muster_compat::check(name, &fs::read(&path).unwrap());
         let text = String::from_utf8(sample).unwrap();
         // JSON is YAML.
         let json: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
         let extended = muster_compat::with_new_fields_json(json.to_string().as_bytes(), &[]);
         fs::write(&path, extended).unwrap();
-        assert_eq!(ClusterRecord::read(dir.path()).unwrap(), record);
-        fs::write(&path, text.replace("format: 1", "format: 2")).unwrap();
+        assert_eq!(ClusterRecord::read(dir.path()).unwrap(), *record);
+        fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 3")).unwrap();
         let error = ClusterRecord::read(dir.path()).unwrap_err();
         assert!(matches!(error, ClusterRecordError::Newer { .. }), "{error}");
     }

@@ -1,5 +1,6 @@
 //! Local clusters with a script in place of `musterd`.
 
+use std::os::unix::fs::DirBuilderExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -142,4 +143,30 @@ fn destroy_refuses_what_is_not_its_own_below_a_node_too() {
     drop(lock);
     assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
     assert!(!user.path("c").exists());
+}
+
+#[test]
+fn create_with_kubernetes_lists_what_is_missing_and_creates_nothing() {
+    let user = User::new();
+    let musterd = user.fake_musterd("exit 0");
+    let create = |programs: &str, directory: &str| {
+        let environment = [("MUSTERD", musterd.as_str()), ("PATH", "/nowhere")];
+        let args = ["cluster", "create", "--kubernetes", programs, "--dir", directory];
+        let error = user.run_with(&environment, &args).failure(1).to_owned();
+        assert!(!user.path(directory).exists() && !user.path("config").exists(), "{error}");
+        error
+    };
+    let error = create("k8s", "/var/lib/muster-test");
+    for problem in [
+        "lacks nsenter (Debian: apt install util-linux)",
+        "k8s is no directory: deploy/kubernetes/download.sh",
+        "each node has its own /var/lib",
+    ] {
+        assert!(error.contains(problem), "{error}");
+    }
+    assert_eq!(error.contains("needs root"), !rustix::process::geteuid().is_root(), "{error}");
+
+    std::fs::DirBuilder::new().mode(0o700).create(user.path("k8s")).unwrap();
+    let error = create("k8s", "c");
+    assert!(error.contains("the users of the control plane cannot enter"), "{error}");
 }

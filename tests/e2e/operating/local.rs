@@ -189,6 +189,40 @@ fn a_cluster_of_one_is_created_once_and_destroyed_with_nothing_else() -> Result<
     Ok(())
 }
 
+/// The demo runs a cluster with Kubernetes. This has none of its programs.
+#[test]
+fn a_create_with_kubernetes_that_fails_leaves_nothing() -> Result<()> {
+    let user = User::new()?;
+    let (programs, directory) = (user.path("k8s"), user.path("cluster"));
+    fs::create_dir(&programs)?;
+    fs::set_permissions(&programs, fs::Permissions::from_mode(0o755))?;
+    let create = |namespace: &str, musterd: &Path, code| -> Result<String> {
+        let mut command = Command::new("unshare");
+        command.arg(namespace).arg(binary("musterctl")?).args(["cluster", "create"]);
+        command.arg("--kubernetes").arg(&programs).arg("--dir").arg(&directory);
+        command.env("MUSTER_CONFIG", user.path("config")).env("MUSTERD", musterd);
+        let error = output_of(command.stdin(Stdio::null()))?.failure(code)?;
+        ensure!(!directory.exists(), "the directory is left: {error}");
+        ensure!(
+            names(&user.ask(&["context", "list"])?, "contexts").is_empty(),
+            "a context is left"
+        );
+        Ok(error)
+    };
+    let musterd = binary("musterd")?;
+    let error = create("--user", &musterd, 1)?;
+    ensure!(error.contains("it needs root"), "{error}");
+    let error = create("--net", &musterd, 1)?;
+    ensure!(error.contains("k8s lacks ") && error.contains("kube-apiserver"), "{error}");
+
+    let broken = user.path("musterd");
+    fs::write(&broken, "#!/bin/sh\n[ $1 = --check ] || { echo it is broken; exit 1; }\n")?;
+    fs::set_permissions(&broken, fs::Permissions::from_mode(0o755))?;
+    let error = create("--net", &broken, 3)?;
+    ensure!(error.contains("musterd exited: it is broken"), "{error}");
+    Ok(())
+}
+
 #[test]
 fn commands_work_through_any_node_of_the_cluster_that_is_meant() -> Result<()> {
     let user = User::new()?;

@@ -4,20 +4,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use muster_config::SecretText;
+use muster_pki::encryption_key::EncryptionKey;
 use muster_types::{DEFAULT_PORT, NodeName, Role};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::error::LocalError;
 use super::find::{self, default_directory};
-use super::run::{HEALTHY_TIMEOUT, run_until_healthy};
+use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::Failure;
 use crate::cli::init::{InitError, NewCluster};
 use crate::cli::parse;
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
-use crate::local::{ClusterRecord, LocalNode, LoopbackBlock, Programs};
+use crate::local::{
+    AddressBlock, ClusterRecord, LocalNode, Machines, PROGRAMS_DIR, Programs, find_block,
+};
 use crate::output::{Output, Render};
 
 /// Start a cluster of processes on this machine and wait until it is healthy
@@ -41,6 +45,9 @@ pub(crate) struct Create {
     /// etcd program to run [default: the one on the PATH]
     #[arg(long, value_name = "PROGRAM", value_parser = parse::path)]
     etcd: Option<PathBuf>,
+    /// Run Kubernetes from the programs in this directory, each node in its own namespaces; needs root
+    #[arg(long, value_name = "DIR", value_parser = parse::path)]
+    kubernetes: Option<PathBuf>,
 }
 
 fn workers(text: &str) -> Result<u8, String> {
@@ -55,26 +62,39 @@ impl Create {
         timeout: Option<Duration>,
         out: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + timeout.unwrap_or(HEALTHY_TIMEOUT);
+        let deadline = Instant::now() + healthy_timeout(timeout, self.kubernetes.is_some());
         let name = self.name.to_string();
         let programs = Programs::find().map_err(LocalError::from)?;
-        let (directory, mut record) = self.write(store)?;
-        run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await?;
+        let (directory, mut record) = self.write(store, &programs)?;
+        let has_kubernetes = record.kubernetes.is_some();
+        match run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await {
+            Err(LocalError::NotHealthy { why, .. }) if has_kubernetes => {
+                record.remove(&directory).map_err(LocalError::from)?;
+                store.remove(&name)?;
+                return Err(LocalError::NotCreated(why).into());
+            }
+            other => other?,
+        };
         // Only now: the next command must not use the context of a cluster that failed to start.
         let previous = match store.set_current(&name) {
             Ok(previous) => previous,
             Err(source) => return Err(LocalError::NotChosen { name, source }.into()),
         };
         report_context_switch(&name, previous.as_deref());
-        Ok(out.show(&Created { name, directory, block: record.block, nodes: record.nodes })?)
+        let ClusterRecord { block, nodes, .. } = record;
+        Ok(out.show(&Created { name, directory, block, nodes, has_kubernetes })?)
     }
 
     /// Writes the configuration, the record and the context. Starts no process.
-    fn write(self, store: &ContextStore) -> Result<(PathBuf, ClusterRecord), LocalError> {
-        let Self { control_planes, workers, name, dir, etcd } = self;
+    fn write(
+        self,
+        store: &ContextStore,
+        programs: &Programs,
+    ) -> Result<(PathBuf, ClusterRecord), LocalError> {
+        let Self { control_planes, workers, name, dir, etcd, kubernetes } = self;
         let name = name.as_str();
         let directory = match dir {
-            Some(dir) => std::path::absolute(&dir).map_err(|e| FileError::Read(dir, e))?,
+            Some(dir) => absolute(dir)?,
             None => default_directory(name)?,
         };
         if let Ok(existing) = find::directory(store, name)
@@ -87,33 +107,31 @@ impl Create {
             return Err(LocalError::DirectoryNotEmpty(directory));
         }
         let context = store.unused_directory(name)?;
-        store.pin_current()?;
-        let block = LoopbackBlock::find(control_planes, workers, rand::random)?;
-        let nodes = plan_nodes(block, control_planes, workers);
-        let endpoints: Vec<String> = nodes
-            .iter()
-            .filter(|node| node.role == Role::ControlPlane)
-            .map(|node| format!("{}:{DEFAULT_PORT}", node.address))
-            .collect();
-        let record = ClusterRecord {
-            format: crate::local::RECORD_FORMAT,
-            name: name.to_owned(),
-            block: block.to_string(),
-            nodes,
+        let etcd = etcd.map(absolute).transpose()?;
+        let machines = kubernetes.map(absolute).transpose()?;
+        let machines = machines.map(|programs| Machines { programs, bridge: None });
+        let block = if let Some(machines) = &machines {
+            let needed = [Some(directory.as_path()), Some(programs.musterd()), etcd.as_deref()];
+            machines.check_host(&needed.into_iter().flatten().collect::<Vec<_>>())?;
+            // A cluster that is stopped has no route.
+            find_block(find::records(store)?.into_iter().map(|record| record.block))?
+        } else {
+            AddressBlock::find_loopback(control_planes, workers, rand::random)?
         };
-
-        let mut plan = NewCluster::new(name, control_planes, "admin");
-        plan.template.mdns = false;
-        plan.template.static_peers.clone_from(&endpoints);
-        plan.template.etcd_binary = etcd
-            .map(|path| std::path::absolute(&path).map_err(|e| FileError::Read(path, e)))
-            .transpose()?;
+        let nodes = plan_nodes(block, control_planes, workers);
+        let record = ClusterRecord::new(name, block, nodes, machines);
+        let plan = plan_cluster(&record, control_planes, etcd);
         let document = plan.document().map_err(InitError::from)?;
+        if let Some(machines) = &record.kubernetes {
+            machines.check_node(programs, &document, block.control_plane(1))?;
+        }
+
+        store.pin_current()?;
         let mut all = vec![
             (directory.join("node.yaml"), document),
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
-        all.extend(plan.context(&context, &endpoints, Some(directory.clone()))?);
+        all.extend(plan.context(&context, &plan.template.static_peers, Some(directory.clone()))?);
         files::create_private_directory(&directory)?;
         files::create_private_directory(&context)?;
         for node in &record.nodes {
@@ -126,7 +144,26 @@ impl Create {
     }
 }
 
-fn plan_nodes(block: LoopbackBlock, control_planes: u8, workers: u8) -> Vec<LocalNode> {
+fn absolute(path: PathBuf) -> Result<PathBuf, FileError> {
+    std::path::absolute(&path).map_err(|e| FileError::Read(path, e))
+}
+
+fn plan_cluster(record: &ClusterRecord, control_planes: u8, etcd: Option<PathBuf>) -> NewCluster {
+    let mut plan = NewCluster::new(&record.name, control_planes, "admin");
+    plan.template.mdns = false;
+    plan.template.static_peers = record
+        .nodes
+        .iter()
+        .filter(|node| node.role == Role::ControlPlane)
+        .map(|node| format!("{}:{DEFAULT_PORT}", node.address))
+        .collect();
+    plan.template.etcd_binary = etcd;
+    let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
+    plan.template.kubernetes = record.kubernetes.as_ref().map(|_| (PROGRAMS_DIR.into(), key()));
+    plan
+}
+
+fn plan_nodes(block: AddressBlock, control_planes: u8, workers: u8) -> Vec<LocalNode> {
     let member = |name: String, role, address| LocalNode {
         name: name.parse().expect("a prefix and a number are a node name"),
         role,
@@ -146,14 +183,17 @@ struct Created {
     directory: PathBuf,
     block: String,
     nodes: Vec<LocalNode>,
+    #[serde(skip)]
+    has_kubernetes: bool,
 }
 
 impl Render for Created {
     fn prose(&self) -> String {
-        let Self { name, directory, block, nodes } = self;
+        let Self { name, directory, block, nodes, has_kubernetes } = self;
+        let next = if *has_kubernetes { "kubeconfig\n  kubectl get nodes" } else { "etcd status" };
         format!(
             "The cluster {name} is healthy: {} nodes on {block}, everything in {}.\nIts context is \
-             the current one.\n\nTry:\n  musterctl members\n  musterctl etcd status\n  musterctl \
+             the current one.\n\nTry:\n  musterctl members\n  musterctl {next}\n  musterctl \
              cluster destroy {name}",
             nodes.len(),
             directory.display(),

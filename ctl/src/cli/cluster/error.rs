@@ -6,7 +6,7 @@ use crate::cli::failure::{CommandError, ExitCode};
 use crate::cli::init::InitError;
 use crate::context::ContextError;
 use crate::files::FileError;
-use crate::local::{AddressError, ClusterRecordError, ProcessError, ProgramError};
+use crate::local::{AddressError, ClusterRecordError, MachineError, ProgramError};
 
 /// Error of a `cluster` command.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub(crate) enum LocalError {
     #[error(transparent)]
     Program(#[from] ProgramError),
     #[error(transparent)]
-    Process(#[from] ProcessError),
+    Machine(#[from] MachineError),
     #[error("there is no local cluster {name}{}", known(others))]
     Unknown { name: String, others: Vec<String> },
     #[error(
@@ -47,6 +47,10 @@ pub(crate) enum LocalError {
          try: `musterctl cluster destroy {name}` to remove everything"
     )]
     NotHealthy { name: String, why: String, logs: String },
+    #[error(
+        "{0}\nthe cluster was removed\ntry: fewer nodes or a longer --timeout, if it was only slow"
+    )]
+    NotCreated(String),
     #[error(
         "cluster {name} is healthy and running, but its context is not the current one \
          (`musterctl context use {name}` selects it, `musterctl cluster destroy {name}` ends the \
@@ -78,14 +82,14 @@ fn known(others: &[String]) -> String {
 impl CommandError for LocalError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NotHealthy { .. } => ExitCode::NotReady,
+            Self::NotHealthy { .. } | Self::NotCreated(_) => ExitCode::NotReady,
             Self::Init(_)
             | Self::Context(_)
             | Self::File(_)
             | Self::Record(_)
             | Self::Addresses(_)
             | Self::Program(_)
-            | Self::Process(_)
+            | Self::Machine(_)
             | Self::Unknown { .. }
             | Self::Exists { .. }
             | Self::DirectoryNotEmpty(_)

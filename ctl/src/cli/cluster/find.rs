@@ -1,4 +1,4 @@
-//! Finds local clusters by their contexts. Reads no cluster's record.
+//! Finds local clusters by their contexts.
 
 use std::env;
 use std::path::PathBuf;
@@ -32,4 +32,10 @@ pub(super) fn directory(store: &ContextStore, name: &str) -> Result<PathBuf, Loc
 pub(super) fn names(store: &ContextStore) -> Result<Vec<String>, ContextError> {
     let local = |name: &String| store.open(Some(name)).is_ok_and(|c| c.description.local.is_some());
     Ok(store.names()?.into_iter().filter(local).collect())
+}
+
+/// Returns the records of the local clusters that have a context, as far as they can be read.
+pub(super) fn records(store: &ContextStore) -> Result<Vec<ClusterRecord>, ContextError> {
+    let record = |name: &String| ClusterRecord::read(&directory(store, name).ok()?).ok();
+    Ok(names(store)?.iter().filter_map(record).collect())
 }

@@ -18,10 +18,12 @@ use super::failure::Failure;
 use crate::context::ContextStore;
 use crate::output::Output;
 
-/// Run a whole cluster on this machine, on loopback addresses
+/// Run a whole cluster on this machine, on loopback addresses or in namespaces
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    #[command(after_help = "Examples:\n  musterctl cluster create --control-planes 3 --workers 2")]
+    #[command(after_help = "Examples:\n  \
+        musterctl cluster create --control-planes 3 --workers 2\n  \
+        musterctl cluster create --kubernetes /opt/kubernetes    as root; then: musterctl kubeconfig")]
     Create(create::Create),
     #[command(after_help = "Examples:\n  musterctl cluster list")]
     List(list::List),

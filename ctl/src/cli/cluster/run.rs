@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_messages::operator::member::State;
+use muster_messages::operator::{KubernetesNode, KubernetesStatusRequest};
 use muster_types::error::chain;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -13,20 +14,28 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::error::LocalError;
 use crate::cli::failure::summary;
 use crate::cli::health::HealthView;
-use crate::client::{Api, CallError};
+use crate::client::{Api, CallError, CallKind};
 use crate::context::ContextStore;
 use crate::files;
-use crate::local::{ClusterRecord, LocalNode, Process, Programs, last_log_line, stop_all};
+use crate::local::{ClusterRecord, LocalNode, Process, Programs, last_log_line};
 use crate::output::Progress;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
-pub(super) const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
+const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// The same with Kubernetes, whose nodes take minutes on few processors.
+const KUBERNETES_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Timeout of one health check. Short, so that a node that exited is noticed soon.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between two health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Returns the time limit for a cluster to become healthy.
+pub(super) fn healthy_timeout(given: Option<Duration>, has_kubernetes: bool) -> Duration {
+    given.unwrap_or(if has_kubernetes { KUBERNETES_TIMEOUT } else { HEALTHY_TIMEOUT })
+}
 
 /// Starts the nodes that do not run, and waits until the cluster is healthy. Returns how many it
 /// started. If it fails, it stops them again.
@@ -52,7 +61,7 @@ pub(super) async fn run_until_healthy(
     progress.finish();
     let number = started.len();
     if let Err(why) = outcome {
-        stop_all(started.into_iter()).await?;
+        record.stop_nodes(directory, started).await?;
         return Err(LocalError::NotHealthy {
             name: record.name.clone(),
             why,
@@ -108,13 +117,15 @@ async fn bring_up(
     (store, deadline): (&ContextStore, Instant),
     (progress, started): (&mut Progress, &mut Vec<Process>),
 ) -> Result<(), String> {
+    record.start_network(directory).await.map_err(|e| chain(&e))?;
     for index in 0..record.nodes.len() {
         let node = &mut record.nodes[index];
         if node.is_running() {
             continue;
         }
         let log = files::open_log(&node.log(directory)).map_err(|e| chain(&e))?;
-        let process = node.start(programs, directory, &log).map_err(|e| chain(&e))?;
+        let machines = record.kubernetes.as_ref();
+        let process = node.start(programs, machines, directory, &log).map_err(|e| chain(&e))?;
         progress.update(
             node.name.as_str(),
             &format!("started on {} as process {}", node.address, process.pid),
@@ -189,7 +200,7 @@ async fn check_cluster(api: &mut Api, record: &ClusterRecord) -> Result<(), Vec<
         return Err(vec![Problem { change_key, ..Problem::of("cluster", health.failed_checks()) }]);
     }
     let reply = api.list_members().await.map_err(problems_of)?;
-    let problems: Vec<Problem> = record
+    let mut problems: Vec<Problem> = record
         .nodes
         .iter()
         .filter(|node| {
@@ -197,5 +208,23 @@ async fn check_cluster(api: &mut Api, record: &ClusterRecord) -> Result<(), Vec<
         })
         .map(|node| Problem::of(node.name.to_string(), "is not an alive member yet"))
         .collect();
+    if problems.is_empty() && record.kubernetes.is_some() {
+        let (what, request) =
+            ("ask for the Nodes of Kubernetes", KubernetesStatusRequest::default());
+        let reply = api.call(CallKind::Idempotent, what, request, async |client, request| {
+            client.kubernetes_status(request).await
+        });
+        problems
+            .extend(reply.await.map_err(problems_of)?.nodes.into_iter().filter_map(node_problem));
+    }
     if problems.is_empty() { Ok(()) } else { Err(problems) }
+}
+
+/// Returns the reason why a member is no ready Node of Kubernetes.
+fn node_problem(node: KubernetesNode) -> Option<Problem> {
+    let text = match node.object {
+        None => "has no Node in Kubernetes yet".to_owned(),
+        Some(object) => format!("its Node is not ready: {}", object.problem?),
+    };
+    Some(Problem::of(node.name, text))
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::error::LocalError;
 use super::find::directory;
-use super::run::{HEALTHY_TIMEOUT, run_until_healthy};
+use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::failure::Failure;
 use crate::cli::parse;
 use crate::context::ContextStore;
@@ -31,11 +31,14 @@ impl Start {
         timeout: Option<Duration>,
         out: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + timeout.unwrap_or(HEALTHY_TIMEOUT);
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
         let programs = Programs::find().map_err(LocalError::from)?;
         let mut record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
+        let deadline = Instant::now() + healthy_timeout(timeout, record.kubernetes.is_some());
+        if let Some(machines) = &record.kubernetes {
+            machines.check_host(&[programs.musterd()]).map_err(LocalError::from)?;
+        }
         record.check_startable(&directory).map_err(LocalError::from)?;
         let started =
             run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await?;
