@@ -279,12 +279,17 @@ pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
 /// Size in bytes from which a log is set aside at the next start of its node.
 const MAX_LOG: u64 = 8 << 20;
 
+/// Returns the path to which a log is set aside.
+pub(crate) fn earlier_log(path: &Path) -> PathBuf {
+    path.with_extension("log.1")
+}
+
 /// Opens the log of a node that starts, to append to it. A large one is set aside, in place of the one
 /// before.
 pub(crate) fn open_log(path: &Path) -> Result<File, FileError> {
     let failed = |error| FileError::Write(path.to_owned(), error);
     if fs::metadata(path).is_ok_and(|log| log.len() > MAX_LOG) {
-        fs::rename(path, path.with_extension("log.1")).map_err(failed)?;
+        fs::rename(path, earlier_log(path)).map_err(failed)?;
     }
     OpenOptions::new().create(true).append(true).mode(PRIVATE_MODE).open(path).map_err(failed)
 }

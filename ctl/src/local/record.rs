@@ -276,7 +276,8 @@ impl ClusterRecord {
         ours.extend(self.kubernetes.iter().map(|_| Machines::script(directory)));
         check_entries(directory, &ours)?;
         for node in &self.nodes {
-            let ours = [node.state(directory), node.log(directory)];
+            let log = node.log(directory);
+            let ours = [node.state(directory), files::earlier_log(&log), log];
             match check_entries(&node.directory(directory), &ours) {
                 Err(ClusterRecordError::Inspect { source, .. })
                     if source.kind() == ErrorKind::NotFound => {}
@@ -421,6 +422,8 @@ mod tests {
         let cluster = dir.path().join("demo");
         fs::create_dir_all(cluster.join("cp-1/state")).unwrap();
         fs::write(cluster.join("cp-1/state/x"), "x").unwrap();
+        // Regression: a log that was set aside counted as a file of someone else.
+        fs::write(cluster.join("cp-1/musterd.log.1"), "x").unwrap();
         fs::write(cluster.join("node.yaml"), "x").unwrap();
         record().write(&cluster).unwrap();
         assert_eq!(ClusterRecord::read(&cluster).unwrap(), record());
