@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Puts the programs of Kubernetes into a directory, for machine.kubernetes.binaries.
 #
-#   download.sh VERSION DIR
+#   download.sh VERSION DIR [OTHER_PROGRAM...]
 #
 # With micromamba on the PATH they are conda-forge's builds. Otherwise they are the official ones, from
 # $KUBERNETES_MIRROR if that is set, checked against the checksums that are published with them.
 set -euo pipefail
-(($# == 2)) || { sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+(($# >= 2)) || { sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 version=${1#v} to=$2
-programs=(kubectl kube-proxy kube-apiserver kube-controller-manager kube-scheduler kubelet)
+programs=(kubectl kube-proxy kube-apiserver kube-controller-manager kube-scheduler kubelet "${@:3}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 from=$work/env/bin

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prepares Kubernetes for the demo and the tests: Debian's packages, the programs in target/kubernetes, and an
-# image of BusyBox next to them. MUSTER_KUBERNETES=DIR takes the programs, kubectl included, from DIR.
+# image of BusyBox next to them. MUSTER_KUBERNETES=DIR takes the programs, with kubectl and kubeadm, from DIR.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=1.34.3 to=target/kubernetes
@@ -9,13 +9,13 @@ packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-s
 command -v containerd >/dev/null || packages+=(containerd)
 deploy/prerequisites.sh "${packages[@]}"
 source=${MUSTER_KUBERNETES:-$version}
-[[ $(cat $to/source 2>/dev/null) != "$source" ]] || exit 0
+[[ $(cat $to/source 2>/dev/null) != "$source" || ! -e $to/kubeadm ]] || exit 0
 rm -rf $to
 install -d -m 0755 $to $to/images
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
   find -L "$MUSTER_KUBERNETES" -maxdepth 1 -type f -executable -exec install -m 0755 -t $to {} +
 else
-  deploy/kubernetes/download.sh $version $to
+  deploy/kubernetes/download.sh $version $to kubeadm
 fi
 
 work=$(mktemp -d)
