@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Benchmarks of Muster next to etcd and serf, taken in one run on this machine: a table, or with --json
+# Benchmarks of Muster next to etcd, serf and kubeadm, taken in one run on this machine: a table, or with --json
 # every measurement. Not part of the tests. Needs root for network namespaces, and stops what it
-# started. Takes about 25 minutes after the build. Use an otherwise idle machine.
+# started. Takes about 35 minutes after the build. Use an otherwise idle machine.
 #
 #   tests/bench.sh [--quick] [--json] [--charts DIR] [SECTION…]     tests/bench.sh --list
 #
@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
 # Standard output has the measurements only.
 deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps \
-  busybox-static curl openssl >&2
+  busybox-static curl openssl dnsperf >&2
 deploy/kubernetes/prepare.sh >&2
 cargo build --locked --release --quiet -p musterd -p musterctl -p muster-boot -p muster-bench \
   --bin musterd --bin musterctl --bin muster-init --bin bench --bin gossip-scale >&2

@@ -1,4 +1,4 @@
-//! Benchmarks of Muster next to etcd and serf, taken in one run on one machine, with real processes
+//! Benchmarks of Muster next to etcd, serf and kubeadm, taken in one run on one machine, with real processes
 //! in the lab. They measure and report; they judge nothing and no test depends on them.
 //!
 //! A section is a file here with a `run`. Its measurements go into the [`Report`]. Clients run in
@@ -65,7 +65,11 @@ pub const SECTIONS: &[Section] = &[
         run: members::run,
     },
     Section { name: "growth", about: "cost by the number of nodes", run: growth::run },
-    Section { name: "kubernetes", about: "from power-on to ready nodes", run: kubernetes::run },
+    Section {
+        name: "kubernetes",
+        about: "power-on to ready nodes next to kubeadm; API endpoint, DNS, memory",
+        run: kubernetes::run,
+    },
     Section {
         name: "operators",
         about: "configuration, calls, logs and events",

@@ -1,4 +1,4 @@
-//! `bench`: measures Muster next to etcd and serf. `tests/bench.sh` builds and runs it.
+//! `bench`: measures Muster next to etcd, serf and kubeadm. `tests/bench.sh` builds and runs it.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use muster_bench::machine::Machine;
 use muster_bench::measurement::Report;
 use muster_bench::{Bench, SECTIONS, Section, charts, say};
 
-/// Measures Muster next to etcd and serf in namespaces of this machine, as root.
+/// Measures Muster next to etcd, serf and kubeadm in namespaces of this machine, as root.
 #[derive(Debug, Parser)]
 struct Args {
     /// Sections to run [default: all]

@@ -1,4 +1,5 @@
 //! Comparable programs, run as their users would.
 
 pub mod etcd;
+pub mod kubeadm;
 pub mod serf;

@@ -1,0 +1,82 @@
+//! Kubernetes: the time from power-on to ready nodes next to kubeadm, and Muster's parts of a running cluster.
+
+mod client;
+mod dns;
+mod endpoint;
+mod gaps;
+mod power_on;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use muster_tests::{Cluster, Lab};
+
+use self::client::Kubeconfig;
+use self::power_on::Times;
+use super::measurement::{Measurement, Samples};
+use super::peers::kubeadm::Disk;
+use super::usage::{CostMeter, Memory, pid_of};
+use super::{Bench, say};
+
+/// Time for a new cluster to settle, and again for which its cost is measured.
+const SPAN: Duration = Duration::from_secs(5);
+
+pub(super) fn run(bench: &mut Bench) -> Result<()> {
+    say("kubernetes: making the images for kubeadm");
+    let disk = Disk::install()?;
+    let times = bench.amount(5, 1);
+    for nodes in [1, 3] {
+        let (mut ours, mut theirs) = (Times::default(), Times::default());
+        for time in 1..=times {
+            say(&format!("kubernetes: kubeadm, {nodes} nodes, {time} of {times}"));
+            power_on::kubeadm(&Lab::new()?, nodes, &disk, &mut theirs)?;
+            say(&format!("kubernetes: musterd, {nodes} nodes, {time} of {times}"));
+            let lab = Lab::new()?;
+            let (cluster, kubeconfig) = power_on::muster(&lab, nodes, &mut ours)?;
+            if time == times {
+                power_on::add(bench, nodes, &ours, &theirs);
+                if nodes == 3 {
+                    running_cluster(bench, &cluster, &kubeconfig)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn running_cluster(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig) -> Result<()> {
+    std::thread::sleep(SPAN);
+    cost_at_rest(bench, cluster)?;
+    let host = &cluster.node("cp-1").host;
+    endpoint::run(bench, host, kubeconfig)?;
+    dns::run(bench, host)?;
+    let resident = Memory::of(pid_of(host, "musterd")?)?.resident;
+    let what = ("resident memory after the loads on the endpoint and DNS", "musterd");
+    bench.report.add(Measurement::one(what, "MiB", resident, 1));
+    gaps::run(bench, cluster, kubeconfig)
+}
+
+/// Measures the two programs of Muster on each node. The endpoint, DNS and the pod network are parts of `musterd`.
+fn cost_at_rest(bench: &mut Bench, cluster: &Cluster) -> Result<()> {
+    let mut pids = Vec::new();
+    for node in cluster.nodes.values() {
+        pids.extend([pid_of(&node.host, "musterd")?, pid_of(&node.host, "muster-init")?]);
+    }
+    let meter = CostMeter::begin(pids)?;
+    std::thread::sleep(SPAN);
+    let [mut resident, mut anonymous, mut processor] = [(); 3].map(|()| Samples::default());
+    for node in meter.end()?.chunks(2) {
+        resident.push(node.iter().map(|cost| cost.memory.resident).sum());
+        anonymous.push(node.iter().map(|cost| cost.memory.anonymous).sum());
+        processor.push(node.iter().map(|cost| cost.processor).sum());
+    }
+    for (what, unit, samples) in [
+        ("resident memory", "MiB", resident),
+        ("anonymous memory", "MiB", anonymous),
+        ("processor time", "% of a core", processor),
+    ] {
+        let what = (format!("control-plane node at rest: {what}"), "musterd and muster-init");
+        bench.report.add(Measurement::spread(what, unit, &samples, 95));
+    }
+    Ok(())
+}

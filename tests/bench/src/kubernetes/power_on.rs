@@ -1,0 +1,110 @@
+//! Time from the power-on of all machines to ready nodes. One client decides it for Muster and for kubeadm.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::lab::{inside, run};
+use muster_tests::{Cluster, Host, Lab, Plan, eventually};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::client::Kubeconfig;
+use crate::Bench;
+use crate::measurement::{Measurement, Samples};
+use crate::peers::kubeadm::{Disk, Kubeadm};
+
+/// Pause between two lists of the Nodes.
+const POLL: Duration = Duration::from_millis(100);
+
+/// Seconds since the power-on.
+#[derive(Debug, Default)]
+pub(super) struct Times {
+    /// The API shows every Node as Ready.
+    ready: Samples,
+    /// Also `musterctl health` has succeeded, or every `kubeadm` command.
+    finished: Samples,
+}
+
+pub(super) fn add(bench: &mut Bench, nodes: u8, ours: &Times, theirs: &Times) {
+    for (end, ours, theirs) in [
+        ("all Nodes Ready", &ours.ready, &theirs.ready),
+        ("`musterctl health`, or the end of kubeadm", &ours.finished, &theirs.finished),
+    ] {
+        let what = format!("{nodes} nodes of Kubernetes: power-on to {end}");
+        for (subject, samples) in [("musterd", ours), ("kubeadm", theirs)] {
+            bench.report.add(Measurement::spread((&what, subject), "s", samples, 95));
+        }
+    }
+}
+
+/// Returns the running cluster.
+pub(super) fn muster(lab: &Lab, nodes: u8, times: &mut Times) -> Result<(Cluster, Kubeconfig)> {
+    let mut cluster = Cluster::plan(lab, &Plan::of(nodes).kubernetes())?;
+    cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
+    let file = cluster.operator.dir().join("kubeconfig");
+    let start = start_clock()?;
+    cluster.start_all()?;
+    eventually("a kubeconfig", || {
+        cluster.ctl(&["kubeconfig", &file.display().to_string(), "--embed"])?.success()
+    })?;
+    let kubeconfig = Kubeconfig::read(&file)?;
+    until_ready(&cluster.operator, &kubeconfig, nodes, || Ok(()))?;
+    times.ready.push_seconds(start.elapsed());
+    cluster.until_healthy()?;
+    times.finished.push_seconds(start.elapsed());
+    Ok((cluster, kubeconfig))
+}
+
+pub(super) fn kubeadm(lab: &Lab, nodes: u8, disk: &Disk, times: &mut Times) -> Result<()> {
+    let operator = lab.host("operator")?;
+    let mut cluster = Kubeadm::plan(lab, nodes, disk)?;
+    let start = start_clock()?;
+    cluster.start_all()?;
+    let kubeconfig = eventually("a kubeconfig", || match cluster.has_finished() {
+        Ok(_) => Kubeconfig::read(&cluster.kubeconfig()).map(Ok),
+        Err(failure) => Ok(Err(failure)),
+    })??;
+    until_ready(&operator, &kubeconfig, nodes, || cluster.has_finished().map(drop))?;
+    times.ready.push_seconds(start.elapsed());
+    while !cluster.has_finished()? {
+        ensure!(start.elapsed() < HEALTHY, "kubeadm has not ended within {HEALTHY:?}");
+        std::thread::sleep(POLL);
+    }
+    times.finished.push_seconds(start.elapsed());
+    Ok(())
+}
+
+/// Flushes the files of the preparation and of the previous cluster first: they would slow down etcd.
+fn start_clock() -> Result<Instant> {
+    run("sync", &["--file-system", &std::env::temp_dir().display().to_string()])?;
+    Ok(Instant::now())
+}
+
+/// Waits until this number of Nodes is Ready. An error of `check` ends the wait.
+fn until_ready(
+    host: &Host,
+    kubeconfig: &Kubeconfig,
+    nodes: u8,
+    mut check: impl FnMut() -> Result<()> + Send,
+) -> Result<()> {
+    inside(host, move || async move {
+        let (start, mut client) = (Instant::now(), kubeconfig.client(kubeconfig.server));
+        loop {
+            let ready = client.get("/api/v1/nodes").await.and_then(|list| count_ready(&list));
+            if ready.as_ref().is_ok_and(|ready| *ready == usize::from(nodes)) {
+                return Ok(());
+            }
+            check()?;
+            ensure!(start.elapsed() < HEALTHY, "ready Nodes after {HEALTHY:?}: {ready:?}");
+            sleep(POLL).await;
+        }
+    })
+}
+
+fn count_ready(list: &[u8]) -> Result<usize> {
+    let list: Value = serde_json::from_slice(list)?;
+    let nodes = list["items"].as_array().context("no list of Nodes")?.iter();
+    let conditions = nodes.filter_map(|node| node["status"]["conditions"].as_array()).flatten();
+    Ok(conditions.filter(|one| one["type"] == "Ready" && one["status"] == "True").count())
+}
