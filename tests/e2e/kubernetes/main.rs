@@ -5,6 +5,7 @@ mod availability;
 mod cordons;
 mod debug;
 mod images;
+mod kubeadm;
 mod kubectl;
 mod lifecycle;
 mod machine;
