@@ -26,7 +26,7 @@ const KILLED: Duration = Duration::from_secs(20);
 fn debug(cluster: &Cluster, options: &str, script: &str) -> Result<Command> {
     let mut command = cluster.operator.command(binary("musterctl")?);
     command.env("MUSTER_CONFIG", cluster.operator.dir().join("contexts"));
-    command.arg("--endpoint").arg(cluster.node("cp-1").host.address().to_string());
+    command.arg("--endpoint").arg(cluster.node("cp-1").host.ip().to_string());
     command.arg("debug").args(options.split(' ')).args(["--", "sh", "-c", script]);
     Ok(command)
 }
