@@ -10,6 +10,7 @@ use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::net::UnixStream;
+use tokio::task::JoinSet;
 
 use crate::host::{CNI_CONFIG, Host};
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT};
@@ -113,13 +114,18 @@ pub fn port_problems(role: Role, network: &ClusterNetwork) -> Vec<String> {
 
 async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> Vec<String> {
     let (mut found, mut missing, mut versions) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut asked = JoinSet::new();
     for unit in units::of_node(role, network).filter(|unit| host.runs(unit.name.as_str())) {
         if !host.program(unit.name.as_str()).is_file() {
             missing.push(unit.name.as_str());
             continue;
         }
-        match unit.version(host).await {
-            Ok(version) => drop(versions.insert(unit.name.as_str(), version)),
+        let host = host.clone();
+        asked.spawn(async move { (unit.name.as_str(), unit.version(&host).await) });
+    }
+    for (unit, version) in BTreeMap::from_iter(asked.join_all().await) {
+        match version {
+            Ok(version) => drop(versions.insert(unit, version)),
             Err(error) => found.push(error.to_string()),
         }
     }

@@ -1,10 +1,13 @@
 //! Short runs of other programs.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use muster_init::supervisor::Privileges;
 use muster_types::text::sanitize;
@@ -16,6 +19,9 @@ pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/
 
 /// Time limit of a run. The longest one imports an image.
 const TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Time for which the version of a program is kept. The file may be a script that starts another one.
+const VERSION_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Variables of `musterd` that containerd and `ctr` get, for their downloads.
 pub(crate) fn proxy_variables() -> impl Iterator<Item = (OsString, OsString)> {
@@ -63,4 +69,49 @@ pub(crate) async fn run_with(
         kind,
         format!("cannot run `{} {}`: {why}", program.display(), arguments.join(" ")),
     ))
+}
+
+/// Returns the output of `--version`. It is kept for a moment, unless the file changes: a program of Kubernetes needs up
+/// to a second for it, and is asked at the check of the machine and again at its start.
+pub(crate) async fn printed_version(privileges: Privileges, program: &Path) -> io::Result<String> {
+    // One file may be several programs, and tell them by its name.
+    type FileId = (PathBuf, u64, i64, i64);
+    static KNOWN: Mutex<BTreeMap<FileId, (Instant, String)>> = Mutex::new(BTreeMap::new());
+    let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let id = program
+        .metadata()
+        .ok()
+        .map(|file| (program.to_owned(), file.ino(), file.ctime(), file.ctime_nsec()));
+    known().retain(|_, (at, _)| at.elapsed() < VERSION_LIFETIME);
+    if let Some((_, printed)) = id.as_ref().and_then(|id| known().get(id).cloned()) {
+        return Ok(printed);
+    }
+    let printed = run_with(privileges, program, &["--version"]).await?;
+    known().extend(id.map(|id| (id, (Instant::now(), printed.clone()))));
+    Ok(printed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_program_is_asked_for_its_version_once_unless_it_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, new) = (directory.path().join("program"), directory.path().join("new"));
+        let mut printed = Vec::new();
+        for _ in 0..2 {
+            fs::write(&new, "#!/bin/sh\necho $$").unwrap();
+            fs::set_permissions(&new, Permissions::from_mode(0o755)).unwrap();
+            fs::rename(&new, &path).unwrap();
+            for _ in 0..2 {
+                printed.push(printed_version(Privileges::Inherited, &path).await.unwrap());
+            }
+        }
+        printed.dedup();
+        assert_eq!(printed.len(), 2, "{printed:?}");
+    }
 }

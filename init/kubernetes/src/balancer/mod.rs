@@ -23,6 +23,9 @@ use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 /// Interval of the probes of each server. One that stops as planned stays for longer than this.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same for this node's own server, until it is first ready. The other units wait for that.
+const START_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Time limit of a probe. The server's own limit for etcd is 2 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -91,7 +94,8 @@ impl Balancer {
             if has_changed {
                 info!(%address, ?health, error = error.map(|error| error.to_string()), "health of an API server changed");
             }
-            sleep(PROBE_INTERVAL).await;
+            let is_starting = last_ready.is_none() && address.ip() == self.specs.borrow().address;
+            sleep(if is_starting { START_INTERVAL } else { PROBE_INTERVAL }).await;
         }
     }
 

@@ -61,6 +61,10 @@ fn render_controller_manager(unit: &mut Renderer<'_>) {
     unit.key(&["cluster-signing-key-file"], AuthorityKey);
     unit.key(&["service-account-private-key-file"], ServiceAccountKey);
     unit.flag("use-service-account-credentials", true);
+    // It creates an account and a token for each of its controllers first. At the default of 20 requests a second, no
+    // node gets a subnet for some seconds. The API server's own limits protect that.
+    unit.flag("kube-api-qps", 100);
+    unit.flag("kube-api-burst", 200);
     unit.flag("allocate-node-cidrs", true);
     unit.list("cluster-cidr", unit.spec.network.pod_subnets());
     unit.list("service-cluster-ip-range", unit.spec.network.service_subnets());

@@ -128,13 +128,13 @@ impl Definition {
     pub(crate) async fn version(&self, host: &Host) -> io::Result<Version> {
         let path = host.program(self.name.as_str());
         let printed =
-            program::run_with(self.privileges, &path, &["--version"]).await.map_err(|error| {
-                match error.kind() {
-                    io::ErrorKind::PermissionDenied => io::Error::other(format!(
-                        "{error}: let every user run it (chmod a+rx, its directories too)"
-                    )),
-                    _ => error,
-                }
+            program::printed_version(self.privileges, &path).await.map_err(|error| match error
+                .kind()
+            {
+                io::ErrorKind::PermissionDenied => io::Error::other(format!(
+                    "{error}: let every user run it (chmod a+rx, its directories too)"
+                )),
+                _ => error,
             })?;
         version::parse(self.name.as_str(), &printed)
             .map_err(|why| io::Error::other(format!("{} {why}", path.display())))
