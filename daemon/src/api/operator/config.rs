@@ -10,6 +10,7 @@ use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{Actor, AuditAction, ClusterState, Command, Outcome, Revision};
 use muster_types::kubernetes::WORKER_UNITS;
+use muster_types::text::sanitize;
 use muster_types::time::whole_millis;
 use muster_types::{ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
@@ -21,6 +22,9 @@ use crate::clock::cluster_now;
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(6);
 const DRY_RUNS: usize = 64;
+
+/// Nodes with the same change that check new flags before they are applied.
+const FLAG_CHECKS: usize = 3;
 
 impl OperatorContext {
     pub(super) async fn get_config(
@@ -107,12 +111,47 @@ impl OperatorContext {
         if state.kubernetes().is_none() {
             reply.problems = without_kubernetes(&reply.changes);
         }
+        self.check_flags(caller, &reply.changes, &request).await?;
         let files = apply.files.clone();
         reply.changed = self.propose(Command::ApplyConfig(Box::new(apply))).await? == Outcome::Done;
         // The version of another operator may be current by now.
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
         Ok(reply)
+    }
+
+    /// Refuses new flags that the program of their unit does not parse. Nodes that do not answer refuse nothing: the
+    /// change may be their repair.
+    async fn check_flags(
+        &self,
+        caller: &CallContext,
+        changes: &[wire::ConfigChanges],
+        request: &wire::ApplyConfigRequest,
+    ) -> Result<(), Status> {
+        let (mut units, mut names) = (Vec::new(), Vec::new());
+        for group in changes {
+            let set = group.changes.iter().filter(|change| change.after.is_some());
+            let own: Vec<_> =
+                set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect();
+            names.extend(
+                group.nodes.iter().take(if own.is_empty() { 0 } else { FLAG_CHECKS }).cloned(),
+            );
+            units.extend(own);
+        }
+        let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
+        for node in self.ask_machines(caller, names, &request).await {
+            if let Some(problem) =
+                node.problems.iter().find(|one| units.contains(&one.path.as_str()))
+            {
+                return Err(Status::invalid_argument(format!(
+                    "{} on {} would not start: {}; nothing was changed",
+                    problem.path,
+                    node.node,
+                    sanitize(&problem.message)
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
