@@ -4,8 +4,13 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use rustix::fs::Mode;
+use rustix::thread::{CapabilitySet, CapabilitySets};
 
 use super::seccomp;
+
+/// Capabilities for packet filters, routes and low ports.
+const NETWORK: CapabilitySet =
+    CapabilitySet::NET_ADMIN.union(CapabilitySet::NET_RAW).union(CapabilitySet::NET_BIND_SERVICE);
 
 /// Privileges of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +19,8 @@ pub enum Privileges {
     Inherited,
     /// Those of this process, with the umask 022: the users of containers read the files that it creates.
     ContainerHost,
+    /// Like the first, with only the capabilities for networks, and `no_new_privs`.
+    Network,
     /// This user and the group of the same number: no other group, no capability, `no_new_privs`, and a seccomp
     /// filter.
     User(u32),
@@ -33,6 +40,7 @@ impl Privileges {
                 Self::ContainerHost => {
                     rustix::process::umask(Mode::WGRP | Mode::WOTH);
                 }
+                Self::Network => keep_only(NETWORK)?,
                 Self::User(_) => {
                     rustix::thread::set_no_new_privs(true)?;
                     // A kernel may have no filters. The process still has no privileges.
@@ -47,4 +55,13 @@ impl Privileges {
             command.pre_exec(before_exec);
         }
     }
+}
+
+/// Drops all other capabilities. With `no_new_privs` not even root gets them again by an exec.
+fn keep_only(kept: CapabilitySet) -> rustix::io::Result<()> {
+    let kept = rustix::thread::capabilities(None)?.permitted & kept;
+    let sets =
+        CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    rustix::thread::set_capabilities(None, sets)?;
+    rustix::thread::set_no_new_privs(true)
 }

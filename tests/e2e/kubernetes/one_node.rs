@@ -120,6 +120,11 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
             shell(host, &format!("{find} -readable -printf '%h\\n' | uniq; {find} -writable"))?.out;
         ensure!(readable.trim() == unit, "{unit} has access to {readable}");
     }
+    let proxy = fs::read_to_string(format!("/proc/{}/status", pid(host, "kube-proxy")?))?;
+    ensure!(
+        proxy.contains("CapPrm:\t0000000000003400") && proxy.contains("NoNewPrivs:\t1"),
+        "{proxy}"
+    );
     for unit in ["containerd", "kubelet", "kube-proxy", "kube-apiserver", "kube-scheduler"] {
         let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", pid(host, unit)?))?;
         ensure!(cgroups.contains(&format!("/muster/{unit}\n")), "{unit}: {cgroups}");
@@ -192,10 +197,21 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
     let accepted =
         eventually("a dry run", || dry_run("max-pods: 77, read-only-port: 10255")?.success())?;
     ensure!(accepted.contains("needs a restart of kubelet"), "{accepted}");
-    configure(cluster, "machine: {kubelet: {extraArgs: {max-pots: 77}}}")?;
+    let refused = cluster.ctl(&[
+        "config",
+        "patch",
+        "-p",
+        "machine: {kubelet: {extraArgs: {max-pots: 77}}}",
+    ])?;
+    ensure!(
+        refused.code != Some(0) && refused.err.contains("unknown flag: --max-pots"),
+        "{refused:?}"
+    );
+    // kubelet checks this value only when it starts.
+    configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: -1}}}")?;
     until_shown("musterctl config rollout", || cluster.ctl(&["config", "status"]))?;
     cluster.ctl(&["config", "rollout", "--settle", "1s", "--allow-outage"])?.success()?;
-    until_shown("unknown flag: --max-pots", || cluster.ctl(&["status", "-o", "json"]))?;
+    until_shown("must not be a negative number", || cluster.ctl(&["status", "-o", "json"]))?;
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: 77}}}")?;
     cluster.ctl(&["rollout", "status", "--watch"])?.success()?;
     kubectl.until("get node cp-1 -o jsonpath={.status.capacity.pods}", "77")

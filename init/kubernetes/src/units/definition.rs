@@ -53,7 +53,7 @@ pub enum Dependency {
     Nothing,
     /// This unit of the same node answers. It need not be healthy: kubelet may have to free the disk for that.
     Unit(UnitName),
-    /// Any API server is ready.
+    /// Any API server is ready, or that of the same node answers.
     Api,
 }
 

@@ -142,7 +142,7 @@ impl Launcher {
     fn user(&self) -> u32 {
         match self.unit.privileges {
             Privileges::User(id) => id,
-            Privileges::Inherited | Privileges::ContainerHost => 0,
+            Privileges::Inherited | Privileges::ContainerHost | Privileges::Network => 0,
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) static UNIT: Definition = Definition {
     after: Dependency::Api,
     keys: &[Authority, ProxyClient],
     ports: &[10256, 10249],
-    privileges: Privileges::Inherited,
+    privileges: Privileges::Network,
     check: UnitProbe::Http,
     read_once: None,
     render,
