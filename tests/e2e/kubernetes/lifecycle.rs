@@ -149,6 +149,8 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
             .success()
     })?;
     cluster.run("node remove worker-1 --yes")?.success()?;
+    // Kubernetes would keep them for a minute.
+    kubectl.run("delete pods --field-selector=spec.nodeName=worker-1 --force")?.success()?;
     cluster.kill("worker-1")
 }
 

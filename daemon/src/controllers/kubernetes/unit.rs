@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use muster_init::supervisor::SupervisorStopped;
 use muster_init::units::UnitHealth::{Healthy, Waiting};
+use muster_init::units::UnitName;
 use muster_kubernetes::balancer::Balancer;
 use muster_kubernetes::units::{Definition, Dependency, Unit};
+use muster_types::kubernetes::API_SERVER;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -69,18 +71,25 @@ impl UnitController {
     fn missing_dependency(&self) -> Option<String> {
         match self.after {
             Dependency::Nothing => None,
-            Dependency::Api => (!self.balancer.has_ready_server()).then(|| {
-                "an API server: none is ready on port 6443 of the control-plane nodes".to_owned()
-            }),
-            Dependency::Unit(other) => {
-                let answers = self.status.reader().get(|node| {
-                    node.units
-                        .get(&other)
-                        .is_some_and(|unit| matches!(unit.status.health, Healthy | Waiting(_)))
-                });
-                (!answers).then(|| format!("its {other}"))
+            // The endpoint holds their connections until a server is ready, so they start next to this node's own.
+            Dependency::Api
+                if self.balancer.has_ready_server() || self.answers(UnitName::new(API_SERVER)) =>
+            {
+                None
             }
+            Dependency::Api => Some(
+                "an API server: none is ready on port 6443 of the control-plane nodes".to_owned(),
+            ),
+            Dependency::Unit(other) => (!self.answers(other)).then(|| format!("its {other}")),
         }
+    }
+
+    fn answers(&self, unit: UnitName) -> bool {
+        self.status.reader().get(|node| {
+            node.units
+                .get(&unit)
+                .is_some_and(|unit| matches!(unit.status.health, Healthy | Waiting(_)))
+        })
     }
 
     fn leaves(&self) -> Vec<UnitLeaf> {
