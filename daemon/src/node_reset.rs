@@ -4,14 +4,16 @@
 //! The state is deleted before the driver runs, so a machine that stays off has no key. Nothing that is mounted
 //! is deleted. So the rest of kubelet's directory follows in the next boot.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, WriteError};
 use muster_init::facts::boot_id;
 use muster_state::PowerAction;
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
+use rustix::io::Errno;
 use tracing::info;
 
 use crate::fatal::Fatal;
@@ -39,6 +41,9 @@ const OWN_DISKS: [&str; 3] = ["etcd", "raft", "kubernetes"];
 const JOIN_ONLY: &str = "join-only";
 
 const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// Levels of directories that are deleted. A pod can make any number, and each needs stack and descriptors.
+const MAX_DEPTH: u32 = 256;
 
 /// Time limit of the driver.
 const DRIVER_TIMEOUT: Duration = Duration::from_mins(5);
@@ -87,10 +92,9 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
     let failed = |error: io::Error| {
         Fatal::state(state_dir, format!("cannot reset this node: {error}"), &error)
     };
-    let mounts = muster_machine::mount_points().map_err(failed)?;
-    delete_state(state_dir, &mounts).map_err(failed)?;
+    delete_state(state_dir).map_err(failed)?;
     if StateDir::kubernetes_in(state_dir).exists() {
-        empty(Path::new(KUBELET_DIR), &mounts).map_err(failed)?;
+        empty(Path::new(KUBELET_DIR), &[]).map_err(failed)?;
     }
     if boot_id().is_ok_and(|boot| boot.to_string() == ordered_in) {
         return Err(Fatal::Machine(match run_driver(config_dir, then) {
@@ -114,41 +118,55 @@ fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
 }
 
 /// Deletes the node's keys and data.
-fn delete_state(state_dir: &Path, mounts: &BTreeSet<PathBuf>) -> io::Result<()> {
-    let state_dir = state_dir.canonicalize()?;
-    let mut kept = mounts.clone();
-    kept.extend(KEPT.map(|name| state_dir.join(name)));
-    for path in OWN_DISKS.map(|name| state_dir.join(name)) {
-        empty(&path, mounts)?;
+fn delete_state(state_dir: &Path) -> io::Result<()> {
+    let mut kept = KEPT.to_vec();
+    for name in OWN_DISKS {
+        let path = state_dir.join(name);
+        empty(&path, &[])?;
         // That of Kubernetes shows that kubelet has run.
-        if path.is_symlink() || path == StateDir::kubernetes_in(&state_dir) {
-            kept.insert(path);
+        if path.is_symlink() || path == StateDir::kubernetes_in(state_dir) {
+            kept.push(name);
         }
     }
-    empty(&state_dir, &kept)
+    empty(state_dir, &kept)
 }
 
-/// Deletes the content of a directory, except for the paths `kept`. Follows no link below it.
-fn empty(directory: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
-    let directory = match directory.canonicalize() {
+/// Deletes the content of a directory, except for the entries `kept`.
+fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
+    let directory = match fs::File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        opened => opened?,
     };
-    for entry in fs::read_dir(&directory)? {
-        let (entry, kind) = entry.and_then(|entry| Ok((entry.path(), entry.file_type()?)))?;
-        let is_above_kept = kept.iter().any(|kept| kept.starts_with(&entry));
-        let deleted = match kind.is_dir() {
-            _ if kept.contains(&entry) => Ok(()),
-            true if is_above_kept => empty(&entry, kept),
-            true => fs::remove_dir_all(&entry),
-            false => fs::remove_file(&entry),
-        };
-        deleted.map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot delete {}: {error}", entry.display()))
-        })?;
-    }
     // The order must not be gone while a deletion can still be lost.
-    Ok(rustix::fs::syncfs(fs::File::open(directory)?)?)
+    let emptied =
+        delete_entries(directory.as_fd(), kept, MAX_DEPTH).and_then(|()| syncfs(&directory));
+    emptied.map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot empty {}: {error}", path.display()))
+    })
+}
+
+/// Enters no mount and follows no link, also if a container that still runs changes the directory meanwhile.
+fn delete_entries(directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Result<(), Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if depth == 0 || [".", ".."].iter().chain(kept).any(|one| one.as_bytes() == name.to_bytes())
+        {
+            continue;
+        }
+        let deleted = match openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
+            Ok(below) => delete_entries(below.as_fd(), &[], depth - 1)
+                .and_then(|()| unlinkat(directory, name, AtFlags::REMOVEDIR)),
+            Err(Errno::NOTDIR | Errno::LOOP) => unlinkat(directory, name, AtFlags::empty()),
+            Err(error) => Err(error),
+        };
+        // A mount, a directory above one, or the work of such a container.
+        if !matches!(deleted, Err(Errno::XDEV | Errno::BUSY | Errno::NOTEMPTY | Errno::NOENT)) {
+            deleted?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -209,15 +227,5 @@ mod tests {
         order(root.path(), PowerAction::Reboot).unwrap();
         assert!(matches!(proceed(root.path(), root.path()), Err(Fatal::StateDir { .. })));
         assert!(root.path().join("file").exists());
-    }
-
-    #[test]
-    fn a_mounted_volume_keeps_its_data() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path().canonicalize().unwrap();
-        let files = ["pods/a/volume/data", "pods/a/hosts", "pods/b/hosts"];
-        create(&root, &files);
-        empty(&root, &[root.clone(), root.join("pods/a/volume")].into()).unwrap();
-        assert_eq!(files.map(|file| root.join(file).exists()), [true, false, false]);
     }
 }

@@ -1,8 +1,7 @@
 //! Block devices, and mounted file systems with their sizes.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::fs;
+use std::path::Path;
 
 use muster_messages::operator::{Disk, FileSystem};
 use procfs::process::{MountInfo, Process};
@@ -55,14 +54,6 @@ pub(crate) fn file_systems() -> ProcResult<Vec<FileSystem>> {
     };
     let mounts = process.mountinfo()?;
     Ok(mounts.into_iter().map(|mount| file_system(mount, root)).collect())
-}
-
-/// Returns the mount points that this process sees.
-pub fn mount_points() -> io::Result<BTreeSet<PathBuf>> {
-    let mounts = Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)?;
-    // proc_pid_mountinfo(5) writes a space in octal.
-    let path = |mount: MountInfo| mount.mount_point.to_string_lossy().replace("\\040", " ").into();
-    Ok(mounts.into_iter().map(path).collect())
 }
 
 fn file_system(mount: MountInfo, root: &Path) -> FileSystem {

@@ -23,7 +23,6 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
 use procfs::ProcError;
 
-pub use disks::mount_points;
 pub use network::interfaces;
 
 /// Entries of a reply. It stays below the size limit of a message.

@@ -120,6 +120,9 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
     ensure!(remains()?.out.lines().count() == 2, "{:?}", remains());
     let pods = host.dir().join("var/lib/kubelet/pods");
     let old_pods: Vec<_> = pods.read_dir()?.map(|pod| Ok(pod?.path())).collect::<Result<_>>()?;
+    // A volume on the same disk, which its driver has not unmounted.
+    let mount = "mkdir /var/lib/volume && touch /var/lib/volume/data && mount --mkdir --bind /var/lib/volume /var/lib/kubelet/plugins/volume";
+    shell(&host, mount)?.success()?;
     cluster.write_hook("driver", r#"touch "$1""#)?;
     cluster.run("reset worker-1 --yes --watch")?.success()?;
     kubectl.until("get nodes -o name", "node/cp-1")?;
@@ -130,6 +133,7 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
         Ok(())
     })?;
     ensure!(!host.dir().join("state/kubernetes/containerd").exists());
+    ensure!(host.dir().join("var/lib/volume/data").exists(), "a mounted volume was emptied");
     ensure!(
         old_pods.iter().any(|pod| pod.exists()),
         "the pod without a controller has no directory"
