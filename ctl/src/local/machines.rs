@@ -5,7 +5,7 @@
 use std::env;
 use std::fs::{self, File, Permissions};
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -77,8 +77,8 @@ impl Machines {
     }
 
     /// Fails with all reasons why the scripts cannot run. `needed`: the other paths that a node must see.
-    pub(crate) fn check_host(&self, needed: &[&Path]) -> Result<(), MachineError> {
-        let mut problems = Vec::new();
+    pub(crate) fn check_host(&self, cluster: &Path, needed: &[&Path]) -> Result<(), MachineError> {
+        let mut problems = Vec::from_iter(foreign_owner(cluster));
         if !rustix::process::geteuid().is_root() {
             problems.push("it needs root: run the command in a shell of `sudo -i`".to_owned());
         }
@@ -97,9 +97,13 @@ impl Machines {
             Some(found) if found.permissions().mode() & 0o001 == 0 => problems.push(format!(
                 "the users of the control plane cannot enter {programs}: chmod -R a+rX {programs}"
             )),
+            Some(found) if found.mode() & 0o002 != 0 => {
+                problems
+                    .push(format!("any user can replace the programs: chmod -R o-w {programs}"));
+            }
             Some(_) => {}
         }
-        for path in needed.iter().copied().chain([self.programs.as_path()]) {
+        for path in needed.iter().copied().chain([cluster, self.programs.as_path()]) {
             if let Some(own) = OWN_DIRS.iter().find(|own| path.starts_with(own)) {
                 let path = path.display();
                 problems.push(format!("each node has its own {own}: use another path than {path}"));
@@ -146,6 +150,10 @@ impl Machines {
 
     /// Creates the bridge and the caller's link to it, and writes the script of the machines.
     pub(super) fn connect(&self, cluster: &Path, block: AddressBlock) -> Result<(), MachineError> {
+        // Another user may have created it since the check.
+        if let Some(problem) = foreign_owner(cluster) {
+            return Err(MachineError::Unfit(vec![problem]));
+        }
         let script = Self::script(cluster);
         files::replace(&script, MACHINE_SCRIPT.as_bytes())?;
         fs::set_permissions(&script, Permissions::from_mode(0o700))
@@ -184,13 +192,28 @@ impl Machines {
     }
 }
 
-/// Removes the cgroups of those of these machines that have ended.
-pub(super) fn remove_cgroups(cluster: &Path, machines: &[Process]) -> Result<(), MachineError> {
+/// Describes a directory on the way to the cluster's in which another user could replace what root runs.
+fn foreign_owner(cluster: &Path) -> Option<String> {
+    let caller = env::var("SUDO_UID").ok().and_then(|id| id.parse().ok());
+    let is_foreign = |path: &&Path| {
+        [fs::symlink_metadata(path), fs::metadata(path)].into_iter().flatten().any(|found| {
+            let is_sticky = found.mode() & 0o1000 != 0 && *path != cluster;
+            let is_open = found.is_dir() && found.mode() & 0o002 != 0 && !is_sticky;
+            is_open || found.uid() != 0 && Some(found.uid()) != caller
+        })
+    };
+    let found = cluster.ancestors().find(is_foreign)?;
+    Some(format!("another user can change {}: use another --dir", found.display()))
+}
+
+/// Removes the cgroups of those of these machines that have ended. Needs no file of the cluster.
+pub(super) fn remove_cgroups(machines: &[Process]) -> Result<(), MachineError> {
     if machines.is_empty() {
         return Ok(());
     }
-    let mut command = Command::new(Machines::script(cluster));
-    command.arg("--clean").args(machines.iter().map(|machine| machine.pid.to_string()));
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "bash", "-c", MACHINE_SCRIPT, "machine.sh", "--outside", "--clean"]);
+    command.args(machines.iter().map(|machine| machine.pid.to_string()));
     let action = "remove the cgroups of the nodes";
     output_of(&mut command).map(drop).map_err(|output| MachineError::Script { action, output })
 }

@@ -200,9 +200,9 @@ impl ClusterRecord {
     ) -> Result<(), ClusterRecordError> {
         let Some(mut machines) = self.kubernetes.clone() else { return Ok(()) };
         if machines.bridge.as_ref().is_some_and(Process::is_alive) && self.has_running_node() {
-            return Ok(remove_cgroups(directory, &self.processes())?);
+            return Ok(remove_cgroups(&self.processes())?);
         }
-        self.stop(directory).await?;
+        self.stop().await?;
         let block = AddressBlock::parse(&self.block)
             .ok_or_else(|| ClusterRecordError::Block(Self::path(directory)))?;
         machines.start_bridge(block)?;
@@ -217,25 +217,21 @@ impl ClusterRecord {
     }
 
     /// Stops all nodes concurrently. Returns how many were still running.
-    pub(crate) async fn stop(&self, directory: &Path) -> Result<usize, MachineError> {
-        self.stop_nodes(directory, self.processes()).await
+    pub(crate) async fn stop(&self) -> Result<usize, MachineError> {
+        self.stop_nodes(self.processes()).await
     }
 
     /// Like [`Self::stop`], for nodes that never start again. Machines get no time to shut down.
-    pub(crate) async fn discard(&self, directory: &Path) -> Result<usize, MachineError> {
+    pub(crate) async fn discard(&self) -> Result<usize, MachineError> {
         let running = self.running().0.len();
         if self.kubernetes.is_some() {
             self.processes().iter().flat_map(Process::children).for_each(|init| init.kill());
         }
-        self.stop(directory).await.map(|_| running)
+        self.stop().await.map(|_| running)
     }
 
     /// Stops these nodes concurrently, and the network with the last one. Returns how many were still running.
-    pub(crate) async fn stop_nodes(
-        &self,
-        directory: &Path,
-        nodes: Vec<Process>,
-    ) -> Result<usize, MachineError> {
+    pub(crate) async fn stop_nodes(&self, nodes: Vec<Process>) -> Result<usize, MachineError> {
         let Some(machines) = &self.kubernetes else { return Ok(stop_all(nodes).await?) };
         let running = nodes.iter().filter(|node| node.is_alive()).count();
         // A machine's process ignores SIGTERM. Its child is the machine's init, which ends last.
@@ -244,7 +240,7 @@ impl ClusterRecord {
         if !self.has_running_node() {
             machines.stop_bridge().await?;
         }
-        remove_cgroups(directory, &nodes)?;
+        remove_cgroups(&nodes)?;
         Ok(running)
     }
 

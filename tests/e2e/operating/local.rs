@@ -215,6 +215,12 @@ fn a_create_with_kubernetes_that_fails_leaves_nothing() -> Result<()> {
     let error = create("--net", &musterd, 1)?;
     ensure!(error.contains("k8s lacks ") && error.contains("kube-apiserver"), "{error}");
 
+    let parent = directory.parent().context("a parent")?;
+    std::os::unix::fs::chown(parent, Some(65_534), None)?;
+    let error = create("--net", &musterd, 1)?;
+    ensure!(error.contains("another user can change"), "{error}");
+    std::os::unix::fs::chown(parent, Some(0), None)?;
+
     let broken = user.path("musterd");
     fs::write(&broken, "#!/bin/sh\n[ $1 = --check ] || { echo it is broken; exit 1; }\n")?;
     fs::set_permissions(&broken, fs::Permissions::from_mode(0o755))?;

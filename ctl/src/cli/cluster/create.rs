@@ -111,8 +111,8 @@ impl Create {
         let machines = kubernetes.map(absolute).transpose()?;
         let machines = machines.map(|programs| Machines { programs, bridge: None });
         let block = if let Some(machines) = &machines {
-            let needed = [Some(directory.as_path()), Some(programs.musterd()), etcd.as_deref()];
-            machines.check_host(&needed.into_iter().flatten().collect::<Vec<_>>())?;
+            let needed = [Some(programs.musterd()), etcd.as_deref()];
+            machines.check_host(&directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;
             // A cluster that is stopped has no route.
             find_block(find::records(store)?.into_iter().map(|record| record.block))?
         } else {

@@ -32,7 +32,7 @@ impl Destroy {
         let stopped = match ClusterRecord::read(&directory) {
             Ok(record) => {
                 record.check_removable(&directory).map_err(LocalError::from)?;
-                let stopped = record.discard(&directory).await.map_err(LocalError::from)?;
+                let stopped = record.discard().await.map_err(LocalError::from)?;
                 record.remove(&directory).map_err(LocalError::from)?;
                 stopped
             }

@@ -61,7 +61,7 @@ pub(super) async fn run_until_healthy(
     progress.finish();
     let number = started.len();
     if let Err(why) = outcome {
-        record.stop_nodes(directory, started).await?;
+        record.stop_nodes(started).await?;
         return Err(LocalError::NotHealthy {
             name: record.name.clone(),
             why,

@@ -37,7 +37,7 @@ impl Start {
         let mut record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
         let deadline = Instant::now() + healthy_timeout(timeout, record.kubernetes.is_some());
         if let Some(machines) = &record.kubernetes {
-            machines.check_host(&[programs.musterd()]).map_err(LocalError::from)?;
+            machines.check_host(&directory, &[programs.musterd()]).map_err(LocalError::from)?;
         }
         record.check_startable(&directory).map_err(LocalError::from)?;
         let started =

@@ -31,7 +31,7 @@ impl Stop {
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
         let record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
-        let stopped = record.stop(&directory).await.map_err(LocalError::from)?;
+        let stopped = record.stop().await.map_err(LocalError::from)?;
         Ok(out.show(&StopView { name, directory, stopped })?)
     }
 }
