@@ -124,7 +124,12 @@ networking: {podSubnet: 10.244.0.0/16}
 dns: {disabled: true}
 etcd: {local: {imageTag: $etcd_version}}
 # The default directories of volume plugins are outside the machine's disk.
-controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/kubelet/volumeplugins}]}
+controllerManager:
+  extraArgs:
+    - {name: flex-volume-plugin-dir, value: /var/lib/kubelet/volumeplugins}
+    # As with Muster.
+    - {name: kube-api-qps, value: "100"}
+    - {name: kube-api-burst, value: "200"}
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration

@@ -29,7 +29,11 @@ pub(super) struct Times {
 pub(super) fn add(bench: &mut Bench, nodes: u8, ours: &Times, theirs: &Times) {
     for (end, ours, theirs) in [
         ("all Nodes Ready", &ours.ready, &theirs.ready),
-        ("`musterctl health`, or the end of kubeadm", &ours.finished, &theirs.finished),
+        (
+            "Ready and `musterctl health`, or Ready and the end of kubeadm",
+            &ours.finished,
+            &theirs.finished,
+        ),
     ] {
         let what = format!("{nodes} nodes of Kubernetes: power-on to {end}");
         for (subject, samples) in [("musterd", ours), ("kubeadm", theirs)] {
