@@ -230,6 +230,11 @@ impl Checked {
         if StateDir::is_volatile(&self.state_dir) {
             warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
         }
+        if let Some(problem) =
+            self.config.kubernetes.as_ref().and_then(|_| preflight::swap_warning())
+        {
+            warn!(problem, "this machine has swap");
+        }
         if let Some(ignored) = &self.ignored_name {
             warn!(name = %self.config.name, ignored, "a member keeps its name");
         }

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::path::{Path, PathBuf};
 
 use muster_init::facts::{self, AddressKind};
-use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
+use muster_types::{Role, Subnet};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::host::{CNI_CONFIG, Host};
+use crate::network::BRIDGE;
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT};
-use crate::units;
+use crate::{program, units};
 
 /// Programs of Muster's own container runtime, each with its Debian package.
 const RUNTIME_TOOLS: [(&str, &str); 5] = [
@@ -48,14 +49,65 @@ pub async fn problems(
     let controllers = read("/sys/fs/cgroup/cgroup.controllers")
         .or_else(|| read("/proc/self/cgroup"))
         .unwrap_or_default();
-    for needed in CGROUP_CONTROLLERS {
-        if !controllers.split([' ', ':', ',', '\n']).any(|name| name == needed) {
+    found.extend(cgroup_problems(&controllers));
+    found.extend(kernel_problems(host, network).await);
+    found
+}
+
+/// `controllers`: the text of `cgroup.controllers`, or with cgroup v1 of `/proc/self/cgroup`.
+fn cgroup_problems(controllers: &str) -> impl Iterator<Item = String> {
+    let is_off =
+        |needed: &&str| !controllers.split([' ', ':', ',', '\n']).any(|name| name == *needed);
+    let problem =
+        |name| format!("the cgroup controller {name} is off: boot with cgroup_enable={name}");
+    CGROUP_CONTROLLERS.into_iter().filter(is_off).map(problem)
+}
+
+/// Returns the features that the kernel neither has nor can load.
+async fn kernel_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+    let has_overlay =
+        fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("\toverlay\n"));
+    let mut found = Vec::new();
+    for (module, is_missing) in [
+        ("overlay", host.runs(CONTAINERD) && !has_overlay),
+        ("br_netfilter", network.has_bridge && !Path::new(BRIDGE).exists()),
+    ] {
+        if is_missing
+            && let Err(error) =
+                program::run(&host.program("modprobe"), &["--dry-run", module]).await
+        {
             found.push(format!(
-                "the cgroup controller {needed} is off: boot with cgroup_enable={needed}"
+                "the kernel lacks {module} ({error}): install its modules, and kmod"
             ));
         }
     }
     found
+}
+
+/// Returns a warning if the machine has swap.
+pub fn swap_warning() -> Option<&'static str> {
+    let has_swap = fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1);
+    has_swap.then_some("swap is on, so keys and Secrets may reach the disk: turn it off with `swapoff -a`, or encrypt it")
+}
+
+/// Returns the networks of the node's own interface that overlap one of Kubernetes.
+fn link_problems(
+    network: &ClusterNetwork,
+    address: IpAddr,
+    interfaces: &[Vec<String>],
+) -> Vec<String> {
+    let own =
+        interfaces.iter().find(|all| all.iter().any(|one| one.starts_with(&format!("{address}/"))));
+    let overlaps = |link: &String| {
+        let (address, bits) = link.split_once('/')?;
+        let link = network_of(address.parse().ok()?, bits.parse().ok()?)?;
+        let other =
+            network.pod_subnets().chain(network.service_subnets()).find(|one| link.covers(one))?;
+        Some(format!(
+            "the machine's network {link} contains {other}: change that in cluster.network"
+        ))
+    };
+    own.into_iter().flatten().filter_map(overlaps).collect()
 }
 
 /// Returns the problems that hold back no start, because the control plane works with them.
@@ -65,6 +117,8 @@ pub async fn lesser_problems(
     address: IpAddr,
 ) -> Vec<String> {
     let mut found = Vec::from_iter(secondary_address(network, address, None).err());
+    let interfaces = muster_machine::interfaces().into_iter().flatten().map(|one| one.addresses);
+    found.extend(link_problems(network, address, &interfaces.collect::<Vec<_>>()));
     if let Some(socket) = &host.cri_socket
         && let Err(error) = UnixStream::connect(socket).await
     {
@@ -210,6 +264,15 @@ pub fn secondary_address(
     overlap(network, address).map_or(Ok(Some(address)), Err)
 }
 
+/// Returns the subnet of an address with a prefix length.
+fn network_of(address: IpAddr, bits: u32) -> Option<Subnet> {
+    let first: IpAddr = match address {
+        IpAddr::V4(v4) => Ipv4Addr::from(v4.to_bits() & !u32::MAX.unbounded_shr(bits)).into(),
+        IpAddr::V6(v6) => Ipv6Addr::from(v6.to_bits() & !u128::MAX.unbounded_shr(bits)).into(),
+    };
+    format!("{first}/{bits}").parse().ok()
+}
+
 const fn family(is_ipv6: bool) -> &'static str {
     if is_ipv6 { "IPv6" } else { "IPv4" }
 }
@@ -221,4 +284,30 @@ fn overlap(network: &ClusterNetwork, address: IpAddr) -> Option<String> {
     Some(format!(
         "the node's address {address} is in cluster.network.{field}, {subnet}: change one of them"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::NodeSpec;
+
+    #[test]
+    fn a_missing_cgroup_controller_is_named_in_both_versions() {
+        for controllers in ["cpuset cpu io pids\n", "3:cpu,cpuacct:/\n2:cpuset:/\n1:pids:/\n"] {
+            let found: Vec<_> = cgroup_problems(controllers).collect();
+            assert!(
+                matches!(&found[..], [one] if one.ends_with("cgroup_enable=memory")),
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_link_that_contains_the_pods_is_named_although_the_node_is_outside_of_them() {
+        let NodeSpec { network, address, .. } = NodeSpec::example();
+        let with = |own: &str| {
+            link_problems(&network, address, &[vec!["10.244.0.1/8".into()], vec![own.into()]])
+        };
+        assert_eq!((with("10.0.0.1/24").len(), with("10.0.0.1/8").len()), (0, 1));
+    }
 }

@@ -128,17 +128,28 @@ impl KubernetesController {
         &self,
         source: &mut SpecSource,
     ) -> Result<(Host, NodeSpec, TcpListener), String> {
-        let spec = source.current().await?;
         let host = Host::inspect(&self.file.binaries, &self.state_dir);
         let (host, role) =
             (host.with_cri_socket(self.file.cri_socket.clone()), self.node_calls.status.role);
         select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
-        let mut problems = preflight::problems(&host, role, &spec.network, spec.address).await;
-        problems.extend(preflight::port_problems(role, &spec.network));
+        // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
+        let spec = source.current().await;
+        let (network, address) = match &spec {
+            Ok(spec) => (&spec.network, Some(spec.address)),
+            Err(_) => (&self.file.network, self.status.reader().get(|node| node.local_address)),
+        };
+        let mut problems = match address {
+            Some(address) => preflight::problems(&host, role, network, address).await,
+            None => Vec::new(),
+        };
+        problems.extend(preflight::port_problems(role, network));
+        if let Some(why) = spec.as_ref().err().filter(|why| !problems.contains(why)) {
+            problems.insert(0, why.clone());
+        }
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }
-        Ok((host, spec, Balancer::listen().map_err(|error| error.to_string())?))
+        Ok((host, spec?, Balancer::listen().map_err(|error| error.to_string())?))
     }
 
     /// Starts the care of the images and debug containers of Muster's own containerd.

@@ -21,7 +21,7 @@ use crate::program;
 use crate::spec::NodeSpec;
 
 /// Kernel parameters of bridges. With its filter on, services work between the pods of one node.
-const BRIDGE: &str = "/proc/sys/net/bridge";
+pub(crate) const BRIDGE: &str = "/proc/sys/net/bridge";
 
 /// Kernel parameters of IPv6, in a directory for each interface.
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
