@@ -2,6 +2,8 @@
 //! through.
 
 mod servers;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +14,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tracing::info;
 
 use self::servers::{ServerHealth, Servers};
@@ -78,6 +80,7 @@ impl Balancer {
             Client::new(&self.specs, address, Some((API_SERVER_NAME, KeyFile::KubeletClient)));
         let mut last_ready = None;
         loop {
+            let begun = tokio::time::Instant::now();
             let error = client.probe("/readyz", PROBE_TIMEOUT).await.err();
             let health = if error.is_none() {
                 last_ready = Some(Instant::now());
@@ -95,7 +98,8 @@ impl Balancer {
                 info!(%address, ?health, error = error.map(|error| error.to_string()), "health of an API server changed");
             }
             let is_starting = last_ready.is_none() && address.ip() == self.specs.borrow().address;
-            sleep(if is_starting { START_INTERVAL } else { PROBE_INTERVAL }).await;
+            // No pause follows a probe that has timed out, so a silent server is noticed soon after its return.
+            sleep_until(begun + if is_starting { START_INTERVAL } else { PROBE_INTERVAL }).await;
         }
     }
 
