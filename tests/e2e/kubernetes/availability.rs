@@ -7,12 +7,13 @@ use anyhow::{Result, anyhow, ensure};
 use muster_tests::ctl::CommandOutput;
 use muster_tests::lab::Families;
 use muster_tests::recovery::{confirm, plan_at};
-use muster_tests::{Cluster, Plan, exclusive_scenario, report};
+use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, report};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
+use super::machine::{pid, shell};
 use super::manifests::{config_map, set_manifests};
 use super::rotation::{ALL_KEYS, NEW_KEY};
-use super::{images, status};
+use super::{endpoint, images, status};
 
 #[test]
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
@@ -28,6 +29,8 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         pods_reach_each_other(&kubectl)?;
         images::one_upload_reaches_all_nodes(&cluster, &kubectl)?;
         kubectl.until("get configmap first -o name", "configmap/first")?;
+        endpoint::a_kubelet_reads_the_secrets_of_its_own_pods_only(&cluster, &kubectl)?;
+        endpoint::serves_many_connections_at_a_time(&cluster)?;
         let embedded = Kubectl::new(&cluster, &["--embed"])?;
         under_load(&cluster, &embedded, "restart kube-apiserver --settle 2s --watch")?.success()?;
 
@@ -36,10 +39,15 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
             return no_request_fails_during_a_rotation(&mut cluster);
         }
 
+        endpoint::serve_without_a_killed_server(&cluster, &embedded, "cp-3")?;
         // A machine without power resets no connection.
         let others = ["cp-1", "cp-2", "worker-1"].map(|name| &cluster.node(name).host);
         lab.partition(&[&cluster.node("cp-3").host], &others)?;
         cluster.kill("cp-3")?;
+        let dig = "dig +short +tries=1 @169.254.20.10 kubernetes.default.svc.cluster.local";
+        for host in others {
+            ensure!(shell(host, dig)?.success()?.trim() == "10.96.0.1");
+        }
         for name in ["cp-1", "cp-2", "worker-1"] {
             let local = embedded.on(&cluster.node(name).host);
             local.until_served()?;
@@ -71,7 +79,14 @@ fn one_control_plane_node_continues(cluster: &mut Cluster, kubectl: &Kubectl) ->
     local.until("get nodes -o jsonpath={..metadata.name}", "cp-1 worker-1")?;
     local.until_nodes("True True")?;
     local.until("scale deployment web --replicas=1", "deployment.apps/web scaled")?;
-    local.until("get deployment web -o jsonpath={.status.replicas}", "1")
+    local.until("get deployment web -o jsonpath={.status.replicas}", "1")?;
+    cluster.start("cp-2")?;
+    let host = &cluster.node("cp-2").host;
+    eventually("the fence", || {
+        ensure!(host.dir().join("state/fenced").exists() && pid(host, "musterd").is_err());
+        ensure!(pid(host, "kube-apiserver").is_err() && pid(host, "kubelet").is_err());
+        Ok(())
+    })
 }
 
 fn pods_reach_each_other(kubectl: &Kubectl) -> Result<()> {

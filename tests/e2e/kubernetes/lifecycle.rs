@@ -166,10 +166,10 @@ fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut Cluster) -> Re
     until_shown("budget both", || cluster.run("rollout status"))?;
     cluster.run("rollout abort")?.success()?;
     eventually("the slot", || {
-        cluster.run(&format!("{reboot} --deadline 2s --drain-policy skip"))?.success()
+        cluster.run("shutdown worker-1 --settle 1s --deadline 2s --drain-policy skip")?.success()
     })?;
     until_shown("skipped", || cluster.run("rollout status"))?;
-    ensure!(!rebooted.exists(), "it was rebooted with its pod");
+    ensure!(!rebooted.exists(), "its driver was called while it had its pod");
     cluster.run(&format!("{reboot} --deadline 2s --drain-policy force"))?.success()?;
     eventually("the driver", || Ok(rebooted.metadata()?))?;
     cluster.reboot("worker-1")?;

@@ -4,6 +4,7 @@
 mod availability;
 mod cordons;
 mod debug;
+mod endpoint;
 mod images;
 mod kubeadm;
 mod kubectl;

@@ -34,6 +34,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         // Its first certificates are due once its clock is right.
         let must_expire = std::env::var_os("MUSTER_CERTIFICATES_EXPIRE").is_some();
         host.set_clock(if must_expire { i32::from(LAST_SECONDS) - 24 * 3600 } else { -13 * 3600 })?;
+        output_of(host.command("ip").args(["link", "set", "eth0", "mtu", "1450"]))?.success()?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         certificates_are_renewed_without_a_restart(&cluster, &host)?;
@@ -43,6 +44,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         }
         kubectl.deploy::<1>()?;
         kubectl.until_served()?;
+        kubectl.until("exec deployment/web -- cat /sys/class/net/eth0/mtu", "1450")?;
         // The upstream has no route to pods: their packets are masqueraded.
         kubectl
             .run(&format!(
@@ -75,9 +77,19 @@ fn certificates_are_renewed_without_a_restart(cluster: &Cluster, host: &Host) ->
     let processes = || ["kube-apiserver", "kubelet"].map(|unit| pid(host, unit).ok());
     let before = processes();
     ensure!(is_fresh(6443, "kubernetes").is_err(), "the first certificate is not old");
+    // Its certificate outlasts the step of the clock.
+    let writer = Kubectl::new(cluster, &["--embed", "--ttl=48h"])?.on(host);
+    let mut writes = 0;
     host.set_clock(0)?;
     for (port, name) in [(6443, "kubernetes"), (10259, "controller.muster.internal")] {
-        eventually("a new certificate", || is_fresh(port, name))?;
+        // The inner error ends the wait.
+        eventually("a new certificate", || {
+            writes += 1;
+            match writer.run(&format!("create configmap renewal-{writes}"))?.success() {
+                Ok(_) => is_fresh(port, name).map(Ok),
+                failed => Ok(failed),
+            }
+        })??;
     }
     ensure!(is_fresh(6443, "api.example.com").is_err(), "any name is accepted");
     configure(cluster, "cluster: {apiServer: {certSANs: [api.example.com]}}")?;

@@ -76,6 +76,21 @@ fn dual_stack_names_both_families_the_primary_one_first() {
 }
 
 #[test]
+fn the_parts_of_the_network_can_be_left_to_others() {
+    let mut spec = NodeSpec::example();
+    (spec.network.has_bridge, spec.network.has_dns, spec.network.has_proxy) = (false, false, false);
+    let text = rendered(&spec, 34).join("\n");
+    for line in [
+        r#"conf_dir = "/etc/cni/net.d""#,
+        r#"bin_dir = "/opt/cni/bin""#,
+        r#"clusterDNS ["10.96.0.10"]"#,
+    ] {
+        assert!(text.contains(line), "{line}");
+    }
+    assert!(!text.contains("kube-proxy --"));
+}
+
+#[test]
 fn flags_of_the_operator_win_but_keep_node_restriction_and_no_flag_has_a_key() {
     let mut spec = NodeSpec::example();
     let flags = [("profiling", "true"), ("enable-admission-plugins", "AlwaysPullImages")];
