@@ -8,7 +8,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::{candidates, parse};
 use crate::client::Api;
-use crate::output::Output;
+use crate::output::{Output, print_notice};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PowerCommand {
@@ -82,6 +82,11 @@ impl PowerCommand {
         }
         let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
         let names = nodes.join(", ");
+        if matches!(kind, Kind::Reset(Reset { powers_off: false })) {
+            print_notice(
+                "It joins again only if the token in its node.yaml is still valid; see `musterctl token list`.",
+            );
+        }
         confirm(
             is_confirmed || start.dry_run,
             &format!("a reset deletes the data of {names}"),
