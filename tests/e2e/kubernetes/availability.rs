@@ -45,8 +45,8 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         lab.partition(&[&cluster.node("cp-3").host], &others)?;
         cluster.kill("cp-3")?;
         let dig = "dig +short +tries=1 @169.254.20.10 kubernetes.default.svc.cluster.local";
-        for host in others {
-            ensure!(shell(host, dig)?.success()?.trim() == "10.96.0.1");
+        for name in ["cp-1", "cp-2", "worker-1"] {
+            ensure!(shell(&cluster.node(name).host, dig)?.success()?.trim() == "10.96.0.1");
         }
         for name in ["cp-1", "cp-2", "worker-1"] {
             let local = embedded.on(&cluster.node(name).host);

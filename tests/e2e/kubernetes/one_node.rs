@@ -78,14 +78,14 @@ fn certificates_are_renewed_without_a_restart(cluster: &Cluster, host: &Host) ->
     let before = processes();
     ensure!(is_fresh(6443, "kubernetes").is_err(), "the first certificate is not old");
     // Its certificate outlasts the step of the clock.
-    let writer = Kubectl::new(cluster, &["--embed", "--ttl=48h"])?.on(host);
+    let kubectl = Kubectl::new(cluster, &["--embed", "--ttl=48h"])?.on(host);
     let mut writes = 0;
     host.set_clock(0)?;
     for (port, name) in [(6443, "kubernetes"), (10259, "controller.muster.internal")] {
         // The inner error ends the wait.
         eventually("a new certificate", || {
             writes += 1;
-            match writer.run(&format!("create configmap renewal-{writes}"))?.success() {
+            match kubectl.run(&format!("create configmap renewal-{writes}"))?.success() {
                 Ok(_) => is_fresh(port, name).map(Ok),
                 failed => Ok(failed),
             }
