@@ -23,6 +23,7 @@ mod get;
 mod health;
 mod image;
 mod init;
+mod key_file;
 mod kubeconfig;
 mod kubernetes;
 mod logs;

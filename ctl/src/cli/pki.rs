@@ -1,6 +1,6 @@
 //! `pki`: lists authorities and certificates, and replaces keys.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::builder::PossibleValuesParser;
@@ -10,16 +10,14 @@ use muster_messages::operator::disruption::{self, Kind};
 use muster_messages::operator::{
     Authority, AuthorityKind, Leaf, NodeLeaves, ShowPkiReply, ShowPkiRequest,
 };
-use muster_pki::encryption_key::EncryptionKey;
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::parse;
 use super::rollout::Start;
+use super::{key_file, parse};
 use crate::client::{Api, CallKind};
 use crate::clock::{format_relative, now, rfc3339};
-use crate::files::{self, FileError};
-use crate::output::{Output, Render, non_empty, or_dash, print_notice, table};
+use crate::output::{Output, Render, non_empty, or_dash, table};
 
 /// Inspect certificates, and rotate authorities
 #[derive(Debug, Subcommand)]
@@ -59,40 +57,18 @@ const KEYS: [(&str, Key); 6] = [
     ("secrets", Key::Secrets),
 ];
 
-/// Bytes of a file with a key for Secrets.
-const MAX_KEY_FILE: usize = 1024;
-
-/// Returns the key in a file. A new one is on the disk before the cluster gets it.
-fn read_or_create_key(path: &Path, is_dry_run: bool) -> Result<String, FileError> {
-    match files::read(path, MAX_KEY_FILE) {
-        Err(error) if error.is_missing() => {
-            let key = EncryptionKey::generate().expose();
-            if !is_dry_run {
-                files::create_all(&[(path.to_owned(), format!("{}\n", *key).as_bytes())])?;
-                print_notice(&format!(
-                    "Wrote the new key to {}. Keep it, and the old one: a snapshot of etcd needs the key of its time as \
-                     cluster.secretboxEncryptionSecret. Take a snapshot when the rotation is finished.",
-                    path.display()
-                ));
-            }
-            Ok(key.to_string())
-        }
-        read => Ok(read?.trim().to_owned()),
-    }
-}
-
 impl PkiCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         if let Self::Rotate(Rotate { keys, pause, key_file, start }) = self {
-            let key_file = key_file.filter(|_| keys.iter().any(|key| key == "secrets"));
-            let encryption_key = key_file.map(|path| read_or_create_key(&path, start.dry_run));
             let named = KEYS.into_iter().filter(|(name, _)| keys.iter().any(|key| key == name));
-            let rotation = disruption::Rotate {
+            let mut rotation = disruption::Rotate {
                 keys: named.map(|(_, key)| key.into()).collect(),
                 pauses: pause,
-                encryption_key: encryption_key.transpose()?.unwrap_or_default(),
                 ..Default::default()
             };
+            if let Some(path) = key_file {
+                key_file::add_key(&mut rotation, &path, start.dry_run, api).await?;
+            }
             return start.run(Kind::Rotate(rotation), api, out).await;
         }
         let mut reply = api

@@ -60,6 +60,10 @@ pub(crate) enum MachineError {
     SubnetInUse(AddressBlock),
 }
 
+/// Gives a machine a boot id of its own, and runs its program. A reboot or a reset of a node waits for another one.
+const NEW_BOOT: &str = r#"cd /proc/sys/kernel/random; cat uuid >/run/boot_id; mount --bind /run/boot_id boot_id
+cd "$OLDPWD"; exec "$@""#;
+
 /// The part of a cluster's record that only a cluster with Kubernetes has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -185,8 +189,10 @@ impl Machines {
     ) -> Result<Process, ProcessError> {
         let mut all = in_namespaces("node").map(str::to_owned).to_vec();
         all.extend([self.bridge_id(), address.to_string()]);
-        let paths = [&Self::script(cluster), disk, &self.programs, program];
+        let paths = [&Self::script(cluster), disk, &self.programs];
         all.extend(paths.map(|path| path.display().to_string()));
+        all.extend(["sh", "-ec", NEW_BOOT, "sh"].map(str::to_owned));
+        all.push(program.display().to_string());
         all.extend(arguments);
         Process::start(Path::new("unshare"), &all, log)
     }

@@ -42,6 +42,9 @@ pub(super) fn keys_are_rotated_while_the_pods_run(cluster: &Cluster) -> Result<(
     for _ in 0..2 {
         let paused = cluster.run("rollout status --watch")?.failure(1)?;
         ensure!(paused.contains("first renew the files"), "{paused}");
+        let unused = key.with_extension("unused");
+        cluster.run(&format!("pki rotate secrets --key-file {}", unused.display()))?.failure(1)?;
+        ensure!(!unused.exists(), "a refused rotation has written a key");
         until_shown("APIVersions", with_token)?;
         Kubectl::new(cluster, &[])?.until_served()?;
         cluster.run("rollout resume")?.success()?;

@@ -84,7 +84,7 @@ impl PowerCommand {
         let names = nodes.join(", ");
         if matches!(kind, Kind::Reset(Reset { powers_off: false })) {
             print_notice(
-                "It joins again only if the token in its node.yaml is still valid; see `musterctl token list`.",
+                "After a reset, a node joins again only if the token in its node.yaml is still valid; see `musterctl token list`.",
             );
         }
         confirm(

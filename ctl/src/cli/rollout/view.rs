@@ -110,6 +110,8 @@ impl RolloutData {
         let NodeData { name, progress, .. } = worst.max_by_key(|node| node.since)?;
         let is_silent =
             |node: &&NodeData| waiting_for.contains(&format!("{} does not answer", node.name));
+        let lacks_majority =
+            waiting_for.iter().any(|reason| reason.ends_with("which is no majority"));
         let next = match (self.phase.as_str(), progress.as_str()) {
             ("paused", "failed") => format!(
                 "logs musterd -n {name}; then musterctl rollout retry, or abort; resume goes on with the other nodes"
@@ -119,6 +121,12 @@ impl RolloutData {
             ),
             ("paused", _) => {
                 return Some("\ntry: musterctl rollout resume, skip NAME or abort".to_owned());
+            }
+            ("running", "waiting")
+                if lacks_majority && !self.nodes.iter().any(|node| is_silent(&node)) =>
+            {
+                let advice = "with one or two control-plane nodes, musterctl rollout abort; then the same with --allow-outage";
+                return Some(format!("\ntry: {advice}"));
             }
             ("running", "waiting") => {
                 let silent = &self.nodes.iter().find(is_silent)?.name;
