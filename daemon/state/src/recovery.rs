@@ -90,18 +90,21 @@ fn raft_source(
     survivors: &BTreeMap<NodeId, Survivor>,
 ) -> Result<Option<NodeId>, Refusal> {
     let leaderless = survivors.values().map(|survivor| survivor.leaderless_for).min().flatten();
-    let Some(leaderless) = leaderless else { return Ok(None) };
     let has_majority = |voters: &BTreeSet<NodeId>| {
         let answers = voters.iter().map(|voter| (*voter, survivors.contains_key(voter)));
         answers.collect::<Voters<_>>().has_quorum()
     };
     let not_now = |why: &str| Err(Refusal::new(RefusalKind::NotNow, why));
     if voters.iter().all(has_majority) {
+        if leaderless.is_none() {
+            return Ok(None);
+        }
         return not_now(
             "a majority of the control-plane nodes answers, and has no leader yet; see `musterctl status`",
         );
     }
-    if leaderless < MIN_LEADERLESS {
+    // A leader without a majority needs a moment to notice that.
+    if leaderless.is_none_or(|time| time < MIN_LEADERLESS) {
         return not_now("the cluster had a leader a moment ago; try again in a few seconds");
     }
     Ok(survivors.iter().max_by_key(|(_, survivor)| survivor.raft).map(|(node, _)| *node))

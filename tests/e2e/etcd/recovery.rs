@@ -144,6 +144,8 @@ fn of_two_survivors_the_newer_continues_whichever_is_asked() {
         eventually("a token", || cluster.ctl_at("cp-2", &create)?.success())?;
         cluster.ctl_at("cp-2", &["token", "list"])?.success()?;
         names[2..].iter().try_for_each(|name| cluster.kill(name))?;
+        // As the leader, cp-2 would send its log to cp-1.
+        plan_at(&cluster, "cp-2")?;
         cluster.start("cp-1")?;
 
         let plan = plan_at(&cluster, "cp-1")?;

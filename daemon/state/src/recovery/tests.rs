@@ -105,6 +105,11 @@ fn a_recovery_waits_for_elections_and_needs_the_data_of_etcd() {
     assert_eq!(kind(vec![(1, lone()), (2, lone())]), RefusalKind::NotNow);
     let recent = Survivor { leaderless_for: Some(Duration::from_secs(1)), ..lone() };
     assert_eq!(kind(vec![(1, recent)]), RefusalKind::NotNow);
+    assert_eq!(
+        kind(vec![(1, following(Some((2, 7))))]),
+        RefusalKind::NotNow,
+        "a leader of a minority"
+    );
     assert_eq!(kind(vec![(1, survivor((1, 9), None))]), RefusalKind::QuorumAtRisk);
     let too_old = decide(&Replica::founded(3), [(1, lone())]).unwrap_err();
     assert_eq!(too_old.kind, RefusalKind::NotEnabled);
