@@ -103,11 +103,24 @@ fn raft_source(
             "a majority of the control-plane nodes answers, and has no leader yet; see `musterctl status`",
         );
     }
-    // A leader without a majority needs a moment to notice that.
-    if leaderless.is_none_or(|time| time < MIN_LEADERLESS) {
+    // A leader without a majority needs a moment to notice that. It sends its log to the other survivors even after it
+    // has stepped down, so its own word counts for those.
+    let leaderless_for = |survivor: &Survivor| {
+        survivor.leaderless_for.or_else(|| survivors.get(&survivor.raft.leader)?.leaderless_for)
+    };
+    if survivors
+        .values()
+        .map(leaderless_for)
+        .min()
+        .flatten()
+        .is_none_or(|time| time < MIN_LEADERLESS)
+    {
         return not_now("the cluster had a leader a moment ago; try again in a few seconds");
     }
-    Ok(survivors.iter().max_by_key(|(_, survivor)| survivor.raft).map(|(node, _)| *node))
+    Ok(survivors
+        .iter()
+        .max_by_key(|(_, survivor)| (survivor.raft, survivor.leaderless_for.is_some()))
+        .map(|(node, _)| *node))
 }
 
 /// Returns the voter with the newest log of etcd; `None` if etcd has a majority once its members run.

@@ -68,6 +68,20 @@ fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again
 }
 
 #[test]
+fn a_leader_that_has_stepped_down_continues_although_another_survivor_still_hears_it() {
+    let replica = Replica::with_etcd(5);
+    for (leader, follower) in [(1, 2), (2, 1)] {
+        let raft = LogEnd { term: 1, leader: id(leader), index: 9 };
+        let etcd = Some((2, 7));
+        let survivors = [
+            (leader, Survivor { raft, ..survivor((1, 9), etcd) }),
+            (follower, Survivor { raft, ..following(etcd) }),
+        ];
+        assert_eq!(decide(&replica, survivors).unwrap().unwrap().raft_source, Some(id(leader)));
+    }
+}
+
+#[test]
 fn etcd_alone_is_recovered_through_the_leader() {
     let replica = Replica::with_etcd(3);
     let all = |second| [(1, following(Some((2, 7)))), (2, following(second)), (3, following(None))];
