@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use muster_tests::machines::PROGRAMS;
+use muster_tests::machines::{PROGRAMS, in_workspace};
 use muster_tests::releases::{import_script, start_with_slots};
-use muster_tests::{Cluster, Plan, Version, eventually, exclusive_scenario};
+use muster_tests::{Cluster, Plan, Version, eventually, exclusive_scenario, lab};
 use muster_types::kubernetes::{KUBELET, PROGRAMS as NAMES, UpgradeStage};
 
 use super::availability::under_load;
@@ -16,11 +16,34 @@ use super::images;
 use super::kubectl::{Kubectl, configure};
 use super::machine::minor;
 
-/// Imports a release whose programs call themselves this version. Each runs `lines` before the installed one.
+/// Copies the installed kubelet, with this minor version in place of its own. Returns the copy and its version.
+///
+/// kubelet writes its version into its Node, so a script cannot change that. The version is a plain string in the
+/// program. One of the same length moves nothing else.
+fn relabel_kubelet(cluster: &Cluster, minor: u32) -> Result<(String, String)> {
+    let installed = in_workspace("target/kubernetes/kubelet").display().to_string();
+    let printed = lab::run(&installed, &["--version"])?;
+    let own = printed.split([' ', '-', '+', '\n']).nth(1).context("no version")?;
+    let label = format!("v1.{minor}.{}", own.rsplit('.').next().context("no patch version")?);
+    ensure!(label.len() == own.len(), "{label} cannot replace {own}");
+    let directory = cluster.operator.dir().join(&label);
+    let copy = directory.join(KUBELET).display().to_string();
+    if !directory.exists() {
+        lab::run("install", &["-D", &installed, &copy])?;
+        let replace = format!("s/{}/{label}/g", own.replace('.', "[.]"));
+        lab::run("env", &["LC_ALL=C", "sed", "-i", &replace, &copy])?;
+    }
+    Ok((copy, label))
+}
+
+/// Imports a release whose programs call themselves this version. Each runs `lines` before the installed one, or
+/// before the copy of kubelet.
 fn import_relabelled(cluster: &Cluster, release: &str, minor: u32, lines: &str) -> Result<()> {
+    let (kubelet, label) = relabel_kubelet(cluster, minor)?;
     for name in NAMES {
+        let program = if name == KUBELET { kubelet.clone() } else { format!("{PROGRAMS}/{name}") };
         let script = format!(
-            "[ \"$1\" != --version ] || exec echo Kubernetes v1.{minor}.0\n{lines}\nexec {PROGRAMS}/{name} \"$@\""
+            "[ \"$1\" != --version ] || exec echo Kubernetes {label}\n{lines}\nexec {program} \"$@\""
         );
         cluster.write_hook(&format!("{release}/{name}"), &script)?;
     }
@@ -48,7 +71,7 @@ fn until_minors(cluster: &Cluster, expected: [&[u32]; 3]) -> Result<()> {
     })
 }
 
-/// Waits until every Node has a kubelet of this minor version. A relabelled one reports its real version there.
+/// Waits until every Node has a kubelet of this minor version.
 fn until_nodes_report(kubectl: &Kubectl, minor: u32) -> Result<()> {
     eventually("the versions of the Nodes", || {
         let line = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
@@ -101,7 +124,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         let containers = kubectl.run(line)?.success()?;
         let present = minor()?;
         let next = present + 1;
-        let reported = if real.is_some() { next } else { present };
+        let is_relabelled = real.is_none();
         let upgrade = format!("upgrade --kubernetes 1.{next} --settle 2s --watch");
         images::add_to_release(&cluster, "0.2.0")?;
         if let Some(programs) = real {
@@ -120,10 +143,10 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
             in_order(&cluster, next, || cluster.run("rollout status --watch")?.success())?;
         }
         until_minors(&cluster, [&[next]; 3])?;
-        until_nodes_report(&kubectl, reported)?;
+        until_nodes_report(&kubectl, next)?;
         images::until_released(&cluster)?;
         // Newer versions serve no API by default that the next two remove.
-        if present == 20 && reported == present {
+        if present == 20 && is_relabelled {
             kubectl.run("get ingresses.v1beta1.extensions")?.success()?;
             let plan = "upgrade --release 0.2.1 --allow-outage --dry-run";
             cluster.until_shown(plan, "1.22 no longer has extensions/v1beta1 ingresses")?;

@@ -46,6 +46,8 @@ pub struct KubernetesNode {
     pub(crate) addresses: Vec<IpAddr>,
     /// Reason why it is not ready.
     pub(crate) problem: Option<String>,
+    /// As the last kubelet has written it, such as `v1.34.3+vendor.1`.
+    pub(crate) kubelet_version: String,
     /// It is kept so that a change wakes the controller of Nodes.
     pub(crate) is_cordoned: bool,
 }
@@ -63,9 +65,15 @@ impl Resource for KubernetesNode {
             pods: pods.take(FAMILIES).collect(),
             addresses: addresses.take(FAMILIES).collect(),
             problem: problem(object),
+            kubelet_version: version(object, "kubeletVersion"),
             is_cordoned: is_cordoned(object),
         }
     }
+}
+
+/// Returns a version from the status of a Node.
+fn version(node: &Value, field: &str) -> String {
+    sanitize_within(text(&node["status"]["nodeInfo"][field]), MAX_VERSION)
 }
 
 /// Returns the reason why a Node is not ready.
@@ -91,13 +99,11 @@ pub struct NodeSummary {
 pub async fn summaries(client: &mut Client) -> Result<BTreeMap<String, NodeSummary>, ApiError> {
     let mut all = BTreeMap::new();
     let keep = |node: &Value| {
-        let version =
-            |field: &str| sanitize_within(text(&node["status"]["nodeInfo"][field]), MAX_VERSION);
         let summary = NodeSummary {
             problem: problem(node),
             cordon: Cordon::of(node),
-            kubelet_version: version("kubeletVersion"),
-            runtime_version: version("containerRuntimeVersion"),
+            kubelet_version: version(node, "kubeletVersion"),
+            runtime_version: version(node, "containerRuntimeVersion"),
         };
         all.insert(text(&node["metadata"]["name"]).to_owned(), summary);
     };

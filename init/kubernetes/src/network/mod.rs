@@ -219,6 +219,7 @@ mod tests {
                     pods: vec![pods.parse().unwrap()],
                     addresses: Vec::new(),
                     problem: None,
+                    kubelet_version: String::new(),
                     is_cordoned: false,
                 },
             )

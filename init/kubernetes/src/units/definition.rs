@@ -64,7 +64,7 @@ pub(super) enum UnitProbe {
     Runtime,
     /// `/healthz` over HTTP.
     Http,
-    /// Also, its Node is ready and this process has renewed the lease.
+    /// Also, its Node is ready and has the version of the program, and this process has renewed the lease.
     Node,
     /// `/healthz` over TLS.
     Controller,

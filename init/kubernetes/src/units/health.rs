@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
+use muster_init::units::Version;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
@@ -118,19 +119,61 @@ impl Prober {
             let is_renewed = *self.first_renewal.get_or_insert_with(|| renewal.clone()) != renewal;
             self.proven_at = (is_renewed || is_after_start(&renewal, self.pid)).then(Instant::now);
         }
-        match node.map(|node| node.problem) {
-            None => Err(Waiting("it has not registered the node".to_owned())),
-            Some(Some(problem)) => Err(Waiting(format!("the node is not ready: {problem}"))),
-            Some(None) if self.proven_at.is_none() => {
-                Err(Waiting("it has not renewed its lease yet".to_owned()))
-            }
-            Some(None) => Ok(()),
-        }
+        let started = self.launcher.started.borrow().as_ref().map(|(version, _)| *version);
+        let started = started.ok_or_else(|| Waiting("it has not started".to_owned()))?;
+        check_evidence(node.as_ref(), started, self.proven_at.is_some()).map_err(Waiting)
     }
+}
+
+/// Returns the reason why a Node does not show that a kubelet of this version works. Suffixes of vendors are ignored.
+fn check_evidence(
+    node: Option<&KubernetesNode>,
+    expected: Version,
+    is_renewed: bool,
+) -> Result<(), String> {
+    let node = node.ok_or("it has not registered the node")?;
+    if let Some(problem) = &node.problem {
+        return Err(format!("the node is not ready: {problem}"));
+    }
+    if !is_renewed {
+        return Err("it has not renewed its lease yet".to_owned());
+    }
+    let reported = &node.kubelet_version;
+    if reported.trim_start_matches('v').parse::<Version>() != Ok(expected) {
+        return Err(format!("its Node reports version {reported:?}, expected {expected}"));
+    }
+    Ok(())
 }
 
 /// Returns true for a time that is certainly after the start of a process. The kernel rounds that down by up to 1 s.
 fn is_after_start(time: &Value, pid: u32) -> bool {
     let both = text(time).parse::<jiff::Timestamp>().ok().zip(muster_machine::process::usage(pid));
     both.is_some_and(|(time, process)| time.as_millisecond() > process.started.as_millis() + 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::watch::Resource as _;
+
+    #[test]
+    fn a_kubelet_counts_only_once_its_node_reports_the_version_of_the_program() {
+        let check = |reported: &str, is_renewed| {
+            let node = KubernetesNode::read(&json!({"status": {
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "nodeInfo": {"kubeletVersion": reported},
+            }}));
+            check_evidence(Some(&node), Version { major: 1, minor: 34, patch: 3 }, is_renewed)
+        };
+        for same in ["v1.34.3", "v1.34.3+k3s1", "v1.34.3-eks-113cf36", "v1.34.3-gke.1200"] {
+            assert_eq!(check(same, true), Ok(()), "{same}");
+        }
+        for other in ["v1.33.3", "v1.34.2", "v1.34.30", ""] {
+            let reason = format!("its Node reports version {other:?}, expected 1.34.3");
+            assert_eq!(check(other, true), Err(reason));
+        }
+        assert_eq!(check("v1.34.3", false).unwrap_err(), "it has not renewed its lease yet");
+    }
 }
