@@ -19,9 +19,18 @@ pub(super) fn directory(state_dir: &Path) -> PathBuf {
 }
 
 /// Returns the last stage whose units run the programs of the release; `None` if all do.
+///
+/// An unknown or unreadable stage counts as the first one while the former programs exist. A unit may be older than an
+/// API server, but not newer.
 pub(super) fn stage(state_dir: &Path) -> Option<UpgradeStage> {
-    let text = fs::read_to_string(state_dir.join(STAGE)).ok()?;
-    UpgradeStage::from_name(text.lines().next()?).filter(|stage| *stage < UpgradeStage::Kubelets)
+    let named = match fs::read_to_string(state_dir.join(STAGE)) {
+        Ok(text) => text.lines().next().and_then(UpgradeStage::from_name),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(_) => None,
+    };
+    named
+        .or_else(|| directory(state_dir).exists().then_some(UpgradeStage::ApiServers))
+        .filter(|stage| *stage < UpgradeStage::Kubelets)
 }
 
 /// Records a stage. The last one deletes the programs.
@@ -115,5 +124,19 @@ mod tests {
         let sample = muster_compat::check("node/kubernetes-stage.txt", &fs::read(&path).unwrap());
         fs::write(path, [&sample[..], b"a new line\n"].concat()).unwrap();
         assert_eq!(stage(root.path()), Some(Controllers));
+    }
+
+    /// The bug: all units ran the new programs, while other nodes could still have the old API server.
+    #[test]
+    fn an_unknown_stage_holds_the_units_back_while_their_programs_exist() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        for text in [&b"proxies\n"[..], b"", b"\xff"] {
+            keep(root, None, Controllers).unwrap();
+            fs::write(root.join(STAGE), text).unwrap();
+            assert_eq!(stage(root), Some(ApiServers));
+            fs::remove_dir(directory(root)).unwrap();
+            assert_eq!(stage(root), None);
+        }
     }
 }
