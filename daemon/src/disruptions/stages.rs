@@ -2,6 +2,7 @@
 //! units of the stage with its programs. They return to their former programs unless the leader accepts them in time.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -29,6 +30,8 @@ pub(super) struct Stages {
     trial: Arc<Mutex<Option<StageTrial>>>,
     /// Ends a trial whose orders no longer arrive.
     timer: Arc<Job>,
+    /// Sets the programs for the next start of each unit. Tests replace it, because it writes to `/run`.
+    select: fn(UpgradeStage) -> io::Result<()>,
 }
 
 /// The last attempt at a stage. A new `musterd` starts the units as they were before it, and begins it again.
@@ -80,7 +83,7 @@ fn next(
 
 impl Stages {
     pub(super) fn new(paths: Arc<NodePaths>) -> Self {
-        Self { paths, trial: Arc::default(), timer: Arc::default() }
+        Self { paths, trial: Arc::default(), timer: Arc::default(), select: release::set_stage }
     }
 
     /// Carries out an order for the running release, as far as it is not yet.
@@ -128,7 +131,7 @@ impl Stages {
         });
         let Some(processes) = processes else { return Ok(Progress::Working) };
         let restart_with = |stage| {
-            release::set_stage(stage).map_err(|error| error.to_string())?;
+            (self.select)(stage).map_err(|error| error.to_string())?;
             for unit in processes.keys() {
                 orders.restart(*unit);
             }
@@ -175,12 +178,57 @@ impl Stages {
 mod tests {
     use std::time::Duration;
 
+    use muster_init::units::UnitStatus;
+    use muster_kubernetes::spec::{Keys, NodeSpec};
     use muster_release::Digest;
+    use muster_types::Role;
+    use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
+    use muster_types::kubernetes::{ClusterNetwork, SCHEDULER};
+    use tokio::sync::watch;
 
     use super::Progress::{Done, Failed, Working};
     use super::StageAction::{Begin, Confirm, FallBack, Report};
     use super::TrialVerdict::{Accepted, Open, Rejected};
     use super::*;
+    use crate::status::{PublishedUnit, StatusWriter};
+
+    fn order(stage: UpgradeStage, deadline: Duration) -> UpgradeOrder {
+        UpgradeOrder {
+            attempt: (1, 1),
+            release: Digest::of(b""),
+            is_rollback: false,
+            is_new: true,
+            verdict: Open,
+            starts_twice: false,
+            deadline,
+            stage,
+        }
+    }
+
+    /// Returns the status of a control-plane node that has started its units.
+    fn started_node() -> StatusWriter {
+        let network = ClusterNetwork {
+            pods: "10.244.0.0/16".parse().unwrap(),
+            services: "10.96.0.0/12".parse().unwrap(),
+            dns_domain: "cluster.local".to_owned(),
+            has_bridge: true,
+            has_dns: true,
+            has_proxy: true,
+            secondary: None,
+        };
+        let spec = NodeSpec {
+            name: "cp-1".parse().unwrap(),
+            role: Role::ControlPlane,
+            address: [10, 0, 0, 1].into(),
+            secondary_address: None,
+            network,
+            flags: BTreeMap::new(),
+            keys: Keys::default(),
+        };
+        let status = StatusWriter::new(None, Vec::new());
+        status.set_kubernetes_specs(watch::channel(Arc::new(spec)).1);
+        status
+    }
 
     #[test]
     fn a_stage_stays_only_if_its_new_processes_are_accepted_in_time() {
@@ -188,16 +236,7 @@ mod tests {
         let begun = Instant::now();
         let trial = StageTrial { attempt: (1, 1), begun, before: kubelet(Some(7)), failure: None };
         let decide = |trial, verdict, pid, seconds| {
-            let order = UpgradeOrder {
-                attempt: (1, 1),
-                release: Digest::of(b""),
-                is_rollback: false,
-                is_new: true,
-                verdict,
-                starts_twice: false,
-                deadline: Duration::from_secs(10),
-                stage: UpgradeStage::Kubelets,
-            };
+            let order = UpgradeOrder { verdict, ..order(Kubelets, Duration::from_secs(10)) };
             next(&order, trial, &kubelet(pid), begun + Duration::from_secs(seconds))
         };
         assert_eq!(decide(None, Accepted, Some(8), 0), Begin, "musterd has restarted");
@@ -217,5 +256,40 @@ mod tests {
             failure: Some("no".into()),
         };
         assert_eq!(decide(Some(&failed), Accepted, Some(9), 1), Report(Failed("no".into())));
+    }
+
+    /// The runtime has one thread, so the timer cannot run between the two orders.
+    #[tokio::test]
+    async fn the_timer_undoes_a_stage_whose_orders_have_ended_unless_it_was_accepted() {
+        static SELECTED: Mutex<Option<UpgradeStage>> = Mutex::new(None);
+        for (verdict, kept, restarts) in [(Open, ApiServers, 2), (Accepted, Controllers, 1)] {
+            let root = tempfile::tempdir().unwrap();
+            former_programs::keep(root.path(), None, ApiServers).unwrap();
+            let paths = NodePaths { state_dir: root.path().to_owned(), ..NodePaths::default() };
+            let mut stages = Stages::new(Arc::new(paths));
+            stages.select = |stage| {
+                *SELECTED.lock().unwrap() = Some(stage);
+                Ok(())
+            };
+            let (node, orders) = (started_node(), UnitOrders::default());
+            let scheduler = node.register_unit(UnitName::new(SCHEDULER));
+            let first = order(Controllers, Duration::from_millis(20));
+            assert_eq!(stages.step(&first, &node.reader(), &orders), Ok(Working));
+            let status = UnitStatus { pid: Some(8), ..UnitStatus::STOPPED };
+            scheduler.publish(PublishedUnit { status, ..PublishedUnit::STOPPED });
+            // A deadline that only the timer reaches.
+            let last = UpgradeOrder { verdict, ..order(Controllers, Duration::from_hours(1)) };
+            assert_eq!(stages.step(&last, &node.reader(), &orders), Ok(Done));
+
+            assert!(stages.timer.has_begun(first.attempt));
+            while stages.timer.poll(first.attempt, std::future::pending()) == Working {
+                sleep(Duration::from_millis(5)).await;
+            }
+            assert_eq!(*SELECTED.lock().unwrap(), Some(kept));
+            assert_eq!(former_programs::stage(root.path()), Some(kept));
+            assert_eq!(orders.watch(UnitName::new(SCHEDULER)).get().restarts, restarts);
+            let late = stages.step(&last, &node.reader(), &orders).unwrap();
+            assert_eq!(matches!(late, Failed(why) if why.ends_with("in time")), kept == ApiServers);
+        }
     }
 }
