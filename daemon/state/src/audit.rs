@@ -9,6 +9,7 @@ mod export;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use muster_release::{Digest, Version};
 use muster_types::text::sanitize_within;
 use muster_types::{ConfigVersion, FeatureLevel, LogIndex, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,10 @@ pub(super) struct AuditLog {
     /// Shown as events only.
     #[serde(skip_serializing_if = "is_default")]
     observations: events::Observations,
+    /// Versions of the removed releases that kept rollouts name. They are only shown, so the digest of the state
+    /// leaves them out with the log.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) removed_releases: Vec<(Digest, Version)>,
 }
 
 /// The part of the log that an entry belongs to.

@@ -418,6 +418,9 @@ fn optional_fields_are_read_as_they_were_written() {
     let stage = Some(UpgradeStage::Controllers);
     guarded("rollout-in-stages", &Rollout { stage, ..rollout.clone() });
     guarded("pause-for-an-old-api-server", &crate::rollout::Pause::OldApiServer { node: id(1) });
+    let mut removed = ClusterState::default();
+    removed.audit.removed_releases.push((release(2).digest, release(2).version));
+    guarded("cluster-state-with-removed-release", &removed);
     guarded("rollout-reencrypted", &Rollout { has_reencrypted: true, ..rollout });
 
     let mut replica = Replica::with_etcd(3);

@@ -109,21 +109,34 @@ impl ClusterState {
                 ),
             ));
         }
-        let before = self.releases.len();
-        self.releases.retain(|release| release.digest != remove.digest);
-        Ok(if self.releases.len() < before { Outcome::Done } else { Outcome::Unchanged })
+        let Some(at) = self.releases.iter().position(|release| release.digest == remove.digest)
+        else {
+            return Ok(Outcome::Unchanged);
+        };
+        let Release { digest, version, .. } = self.releases.remove(at);
+        // At most one for each kept rollout.
+        let mut removed = std::mem::take(&mut self.audit.removed_releases);
+        removed.retain(|(known, _)| *known != digest);
+        removed.push((digest, version));
+        removed.retain(|(known, _)| {
+            self.rollouts().any(|rollout| {
+                matches!(
+                    rollout.disruption,
+                    Disruption::Upgrade { release } | Disruption::Rollback { release } if release == *known
+                )
+            })
+        });
+        self.audit.removed_releases = removed;
+        Ok(Outcome::Done)
     }
 
-    /// The version of a release. That of a removed one is in the audit entry of an upgrade to it, while that is kept.
+    /// The version of a release of the catalogue, or of a removed one that a kept rollout names.
     pub(super) fn version_of(&self, digest: &Digest) -> Option<String> {
-        if let Some(release) = self.releases.iter().find(|release| release.digest == *digest) {
-            return Some(release.version.to_string());
-        }
-        let upgrade = Disruption::Upgrade { release: *digest };
-        let started = self.rollouts().rfind(|rollout| rollout.disruption == upgrade)?.id;
-        let entry = self.audit().find(|entry| entry.index == started)?;
-        let described = entry.subject.strip_prefix("upgrade to release ")?;
-        described.split_once(" for ").map(|(version, _)| version.to_owned())
+        let kept = self.releases.iter().map(|release| (&release.digest, &release.version));
+        let removed = self.audit.removed_releases.iter().map(|(known, version)| (known, version));
+        kept.chain(removed)
+            .find(|(known, _)| *known == digest)
+            .map(|(_, version)| version.to_string())
     }
 
     /// The release that a command is about, for the audit log.

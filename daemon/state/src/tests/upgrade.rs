@@ -10,6 +10,7 @@ use crate::command::{
     StartRollout,
 };
 use crate::fixtures::*;
+use crate::limits::MAX_AUDIT_OPERATORS;
 use crate::rollout::*;
 use crate::{Command, Release, Report};
 
@@ -90,6 +91,18 @@ fn an_upgrade_is_shown_with_its_version_after_the_release_was_removed() {
     replica.done(Command::ControlRollout(ControlRollout { rollout, action, by: by(ADMIN) }));
     replica.done(Command::RemoveRelease(RemoveRelease { digest: fitting().digest, by: by(ADMIN) }));
     assert_eq!(shown(&replica), before);
+
+    // A later bug: the version was parsed from an audit entry, and was lost with it.
+    let other = release(3);
+    for _ in 0..MAX_AUDIT_OPERATORS / 2 {
+        let add = AddRelease { release: other.clone(), by: by(OPERATOR) };
+        replica.done(Command::AddRelease(Box::new(add)));
+        replica
+            .done(Command::RemoveRelease(RemoveRelease { digest: other.digest, by: by(OPERATOR) }));
+    }
+    assert!(replica.state.audit().all(|entry| entry.index != rollout));
+    assert_eq!(shown(&replica), before);
+    assert_eq!(replica.state.version_of(&other.digest), None, "no rollout names it");
 }
 
 #[test]
