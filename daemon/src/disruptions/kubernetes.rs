@@ -1,17 +1,18 @@
 //! The programs of Kubernetes in a release: which ones this node runs, and its checks before an upgrade.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use muster_boot::{BootPhase, Slot, Slots, Status};
 use muster_kubernetes::host::Host;
 use muster_kubernetes::spec::NodeSpec;
+use muster_kubernetes::units::Definition;
 use muster_kubernetes::{release, units};
 use muster_release::Digest;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
-use muster_types::kubernetes::{KUBELET, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{Flags, KUBELET, PROGRAMS, UpgradeStage};
 use muster_types::{Role, VERSION};
 use tokio::task::spawn_blocking;
 
@@ -23,6 +24,9 @@ use crate::state_dir::StateDir;
 /// File in the state directory that names the last good release with Kubernetes: a line each for its slot and its
 /// digest. Later lines are ignored.
 const KEPT: &str = "kubernetes-release";
+
+/// Directory for the copy of a program that is being checked, in that of Kubernetes.
+const CANDIDATE: &str = "candidate";
 
 /// The version of programs that do not print one.
 pub const UNKNOWN_VERSION: &str = "unknown";
@@ -77,17 +81,40 @@ fn encode(slot: Slot, digest: &Digest) -> String {
     format!("{slot}\n{digest}\n")
 }
 
+/// The programs that a rollback brings.
+#[derive(Debug)]
+pub(super) struct PreviousPrograms {
+    /// `None` for the installed ones.
+    directory: Option<PathBuf>,
+}
+
+impl PreviousPrograms {
+    /// Returns `None` if this node has no Kubernetes, does not run the release, or cannot leave it. Blocks.
+    pub(super) fn find(paths: &NodePaths, release: Digest) -> Result<Option<Self>, String> {
+        let slots = Slots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
+        let Some(slots) = slots.filter(|_| paths.kubernetes.is_some()) else { return Ok(None) };
+        let status = slots.status().map_err(|error| chain(&error))?;
+        let is_running = status.digest == Some(release);
+        Ok(status.previous.filter(|_| is_running).map(|(slot, _)| {
+            let kubelet = slots.program(slot, KUBELET);
+            Self { directory: kubelet.and_then(|path| path.parent().map(PathBuf::from)) }
+        }))
+    }
+
+    /// Calls [`Self::find`] on a thread that may block.
+    async fn read(paths: &NodePaths, release: Digest) -> Result<Option<Self>, String> {
+        let paths = paths.clone();
+        spawn_blocking(move || Self::find(&paths, release))
+            .await
+            .map_err(|error| error.to_string())?
+    }
+}
+
 /// Returns the version of Kubernetes that a rollback of this release brings, or [`UNKNOWN_VERSION`]. `None` if this node
 /// does not run the release, or cannot leave it.
 pub async fn version_after_rollback(paths: &NodePaths, release: Digest) -> Option<String> {
     let installed = paths.kubernetes.as_ref()?;
-    let state_dir = paths.state_dir.clone();
-    let kubelet = spawn_blocking(move || {
-        let slots = Slots::of_this_process(&state_dir, VERSION, SUPPORTED).ok()?;
-        let status = slots.status().ok().filter(|status| status.digest == Some(release))?;
-        status.previous.map(|(slot, _)| slots.program(slot, KUBELET))
-    });
-    let directory = kubelet.await.ok()??.and_then(|program| program.parent().map(PathBuf::from));
+    let directory = PreviousPrograms::read(paths, release).await.ok()??.directory;
     let host = Host::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
     let version = units::version_in(&host, directory).await;
     Some(version.map_or_else(|_| UNKNOWN_VERSION.to_owned(), String::from))
@@ -119,20 +146,52 @@ pub(super) async fn check_upgrade(
     let Some(version) = &stored.signed().manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
     };
-    for unit in units::of_node(role, &spec.network) {
+    for (unit, flags) in configured_units(role, spec) {
         let name = unit.name.as_str();
-        let flags = spec.flags.get(name).filter(|flags| !flags.is_empty());
-        let Some(flags) = flags.filter(|_| PROGRAMS.contains(&name)) else { continue };
         let program = releases.program(digest, name).await.map_err(|error| chain(&error))?;
-        let scratch = directory.join("candidate");
-        release::check_flags(&host, (unit, &program), flags, &scratch).await.map_err(|error| {
-            format!(
-                "{name} {version} does not start with the configuration: {error}; change it with \
-                 `musterctl config edit`"
-            )
-        })?;
+        let scratch = directory.join(CANDIDATE);
+        let checked = release::check_flags(&host, (unit, &program), flags, &scratch).await;
+        checked.map_err(|error| refusal(&format!("{name} {version}"), &error))?;
     }
     Ok(())
+}
+
+/// Refuses to leave a release if the programs before it reject the flags of the configuration.
+pub(super) async fn check_rollback(
+    paths: &NodePaths,
+    digest: Digest,
+    (role, spec): (Role, &NodeSpec),
+) -> Result<(), String> {
+    let Some(installed) = &paths.kubernetes else { return Ok(()) };
+    let Some(previous) = PreviousPrograms::read(paths, digest).await? else { return Ok(()) };
+    let directory = StateDir::kubernetes_in(&paths.state_dir);
+    let host = units::without_release(&Host::inspect(installed, &directory));
+    for (unit, flags) in configured_units(role, spec) {
+        let name = unit.name.as_str();
+        let checked = if let Some(slot) = &previous.directory {
+            let (program, scratch) = (slot.join(name), directory.join(CANDIDATE));
+            release::check_flags(&host, (unit, &program), flags, &scratch).await
+        } else {
+            unit.check_flags(&host, flags).await
+        };
+        checked.map_err(|error| refusal(&format!("the former {name}"), &error))?;
+    }
+    Ok(())
+}
+
+/// Returns the units whose programs are in releases and have flags of the operator, with these.
+fn configured_units(role: Role, spec: &NodeSpec) -> Vec<(&'static Definition, &Flags)> {
+    units::of_node(role, &spec.network)
+        .filter(|unit| PROGRAMS.contains(&unit.name.as_str()))
+        .filter_map(|unit| Some((unit, spec.flags.get(unit.name.as_str())?)))
+        .filter(|(_, flags)| !flags.is_empty())
+        .collect()
+}
+
+fn refusal(program: &str, error: &io::Error) -> String {
+    format!(
+        "{program} does not start with the configuration: {error}; change it with `musterctl config edit`"
+    )
 }
 
 #[cfg(test)]

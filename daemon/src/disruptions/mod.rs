@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_init::units::UnitName;
+use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::disrupt_request::{Action, Stage};
 use muster_messages::node::{DisruptReply, DisruptRequest};
@@ -26,8 +27,8 @@ use muster_types::{LogIndex, Role};
 use tokio::sync::watch;
 use tracing::info;
 
-use self::job::Job;
 pub use self::job::Progress;
+use self::job::{Attempt, Job};
 use self::stages::Stages;
 use self::upgrade::{Readiness, TrialVerdict, UpgradeOrder, Upgrades};
 use crate::node_paths::NodePaths;
@@ -153,40 +154,27 @@ impl Disruptions {
             (Some(Action::Rollback(release)), _)
                 if let Some(release) = Digest::from_slice(&release) =>
             {
-                upgrades
-                    .check_rollback(
-                        release,
-                        status.group().map(|group| group.state().feature_level()),
-                    )
-                    .await
-                    .into()
+                let level = status.group().map(|group| group.state().feature_level());
+                if let Err(why) = upgrades.check_rollback(release, level).await {
+                    return Progress::Failed(why);
+                }
+                let (attempt, node) = flag_check(order, &release, status);
+                let Some((role, spec)) = node else { return Progress::Done };
+                let paths = Arc::clone(&self.paths);
+                self.preparation.poll(attempt, async move {
+                    kubernetes::check_rollback(&paths, release, (role, spec.as_ref())).await.into()
+                })
             }
             (None, Some(release)) => {
                 let staged =
                     status.get(|node| node.releases.get(&release).cloned()).unwrap_or_default();
-                // A plan has no id. Its release tells it from another one.
-                let planned =
-                    release.as_bytes().iter().fold(0, |id, byte| id << 8 | i64::from(*byte));
-                let attempt = if is_started { attempt } else { (0, planned) };
                 match upgrades.slots() {
                     Err(why) => Progress::Failed(why),
                     Ok(_) if staged.is_complete => {
-                        let specs = status.get(|node| node.kubernetes.specs.clone());
-                        let spec = specs.map(|specs| Arc::clone(&specs.borrow()));
-                        // Other flags need another check.
-                        let flags = spec.as_ref().map(|spec| &spec.flags);
-                        let flags = BuildHasherDefault::<DefaultHasher>::new().hash_one(flags);
-                        let attempt = (attempt.0, attempt.1 ^ flags.cast_signed());
-                        let role = if status.group().is_some() {
-                            Role::ControlPlane
-                        } else {
-                            Role::Worker
-                        };
+                        let (attempt, node) = flag_check(order, &release, status);
                         self.preparation.poll(attempt, async move {
-                            upgrades
-                                .check_upgrade(release, spec.as_deref().map(|spec| (role, spec)))
-                                .await
-                                .into()
+                            let node = node.as_ref().map(|(role, spec)| (*role, Arc::as_ref(spec)));
+                            upgrades.check_upgrade(release, node).await.into()
                         })
                     }
                     Ok(_) if staged.is_disk_full => Progress::Failed(staged.problem),
@@ -297,6 +285,23 @@ impl Disruptions {
         };
         DisruptReply { result: done.into(), failure: String::new(), health: None }
     }
+}
+
+/// Returns the identity of the check before a switch, and this node's role and spec if it runs Kubernetes.
+fn flag_check(
+    order: &DisruptRequest,
+    release: &Digest,
+    status: &StatusReader,
+) -> (Attempt, Option<(Role, Arc<NodeSpec>)>) {
+    let specs = status.get(|node| node.kubernetes.specs.clone());
+    let spec = specs.map(|specs| Arc::clone(&specs.borrow()));
+    // A plan has no id. Its release and its direction tell it from another one. Other flags need another check.
+    let granted = (order.rollout != 0).then_some(order.granted_ms);
+    let flags = spec.as_ref().map(|spec| &spec.flags);
+    let inputs = (granted, release.as_bytes(), order.action.is_some(), flags);
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(inputs);
+    let role = if status.group().is_some() { Role::ControlPlane } else { Role::Worker };
+    ((order.rollout, hash.cast_signed()), spec.map(|spec| (role, spec)))
 }
 
 /// Describes the unit of an order if this node does not have it.

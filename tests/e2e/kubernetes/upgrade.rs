@@ -152,6 +152,9 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
             cluster.until_shown(plan, "1.22 no longer has extensions/v1beta1 ingresses")?;
         }
 
+        if is_relabelled {
+            a_flag_of_the_next_version_prevents_a_rollback(&cluster)?;
+        }
         import_script(&cluster, "0.3.0", "", Version::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
@@ -162,6 +165,16 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         kubectl.until(line, &containers)?;
         a_new_package_leaves_kubernetes_as_it_is(&mut cluster, next)
     });
+}
+
+/// The bug: the rollback began, and the older kubelet did not start.
+fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &Cluster) -> Result<()> {
+    let keys = std::fs::read_to_string(cluster.operator.dir().join("releases.yaml"))?;
+    configure(cluster, &format!("{keys}machine: {{kubelet: {{extraArgs: {{only-in-next: 1}}}}}}"))?;
+    let line = "rollback -n worker-1 --dry-run";
+    cluster.until_shown(line, "the former kubelet does not start with the configuration")?;
+    configure(cluster, &keys)?;
+    eventually("the plan", || cluster.run(line)?.success().map(drop))
 }
 
 /// A worker returns to its former release. A control-plane node keeps the units of the earlier stages.
@@ -210,7 +223,7 @@ fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut Cluster, minor: u32) -
 /// Leaves the release 0.2.0 with the next minor version.
 fn wrong_plans_are_refused(cluster: &Cluster, next: u32) -> Result<()> {
     // Its scheduler starts only if it cannot write where every user may.
-    let lines = "case $* in *--max-open-files*) echo unknown flag >&2; exit 1; esac
+    let lines = "case $* in *--max-open-files*) echo unknown flag >&2; exit 1;; --only-in-next=*--help) exit 0; esac
         case $0$* in *scheduler*--kubeconfig*) ! touch /var/tmp/muster-$$ || { rm /var/tmp/muster-$$; exit 1; }; esac";
     import_relabelled(cluster, "0.2.0", next, lines)?;
     import_relabelled(cluster, "0.2.1", next + 1, "")?;

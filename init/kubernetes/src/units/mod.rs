@@ -84,6 +84,6 @@ pub async fn check_return_to_installed(host: &Host) -> Result<(), String> {
 }
 
 /// Returns the host with the installed programs in place of those of a release.
-fn without_release(host: &Host) -> Host {
+pub fn without_release(host: &Host) -> Host {
     Host { release: host.binaries.clone(), ..host.clone() }
 }
