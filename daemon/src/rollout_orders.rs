@@ -65,7 +65,7 @@ fn order(
     drain: Drain,
 ) -> DisruptRequest {
     let RolloutOptions { settle, deadline, .. } = &rollout.options;
-    let order = DisruptRequest {
+    let mut order = DisruptRequest {
         rollout: rollout.id.0,
         granted_ms: node.since.as_millis(),
         trial_ms: whole_millis(settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN),
@@ -96,7 +96,16 @@ fn order(
         Disruption::Reset { .. } => {
             Action::Reset(Reboot { os: String::new(), drain: drain.into() })
         }
-        Disruption::Rollback { release } => Action::Rollback(release.as_bytes().to_vec()),
+        Disruption::Rollback { release } => {
+            // The order names the units that keep the release. Workers get the slot only in the last stage.
+            let is_staged = state.control_plane_ids().contains(&node.node);
+            order.set_stage(match rollout.stage.filter(|_| is_staged) {
+                Some(UpgradeStage::Kubelets) => Stage::Controllers,
+                Some(UpgradeStage::Controllers) => Stage::ApiServers,
+                Some(UpgradeStage::ApiServers) | None => Stage::Unspecified,
+            });
+            Action::Rollback(release.as_bytes().to_vec())
+        }
         Disruption::Rotate { .. } => {
             Action::Rotate(Rotate { machine_authorities: state.machine_authorities() })
         }

@@ -64,18 +64,29 @@ pub(super) fn keep(state_dir: &Path, in_use: Option<&Path>, first: UpgradeStage)
         (_, None) => set_stage(state_dir, UpgradeStage::Kubelets)?,
         (_, Some(_)) => {}
     }
-    create_private_directory(&directory)?;
     // Each unit keeps the program that it runs now.
-    let is_in_use =
-        |name: &&str| reached.is_none_or(|reached| UpgradeStage::of_unit(name) <= reached);
-    for name in PROGRAMS.into_iter().filter(is_in_use) {
-        let Some(release) = in_use else { break };
-        // No unit runs this link before the stage is set below.
-        fs::remove_file(directory.join(name)).ok();
-        fs::hard_link(release.join(name), directory.join(name))?;
-    }
-    fs::File::open(directory)?.sync_all()?;
+    link(state_dir, in_use, reached)?;
     set_stage(state_dir, first)
+}
+
+/// Replaces the former programs of the units up to the stage `reached`, which do not run them. `release`: the
+/// directory of the programs to take; `None` for the installed ones.
+pub(super) fn link(
+    state_dir: &Path,
+    release: Option<&Path>,
+    reached: Option<UpgradeStage>,
+) -> io::Result<()> {
+    let directory = directory(state_dir);
+    create_private_directory(&directory)?;
+    let is_unused =
+        |name: &&str| reached.is_none_or(|reached| UpgradeStage::of_unit(name) <= reached);
+    for name in PROGRAMS.into_iter().filter(is_unused) {
+        fs::remove_file(directory.join(name)).ok();
+        if let Some(release) = release {
+            fs::hard_link(release.join(name), directory.join(name))?;
+        }
+    }
+    fs::File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]
@@ -114,6 +125,25 @@ mod tests {
         for first in [ApiServers, Kubelets] {
             keep(root, Some(&second), first).unwrap();
         }
+    }
+
+    #[test]
+    fn a_rollback_replaces_only_the_programs_that_no_unit_runs() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, slot) = (temporary.path(), temporary.path().join("a"));
+        fs::create_dir(&slot).unwrap();
+        for program in PROGRAMS {
+            fs::write(slot.join(program), "a").unwrap();
+        }
+        let kept = || [KUBELET, SCHEDULER].map(|name| directory(root).join(name).exists());
+        link(root, Some(&slot), None).unwrap();
+        assert_eq!((stage(root), kept()), (None, [true, true]));
+        link(root, None, Some(Controllers)).unwrap();
+        assert_eq!(kept(), [true, false]);
+        // The node has left the release in the last stage, and an upgrade without stages follows.
+        set_stage(root, ApiServers).unwrap();
+        keep(root, Some(&slot), Kubelets).unwrap();
+        assert_eq!((stage(root), kept()), (None, [false, false]));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The programs of Kubernetes in a release: which ones this node runs, and its checks before an upgrade.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -14,6 +14,7 @@ use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
 use muster_types::kubernetes::{Flags, KUBELET, PROGRAMS, UpgradeStage};
 use muster_types::{Role, VERSION};
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use super::former_programs;
@@ -99,6 +100,20 @@ impl PreviousPrograms {
             let kubelet = slots.program(slot, KUBELET);
             Self { directory: kubelet.and_then(|path| path.parent().map(PathBuf::from)) }
         }))
+    }
+
+    /// Makes them the former programs of the units that run the release. Blocks.
+    pub(super) fn provide(&self, state_dir: &Path) -> Result<(), String> {
+        let reached = former_programs::stage(state_dir);
+        let failed =
+            |error: io::Error| format!("cannot provide the former programs of Kubernetes: {error}");
+        former_programs::link(state_dir, self.directory.as_deref(), reached).map_err(failed)?;
+        if reached.is_some() {
+            // The directory is mounted, and units run from it.
+            return Ok(());
+        }
+        let former = former_programs::directory(state_dir);
+        Handle::current().block_on(release::select_former(Some(&former))).map_err(failed)
     }
 
     /// Calls [`Self::find`] on a thread that may block.

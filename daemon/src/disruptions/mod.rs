@@ -240,6 +240,9 @@ impl Disruptions {
                 Stage::Unspecified => UpgradeStage::Kubelets,
             },
         };
+        if order.is_rollback && order.stage < UpgradeStage::Kubelets {
+            return self.stages.proceed(order, status, orders).await;
+        }
         let readiness = match (request.defers_restart, is_ready) {
             (true, _) => Readiness::OtherNodeWaits,
             (false, false) => Readiness::ThisNodeWaits,

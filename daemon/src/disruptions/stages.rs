@@ -1,5 +1,6 @@
 //! The later stages of an upgrade of Kubernetes on a control-plane node. It runs the release already, and restarts the
 //! units of the stage with its programs. They return to their former programs unless the leader accepts them in time.
+//! The earlier stages of a rollback are the same steps backwards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,6 +16,7 @@ use tracing::{info, warn};
 
 use super::former_programs;
 use super::job::{Attempt, Job, Progress};
+use super::kubernetes::PreviousPrograms;
 use super::upgrade::{TrialVerdict, UpgradeOrder};
 use crate::node_paths::NodePaths;
 use crate::status::StatusReader;
@@ -39,7 +41,7 @@ pub(super) struct Stages {
 struct StageTrial {
     attempt: Attempt,
     begun: Instant,
-    /// The processes with the former programs.
+    /// The processes before it.
     before: Processes,
     failure: Option<String>,
 }
@@ -49,9 +51,16 @@ struct StageTrial {
 enum StageAction {
     Begin,
     Confirm,
-    /// Return to the former programs, for this reason.
+    /// Undo the stage, for this reason.
     FallBack(String),
     Report(Progress),
+}
+
+/// Returns the stages whose units must change their programs for an order. Those up to `reached` run the release.
+fn due_stages(order: &UpgradeOrder, reached: UpgradeStage) -> Vec<UpgradeStage> {
+    let (after, last) =
+        if order.is_rollback { (order.stage, reached) } else { (reached, order.stage) };
+    UpgradeStage::ALL.into_iter().filter(|stage| after < *stage && *stage <= last).collect()
 }
 
 /// Decides the next action. `processes`: those of the stage's units.
@@ -116,14 +125,18 @@ impl Stages {
         orders: &UnitOrders,
     ) -> Result<Progress, String> {
         let mut trial = self.trial.lock().unwrap_or_else(PoisonError::into_inner);
-        let reached = former_programs::stage(&self.paths.state_dir);
-        let Some(reached) = reached.filter(|reached| *reached < order.stage) else {
+        let reached =
+            former_programs::stage(&self.paths.state_dir).unwrap_or(UpgradeStage::Kubelets);
+        let due = due_stages(order, reached);
+        let previous = if order.is_rollback {
+            PreviousPrograms::find(&self.paths, order.release)?
+        } else {
+            None
+        };
+        if due.is_empty() || order.is_rollback && previous.is_none() {
             return Ok(Progress::Done);
-        };
-        let is_due = |unit: &UnitName| {
-            let stage = UpgradeStage::of_unit(unit.as_str());
-            reached < stage && stage <= order.stage
-        };
+        }
+        let is_due = |unit: &UnitName| due.contains(&UpgradeStage::of_unit(unit.as_str()));
         let processes = status.get(|node| {
             let units = node.units.iter().filter(|(unit, _)| is_due(unit));
             let processes = units.map(|(unit, published)| (*unit, published.status.pid));
@@ -140,11 +153,11 @@ impl Stages {
         let now = Instant::now();
         match next(order, trial.as_ref(), &processes, now) {
             StageAction::Begin => {
+                if let Some(previous) = previous {
+                    previous.provide(&self.paths.state_dir)?;
+                }
                 restart_with(order.stage)?;
-                info!(
-                    stage = order.stage.as_str(),
-                    "units restart with the programs of the release"
-                );
+                info!(stage = order.stage.as_str(), "units restart with other programs");
                 let (attempt, before) = (order.attempt, processes);
                 *trial = Some(StageTrial { attempt, begun: now, before, failure: None });
                 self.start_timer(order, status, orders);
@@ -157,13 +170,11 @@ impl Stages {
             }
             StageAction::FallBack(reason) => {
                 restart_with(reached)?;
-                warn!(
-                    stage = order.stage.as_str(),
-                    reason, "units return to their former programs"
-                );
+                warn!(stage = order.stage.as_str(), reason, "units undo their stage");
                 let units: Vec<_> = processes.keys().map(|unit| unit.as_str()).collect();
+                let programs = if order.is_rollback { "release" } else { "former programs" };
                 let failure =
-                    format!("{} returned to the former programs: {reason}", units.join(" and "));
+                    format!("{} returned to the {programs}: {reason}", units.join(" and "));
                 if let Some(trial) = trial.as_mut() {
                     trial.failure = Some(failure.clone());
                 }
@@ -256,6 +267,18 @@ mod tests {
             failure: Some("no".into()),
         };
         assert_eq!(decide(Some(&failed), Accepted, Some(9), 1), Report(Failed("no".into())));
+    }
+
+    #[test]
+    fn an_upgrade_only_adds_stages_and_a_rollback_only_takes_them_back() {
+        let due = |is_rollback, reached, stage| {
+            due_stages(&UpgradeOrder { is_rollback, ..order(stage, Duration::ZERO) }, reached)
+        };
+        assert_eq!(due(false, ApiServers, Kubelets), [Controllers, Kubelets]);
+        assert_eq!(due(true, Kubelets, Controllers), [Kubelets]);
+        assert_eq!(due(true, Controllers, ApiServers), [Controllers]);
+        assert_eq!(due(false, Kubelets, Controllers).len(), 0);
+        assert_eq!(due(true, ApiServers, Controllers).len(), 0);
     }
 
     /// The runtime has one thread, so the timer cannot run between the two orders.

@@ -71,7 +71,8 @@ pub struct UpgradeOrder {
     pub starts_twice: bool,
     /// Running time after which the node returns to the last good release by itself.
     pub deadline: Duration,
-    /// The last stage whose units run the programs of the release.
+    /// The last stage whose units run the programs of the release. A rollback leaves the release only with
+    /// [`UpgradeStage::Kubelets`], which means no stage.
     pub stage: UpgradeStage,
 }
 

@@ -81,7 +81,7 @@ fn until_nodes_report(kubectl: &Kubectl, minor: u32) -> Result<()> {
     })
 }
 
-/// Runs an upgrade to this minor version. No unit may have it while one of an earlier stage has not.
+/// Runs an upgrade to this minor version, or its rollback. No unit may have it while one of an earlier stage has not.
 fn in_order(
     cluster: &Cluster,
     next: u32,
@@ -159,6 +159,10 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
         if std::env::var_os("MUSTER_FALLBACK").is_some() {
+            if is_relabelled {
+                a_rollback_has_stages(&cluster, next)?;
+                cluster.run(&format!("{upgrade} --allow-outage"))?.success()?;
+            }
             a_broken_kubelet_is_undone(&cluster, next)?;
         }
         kubectl.until_served()?;
@@ -175,6 +179,14 @@ fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &Cluster) -> Result<(
     cluster.until_shown(line, "the former kubelet does not start with the configuration")?;
     configure(cluster, &keys)?;
     eventually("the plan", || cluster.run(line)?.success().map(drop))
+}
+
+/// Returns all nodes to the installed programs.
+fn a_rollback_has_stages(cluster: &Cluster, next: u32) -> Result<()> {
+    let rollback = "rollback --settle 2s --allow-outage --watch";
+    cluster.run(&format!("{rollback} -n role=worker"))?.success()?;
+    in_order(cluster, next, || cluster.run(rollback)?.success())?;
+    until_minors(cluster, [&[next - 1]; 3])
 }
 
 /// A worker returns to its former release. A control-plane node keeps the units of the earlier stages.

@@ -11,7 +11,7 @@ use muster_messages::operator::{
     Disruption, Member, Rollout, RolloutOptions, StartRolloutReply, StartRolloutRequest,
 };
 
-use super::view::{RolloutView, last_change};
+use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::follow;
 use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::parse;
@@ -184,12 +184,12 @@ impl Start {
     }
 }
 
-/// Returns the number of times that each control-plane node settles in an upgrade.
+/// Returns the number of times that each control-plane node settles in an upgrade or a rollback.
 fn stages_left(rollout: Option<&Rollout>) -> u64 {
-    match rollout.map(Rollout::stage) {
-        Some(Stage::ApiServers) => 3,
-        Some(Stage::Controllers) => 2,
-        Some(Stage::Kubelets | Stage::Unspecified) | None => 1,
+    match rollout.map(|rollout| (rollout.stage(), is_rollback(rollout))) {
+        Some((Stage::ApiServers, false) | (Stage::Kubelets, true)) => 3,
+        Some((Stage::Controllers, _)) => 2,
+        _ => 1,
     }
 }
 

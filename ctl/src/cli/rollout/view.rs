@@ -44,6 +44,8 @@ struct RolloutData {
     nodes: Vec<NodeData>,
     #[serde(skip)]
     stage: Stage,
+    #[serde(skip)]
+    is_rollback: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,7 +67,7 @@ impl From<Node> for NodeData {
 
 impl From<Rollout> for RolloutData {
     fn from(rollout: Rollout) -> Self {
-        let stage = rollout.stage();
+        let (stage, is_rollback) = (rollout.stage(), is_rollback(&rollout));
         let Rollout { id, disruption, created_ms, created_by, phase, reason, nodes, .. } = rollout;
         let action = match disruption.and_then(|disruption| disruption.kind) {
             Some(Kind::RestartNode(_)) => "restart musterd".to_owned(),
@@ -84,7 +86,15 @@ impl From<Rollout> for RolloutData {
             Some(Kind::Reboot(reboot)) => format!("reboot into {}", reboot.os),
             Some(Kind::Shutdown(_)) => "shut down".to_owned(),
             Some(Kind::Reset(_)) => "reset".to_owned(),
-            Some(Kind::Rollback(rollback)) => format!("roll {} back", rollback.version),
+            Some(Kind::Rollback(rollback)) if stage == Stage::Unspecified => {
+                format!("roll {} back", rollback.version)
+            }
+            Some(Kind::Rollback(rollback)) => format!(
+                "roll {} back, stage {} of 3: {}",
+                rollback.version,
+                4 - rollout.stage,
+                Stage::word_of(rollout.stage)
+            ),
             Some(Kind::Rotate(rotation)) => {
                 let keys: Vec<_> = rotation.keys.into_iter().map(rotate::Key::word_of).collect();
                 format!(
@@ -109,8 +119,15 @@ impl From<Rollout> for RolloutData {
             started_at: rfc3339(created_ms),
             nodes: nodes.into_iter().map(NodeData::from).collect(),
             stage,
+            is_rollback,
         }
     }
+}
+
+/// Returns true for a rollback. It passes the stages of an upgrade backwards.
+pub(super) fn is_rollback(rollout: &Rollout) -> bool {
+    let kind = rollout.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+    matches!(kind, Some(Kind::Rollback(_)))
 }
 
 impl RolloutData {
@@ -127,6 +144,13 @@ impl RolloutData {
         let phase = if self.id.is_some() { self.phase.as_str() } else { "planned" };
         match (phase, self.stage) {
             (_, Stage::Unspecified) | ("finished", _) => "",
+            ("aborted", _) if self.is_rollback => {
+                "\nThe versions of Kubernetes may be mixed now; `musterctl kubernetes status` shows them.\n\
+                 To go on, run `musterctl rollback` again. To undo it, run the last `musterctl upgrade` again."
+            }
+            _ if self.is_rollback => {
+                "\nThe control plane passes three stages: kubelets, controllers, API servers. The table shows one of them."
+            }
             ("planned", Stage::ApiServers) => {
                 "\nThe control plane passes three stages: API servers, controllers, kubelets. Workers follow in the last."
             }

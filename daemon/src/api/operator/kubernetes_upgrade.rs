@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use muster_init::units::Version;
 use muster_kubernetes::units::{check_rollout, needs_stages};
+use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
 use muster_state::rollout::Disruption;
 use muster_state::{ClusterState, Member, Rollout};
-use muster_types::kubernetes::UpgradeStage;
+use muster_types::kubernetes::{API_SERVER, UpgradeStage};
 use muster_types::text::counted;
 use tonic::Status;
 
@@ -67,8 +68,20 @@ impl OperatorContext {
                 node.name
             )
         }));
-        let has_stages =
-            target.is_some_and(|target| needs_stages(&running_units(&nodes), &planned, target));
+        let Some(target) = target else {
+            let order = rollback_order(&nodes, &planned).map_err(Status::failed_precondition)?;
+            if let RollbackOrder::Unready(name) = order {
+                warnings.push(format!(
+                    "the control plane of {name} is not ready, so the rollback has no stages; until its end, \
+                     controllers and kubelets are newer than an API server"
+                ));
+            }
+            return Ok((
+                warnings,
+                (order == RollbackOrder::InStages).then_some(UpgradeStage::Kubelets),
+            ));
+        };
+        let has_stages = needs_stages(&running_units(&nodes), &planned, target);
         let left_out = silent.iter().map(|node| node.name.as_str()).find(|name| {
             let member = name.parse().ok().and_then(|name| state.member_by_name(&name));
             !planned.contains(name) && member.is_some_and(Member::is_control_plane)
@@ -99,6 +112,58 @@ fn check_rollback(nodes: &[wire::KubernetesNode], planned: &BTreeSet<&str>) -> R
     })
 }
 
+/// The way in which a rollback passes the control plane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RollbackOrder<'a> {
+    /// No unit becomes newer than an API server.
+    AtOnce,
+    InStages,
+    /// At once, because this node would not become ready in the first stage.
+    Unready(&'a str),
+}
+
+/// Decides whether a rollback needs stages. Refuses one that leaves a unit of the control plane newer than an API server.
+fn rollback_order<'a>(
+    nodes: &'a [wire::KubernetesNode],
+    planned: &BTreeSet<&str>,
+) -> Result<RollbackOrder<'a>, String> {
+    let control_plane = || nodes.iter().filter(|node| node.role() == NodeRole::ControlPlane);
+    let selected = || control_plane().filter(|node| planned.contains(node.name.as_str()));
+    let mut units = running_units(nodes);
+    units.retain(|unit| control_plane().any(|node| node.name == unit.node));
+    let lowered = units.iter().filter(|unit| unit.name == API_SERVER).filter_map(|server| {
+        let node = selected().find(|node| node.name == server.node)?;
+        let target = node.rollback_version.parse::<Version>().ok()?;
+        (target.minor < server.version.minor).then_some(target)
+    });
+    let Some(oldest) = lowered.min() else { return Ok(RollbackOrder::AtOnce) };
+    units.retain(|unit| {
+        UpgradeStage::of_unit(unit.name) > UpgradeStage::ApiServers
+            && unit.version.minor > oldest.minor
+    });
+    if units.is_empty() {
+        return Ok(RollbackOrder::AtOnce);
+    }
+    let is_unready = |node: &&wire::KubernetesNode| {
+        node.unreachable.is_empty() && node.units.is_empty()
+            || node.units.iter().any(|unit| {
+                UpgradeStage::of_unit(&unit.name) < UpgradeStage::Kubelets
+                    && !unit.waiting_for.is_empty()
+            })
+    };
+    if let Some(node) = selected().find(is_unready) {
+        return Ok(RollbackOrder::Unready(&node.name));
+    }
+    if let Some(unit) = units.iter().find(|unit| !planned.contains(unit.node)) {
+        return Err(format!(
+            "cannot roll back to Kubernetes {oldest}: then {} {} of {} is newer than an API server; select all \
+             control-plane nodes",
+            unit.name, unit.version, unit.node
+        ));
+    }
+    Ok(RollbackOrder::InStages)
+}
+
 /// Returns the version of Kubernetes that an upgrade brings to this cluster, if any.
 fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<Version> {
     let Disruption::Upgrade { release } = &plan.disruption else { return None };
@@ -112,7 +177,7 @@ fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::kubernetes::{API_SERVER, KUBELET};
+    use muster_types::kubernetes::{KUBELET, SCHEDULER};
 
     use super::*;
 
@@ -140,5 +205,27 @@ mod tests {
         assert!(refusal.contains("the workers first"), "{refusal}");
         assert_eq!(check_rollback(&upgraded, &BTreeSet::from(["worker"])), Ok(()));
         assert_eq!(check_rollback(&[server, node("worker", KUBELET, "1.34.2", "")], &all), Ok(()));
+    }
+
+    #[test]
+    fn a_rollback_has_stages_if_a_controller_would_be_newer_than_an_api_server() {
+        let control_plane = |name: &str, scheduler: &str, after: &str| {
+            let mut found = node(name, API_SERVER, "1.35.1", after);
+            found.units.extend(node(name, SCHEDULER, scheduler, after).units);
+            found.set_role(NodeRole::ControlPlane);
+            found
+        };
+        let both = |scheduler: &str, after: &str| {
+            ["a", "b"].map(|name| control_plane(name, scheduler, after))
+        };
+        let (all, one) = (BTreeSet::from(["a", "b"]), BTreeSet::from(["a"]));
+        assert_eq!(rollback_order(&both("1.35.1", "1.35.0"), &all), Ok(RollbackOrder::AtOnce));
+        assert_eq!(rollback_order(&both("1.34.2", "1.34.2"), &one), Ok(RollbackOrder::AtOnce));
+        let mut upgraded = both("1.35.1", "1.34.2");
+        assert_eq!(rollback_order(&upgraded, &all), Ok(RollbackOrder::InStages));
+        let refusal = rollback_order(&upgraded, &one).unwrap_err();
+        assert!(refusal.contains("kube-scheduler 1.35.1 of b is newer"), "{refusal}");
+        upgraded[0].units[0].waiting_for.push_str("it has crashed");
+        assert_eq!(rollback_order(&upgraded, &one), Ok(RollbackOrder::Unready("a")));
     }
 }

@@ -12,7 +12,6 @@ use muster_state::command::RolloutStep;
 use muster_state::rollout::{Disruption, NodeProgress, Rollout, RolloutObservation, RolloutPhase};
 use muster_state::{ClusterState, Command};
 use muster_types::error::chain;
-use muster_types::kubernetes::UpgradeStage;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
@@ -187,7 +186,7 @@ impl Safeguards {
         node: &NodeId,
     ) -> Result<(), SnapshotError> {
         let control_plane = state.control_plane_ids();
-        let has_begun = rollout.stage > Some(UpgradeStage::ApiServers)
+        let has_begun = rollout.is_past_first_stage()
             || rollout.nodes.iter().any(|other| {
                 !matches!(other.progress, NodeProgress::Waiting | NodeProgress::Skipped)
                     && control_plane.contains(&other.node)

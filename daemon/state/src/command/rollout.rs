@@ -24,7 +24,7 @@ pub struct StartRollout {
     /// The new keys of a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,
-    /// The first stage of an upgrade that changes the minor version of Kubernetes.
+    /// The first stage of an upgrade or a rollback that changes the minor version of Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<UpgradeStage>,
 }

@@ -78,7 +78,7 @@ impl ClusterState {
             phase: RolloutPhase::Running,
             nodes,
             has_reencrypted: false,
-            stage: start.stage.filter(|_| matches!(start.disruption, Disruption::Upgrade { .. })),
+            stage: start.stage.filter(|_| start.disruption.is_switch()),
         })
     }
 

@@ -195,7 +195,8 @@ pub enum Pause {
     },
     /// Clients must follow a phase of a rotation before the next one begins.
     ForClients,
-    /// The first stage of an upgrade has left out the API server of this node.
+    /// The first stage of an upgrade has left out the API server of this node. In a rollback: the stages before the
+    /// last have left out its other units.
     OldApiServer {
         node: NodeId,
     },
@@ -235,7 +236,7 @@ pub struct Rollout {
     /// In a rotation of the key for Secrets: every Secret is encrypted with the new one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_reencrypted: bool,
-    /// In an upgrade of Kubernetes in stages: the present one. The progress of the nodes is that in this stage.
+    /// In an upgrade or a rollback in stages: the present one. The progress of the nodes is that in this stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<UpgradeStage>,
 }

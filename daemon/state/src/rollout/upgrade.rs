@@ -1,5 +1,5 @@
 //! Upgrades to a release of the catalogue: which nodes may have it, which have it on their disk, and the stages of an
-//! upgrade of Kubernetes.
+//! upgrade or a rollback of Kubernetes.
 
 use std::collections::BTreeSet;
 
@@ -79,6 +79,7 @@ impl ClusterState {
         before: &RolloutPhase,
     ) {
         let Some(stage) = rollout.stage.filter(|_| rollout.has_stages_left()) else { return };
+        let (first, last) = rollout.outer_stages();
         let nodes = rollout.nodes.iter_mut().filter(|node| self.is_control_plane(&node.node));
         let (done, left): (Vec<_>, Vec<_>) =
             nodes.partition(|node| node.progress == NodeProgress::Done);
@@ -91,7 +92,11 @@ impl ClusterState {
         if is_open {
             return;
         }
-        if let Some(old) = left.first().filter(|_| stage == UpgradeStage::ApiServers)
+        let next =
+            if stage == first && !done.is_empty() { UpgradeStage::Controllers } else { last };
+        // A node that is left out breaks the skew policy only between the API servers and the other units.
+        if let Some(old) =
+            left.first().filter(|_| [stage, next].contains(&UpgradeStage::ApiServers))
             && !matches!(before, RolloutPhase::Paused(Pause::OldApiServer { .. }))
         {
             rollout.phase = RolloutPhase::Paused(Pause::OldApiServer { node: old.node });
@@ -100,9 +105,7 @@ impl ClusterState {
         // The canaries pause the rollout once.
         let count = u32::try_from(done.len()).unwrap_or(u32::MAX);
         rollout.options.canaries.take_if(|canaries| *canaries <= count);
-        let has_controllers = stage == UpgradeStage::ApiServers && !done.is_empty();
-        rollout.stage =
-            Some(if has_controllers { UpgradeStage::Controllers } else { UpgradeStage::Kubelets });
+        rollout.stage = Some(next);
         for node in done {
             node.set(at, NodeProgress::Waiting);
         }
@@ -125,19 +128,33 @@ impl ClusterState {
 }
 
 impl Rollout {
-    /// Returns true if a later stage has a node to upgrade.
+    /// Returns the first stage and the last one. A rollback passes those of an upgrade backwards.
+    const fn outer_stages(&self) -> (UpgradeStage, UpgradeStage) {
+        if matches!(self.disruption, Disruption::Rollback { .. }) {
+            (UpgradeStage::Kubelets, UpgradeStage::ApiServers)
+        } else {
+            (UpgradeStage::ApiServers, UpgradeStage::Kubelets)
+        }
+    }
+
+    /// Returns true if it has stages, and the first one is over.
+    pub fn is_past_first_stage(&self) -> bool {
+        self.stage.is_some_and(|stage| stage != self.outer_stages().0)
+    }
+
+    /// Returns true if a later stage has a node to change.
     pub(super) fn has_stages_left(&self) -> bool {
         let continues = |node: &RolloutNode| {
             matches!(node.progress, NodeProgress::Waiting | NodeProgress::Done)
         };
-        self.stage.is_some_and(|stage| stage < UpgradeStage::Kubelets)
+        self.stage.is_some_and(|stage| stage != self.outer_stages().1)
             && self.phase != RolloutPhase::Aborted
             && self.nodes.iter().any(continues)
     }
 
     /// Returns true if a node has kept the release of this upgrade, in this stage or an earlier one.
     pub fn has_upgraded_a_node(&self) -> bool {
-        self.stage > Some(UpgradeStage::ApiServers)
+        self.is_past_first_stage()
             || self.nodes.iter().any(|node| node.progress == NodeProgress::Done)
     }
 }

@@ -88,6 +88,14 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
         }
         Pause::Failed { node } => format!("{} has failed", name(state, node)),
         Pause::ByLeader { reason } => reason.clone(),
+        Pause::OldApiServer { node }
+            if matches!(rollout.disruption, Disruption::Rollback { .. }) =>
+        {
+            format!(
+                "{} is not rolled back; if it is resumed, the API servers become older than the units of that node",
+                name(state, node)
+            )
+        }
         Pause::OldApiServer { node } => format!(
             "the API server of {} is not upgraded; if it is resumed, controllers and kubelets become newer than that",
             name(state, node)

@@ -206,6 +206,48 @@ fn an_api_server_that_stays_old_needs_a_resume_of_its_own() {
     }
 }
 
+/// Returns a cluster that rolls two control-plane nodes and a worker back in stages.
+fn back_in_stages() -> Replica {
+    let (mut replica, Command::StartRollout(start)) = plan(fitting()) else { unreachable!() };
+    let (nodes, disruption) =
+        ([2, 3, 4].map(id).to_vec(), Disruption::Rollback { release: fitting().digest });
+    let start = StartRollout { disruption, nodes, stage: Some(Kubelets), ..*start };
+    replica.done(Command::StartRollout(Box::new(start)));
+    replica
+}
+
+/// The bug: each node went back at once, so the controllers of the others were newer than its API server.
+#[test]
+fn a_rollback_passes_the_stages_backwards() {
+    let mut replica = back_in_stages();
+    for stage in [Kubelets, Controllers, ApiServers] {
+        for node in [2, 3] {
+            assert_eq!(last(&replica).stage, Some(stage));
+            assert_eq!(last(&replica).is_past_first_stage(), stage != Kubelets);
+            replica.done(grant(&replica, node));
+            replica.done(settle(&replica, node, None));
+        }
+    }
+    replica.done(grant(&replica, 4));
+    replica.done(settle(&replica, 4, None));
+    assert_eq!(last(&replica).phase, RolloutPhase::Finished);
+}
+
+#[test]
+fn a_rollback_that_has_left_a_node_out_pauses_before_the_api_servers() {
+    let mut replica = back_in_stages();
+    replica.done(control(&replica, RolloutAction::Skip { node: id(3) }));
+    for _ in [Kubelets, Controllers] {
+        replica.done(grant(&replica, 2));
+        replica.done(settle(&replica, 2, None));
+    }
+    let shown = view::rollout(&replica.state, last(&replica));
+    assert!(shown.reason.starts_with("node-3 is not rolled back"), "{shown:?}");
+    assert_eq!(last(&replica).stage, Some(Controllers));
+    replica.done(control(&replica, RolloutAction::Resume));
+    assert_eq!(last(&replica).stage, Some(ApiServers));
+}
+
 #[test]
 fn a_removed_node_is_no_old_api_server() {
     let mut replica = in_stages(options());

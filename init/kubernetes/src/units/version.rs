@@ -124,7 +124,7 @@ pub fn check_rollout(
     }
     let servers = units.iter().filter(|unit| unit.name == API_SERVER);
     let control_plane: BTreeSet<_> = servers.map(|unit| unit.node).collect();
-    // A downgrade has no stages: the other units of a control-plane node change with its API server.
+    // In a downgrade the other units of a control-plane node change with its API server, or before it.
     let is_compared = |unit: &&RunningUnit<'_>| {
         !goes_back || unit.name == API_SERVER || !control_plane.contains(unit.node)
     };
