@@ -201,6 +201,7 @@ fn other_cluster(cluster: &ClusterId, last: &OtherClusterContact) -> wire::Other
 
 pub(super) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
     let last_exit = status.last_exit.map(|exit| match &status.last_error {
+        _ if status.is_exit_planned => format!("planned ({exit})"),
         Some(words) => format!("{exit}: {words}"),
         None => exit.to_string(),
     });
@@ -208,7 +209,7 @@ pub(super) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
         name: name.to_string(),
         phase: unit_phase(status.phase).into(),
         pid: status.pid.unwrap_or_default(),
-        restarts: u32::try_from(status.restarts).unwrap_or(u32::MAX),
+        restarts: u32::try_from(status.unplanned_restarts).unwrap_or(u32::MAX),
         last_exit: last_exit.unwrap_or_default(),
         ..wire::Unit::default()
     }
@@ -245,6 +246,7 @@ fn leaf_message(unit_leaf: UnitLeaf) -> Option<wire::Leaf> {
 
 #[cfg(test)]
 mod tests {
+    use muster_init::supervisor::Exit;
     use muster_pki::identity::Identity;
     use muster_transport::endpoint::Bind;
 
@@ -283,5 +285,24 @@ mod tests {
         let phases = [Stopped, Starting, Running, BackingOff, Stopping, Lost, Refused];
         let words = phases.map(|phase| unit_phase(phase).word()).join(" ");
         assert_eq!(words, "stopped starting running backing-off stopping lost refused");
+    }
+
+    /// The bug: it was counted like a crash, and the last line of the log was shown as its cause.
+    #[test]
+    fn a_planned_restart_is_not_shown_as_a_crash() {
+        let shown = |unplanned_restarts, is_exit_planned| {
+            let status = UnitStatus {
+                restarts: 1,
+                unplanned_restarts,
+                last_exit: Some(Exit::Signal(9)),
+                is_exit_planned,
+                last_error: Some("a line".to_owned()),
+                ..UnitStatus::STOPPED
+            };
+            let unit = unit_message(UnitName::new("kubelet"), &status);
+            (unit.restarts, unit.last_exit)
+        };
+        assert_eq!(shown(0, true), (0, format!("planned ({})", Exit::Signal(9))));
+        assert_eq!(shown(1, false), (1, format!("{}: a line", Exit::Signal(9))));
     }
 }

@@ -38,7 +38,11 @@ pub struct ProcessStatus {
     pub pid: Option<u32>,
     /// Number of starts after the first one.
     pub restarts: u64,
+    /// Number of those after a crash, a hang or a failed start.
+    pub unplanned_restarts: u64,
     pub last_exit: Option<Exit>,
+    /// The last exit was requested.
+    pub is_exit_planned: bool,
     /// Last output lines of the process that exited most recently, oldest first.
     pub last_lines: Vec<String>,
     /// Reason given by the start check; only with [`ProcessPhase::Refused`].
@@ -81,7 +85,9 @@ impl Supervisor {
             phase: ProcessPhase::Stopped,
             pid: None,
             restarts: 0,
+            unplanned_restarts: 0,
             last_exit: None,
+            is_exit_planned: false,
             last_lines: Vec::new(),
             refusal: None,
             problem: None,
@@ -306,7 +312,9 @@ impl SupervisorTask {
             status.phase = phase;
             status.pid = pid;
             status.restarts = self.machine.restarts();
+            status.unplanned_restarts = self.machine.unplanned_restarts();
             status.last_exit = self.machine.last_exit();
+            status.is_exit_planned = self.machine.is_exit_planned();
             if phase != ProcessPhase::Refused {
                 status.refusal = None;
             }

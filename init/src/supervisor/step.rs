@@ -143,7 +143,9 @@ pub struct StateMachine {
     state: ProcessState,
     failures: u32,
     restarts: u64,
+    unplanned_restarts: u64,
     last_exit: Option<Exit>,
+    is_exit_planned: bool,
 }
 
 impl StateMachine {
@@ -154,7 +156,9 @@ impl StateMachine {
             state: ProcessState::Stopped,
             failures: 0,
             restarts: 0,
+            unplanned_restarts: 0,
             last_exit: None,
+            is_exit_planned: false,
         }
     }
 
@@ -167,8 +171,18 @@ impl StateMachine {
         self.restarts
     }
 
+    /// Number of those that no caller has requested: after a crash, a hang or a failed start.
+    pub fn unplanned_restarts(&self) -> u64 {
+        self.unplanned_restarts
+    }
+
     pub fn last_exit(&self) -> Option<Exit> {
         self.last_exit
+    }
+
+    /// Returns true if a caller has requested the last exit.
+    pub fn is_exit_planned(&self) -> bool {
+        self.is_exit_planned
     }
 
     /// Time at which an [`Event::Tick`] is due.
@@ -211,6 +225,7 @@ impl StateMachine {
             }
             (ProcessState::Running { revision, since, .. }, Event::Exited { exit, jitter }) => {
                 self.last_exit = Some(exit);
+                self.is_exit_planned = false;
                 if now.saturating_duration_since(since) >= self.policy.stable_after {
                     self.failures = 0;
                 }
@@ -218,6 +233,7 @@ impl StateMachine {
             }
             (ProcessState::Stopping { reason, .. }, Event::Exited { exit, jitter }) => {
                 self.last_exit = Some(exit);
+                self.is_exit_planned = matches!(reason, StopReason::Requested);
                 self.state = ProcessState::Stopped;
                 if let (StopReason::Hung, Some(revision)) = (reason, self.desired) {
                     self.back_off(revision, now, jitter);
@@ -233,6 +249,7 @@ impl StateMachine {
             }
             (ProcessState::BackingOff { revision, until }, Event::Tick) if now >= until => {
                 self.restarts += 1;
+                self.unplanned_restarts += 1;
                 self.state = ProcessState::Starting(revision);
                 effects.push(Effect::Spawn(revision));
             }

@@ -39,8 +39,12 @@ pub struct UnitStatus {
     pub pid: Option<u32>,
     /// Number of starts after the first one.
     pub restarts: u64,
+    /// Number of those after a crash, a hang or a failed start.
+    pub unplanned_restarts: u64,
     /// `None` if no process of it has exited.
     pub last_exit: Option<Exit>,
+    /// The last exit was requested.
+    pub is_exit_planned: bool,
     /// Last error that the most recently exited process logged.
     pub last_error: Option<String>,
     /// Last lines of that process, while a unit of Kubernetes waits for its next start.
@@ -56,7 +60,9 @@ impl UnitStatus {
         health: UnitHealth::Unknown,
         pid: None,
         restarts: 0,
+        unplanned_restarts: 0,
         last_exit: None,
+        is_exit_planned: false,
         last_error: None,
         last_lines: Vec::new(),
         problem: None,

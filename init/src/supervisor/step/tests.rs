@@ -60,6 +60,19 @@ fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
 }
 
 #[test]
+fn a_requested_restart_is_told_from_a_crash() {
+    let t0 = Instant::now();
+    let mut machine = running(Policy::default(), t0);
+    machine.step(t0, Event::SetDesired(Some(TWO)));
+    machine.step(t0, Event::Exited { exit: Exit::Signal(15), jitter: 0.0 });
+    machine.step(t0, Event::Spawned { pid: 8 });
+    assert_eq!((machine.unplanned_restarts(), machine.is_exit_planned()), (0, true));
+    let pause = crash(&mut machine, t0);
+    machine.step(t0 + pause, Event::Tick);
+    assert_eq!((machine.unplanned_restarts(), machine.is_exit_planned()), (1, false));
+}
+
+#[test]
 fn another_command_ends_the_old_process_before_it_starts() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);

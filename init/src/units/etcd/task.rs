@@ -241,7 +241,9 @@ impl EtcdUnitTask {
             unit.phase = phase;
             unit.pid = process.pid;
             unit.restarts = process.restarts;
+            unit.unplanned_restarts = process.unplanned_restarts;
             unit.last_exit = process.last_exit;
+            unit.is_exit_planned = process.is_exit_planned;
             unit.last_error = last_error(&process.last_lines);
             unit.problem = process.refusal.map(|why| why.to_string()).or(process.problem);
         });
