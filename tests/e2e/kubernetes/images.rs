@@ -127,6 +127,8 @@ pub(super) fn a_node_fetches_the_archive_that_it_missed(cluster: &Cluster) -> Re
     eventually("the image on cp-3", || {
         let nodes = listed(cluster, LATE, "node")?;
         ensure!(nodes == json!(["cp-1", "cp-2", "cp-3", "worker-1"]), "{nodes}");
+        let all = cluster.run("image list -o json")?.json()?;
+        ensure!(all["missingArchives"] == json!([]), "{all}");
         Ok(())
     })?;
     // The import for two nodes is not among them.

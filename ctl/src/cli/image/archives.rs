@@ -6,12 +6,10 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
+use super::view::short_archive;
 use crate::cli::failure::Failure;
 use crate::client::{Api, CallKind};
 use crate::output::{Output, Render, format_size, table};
-
-/// Digits of a digest in a table.
-const SHORT_DIGEST: usize = 12;
 
 /// List the imported archives that are kept for nodes that were off or join later
 #[derive(Debug, Args)]
@@ -63,11 +61,7 @@ struct ArchiveView {
 impl Render for ArchivesView {
     fn text(&self) -> String {
         let rows = self.archives.iter().map(|archive| {
-            [
-                archive.digest.chars().take(SHORT_DIGEST).collect(),
-                format_size(archive.size),
-                archive.images.join(", "),
-            ]
+            [short_archive(&archive.digest), format_size(archive.size), archive.images.join(", ")]
         });
         table(["DIGEST", "SIZE", "IMAGES"], rows)
     }

@@ -238,7 +238,7 @@ mod tests {
         let answer = |names: &str| {
             let image = |name: &str| Image { name: name.to_owned(), ..Image::default() };
             let images = names.split(' ').map(image).collect();
-            (String::new(), ImagesReply { images, left_out: 0 })
+            (String::new(), ImagesReply { images, ..ImagesReply::default() })
         };
         assert_eq!(common_names(&[answer("db web"), answer("cache web")]), ["web"]);
     }

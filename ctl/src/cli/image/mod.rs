@@ -24,7 +24,7 @@ const PULL_WAIT: Duration = PULL_TIMEOUT.saturating_add(CALL_TIMEOUT);
 /// List, pull and import container images, on all nodes or those of -n
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
-    /// List the images that the nodes have
+    /// List the images that the nodes have, and the kept archives that they lack
     #[command(alias = "ls", after_help = "Examples:\n  musterctl image list -n worker-1")]
     List,
     Pull(Pull),

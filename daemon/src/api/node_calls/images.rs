@@ -15,6 +15,7 @@ use tonic::Status;
 use super::NodeCalls;
 use super::reply::blocking;
 use crate::releases::manifest_of_images;
+use crate::status::NodeStatus;
 
 /// Images in a reply. With the longest names they fit into one message.
 const MAX_IMAGES: usize = 5_000;
@@ -33,7 +34,23 @@ impl NodeCalls {
         &self,
         _: wire::ListImagesRequest,
     ) -> Result<wire::ImagesReply, Status> {
-        reply(self.runtime()?.images.list().await)
+        // Before the images: an archive that is imported meanwhile must not be absent from both lists.
+        let missing_archives = self.missing_archives().await?;
+        let listed = reply(self.runtime()?.images.list().await)?;
+        Ok(wire::ImagesReply { missing_archives, ..listed })
+    }
+
+    /// Returns the digests of the kept archives that this node has not fetched and imported yet.
+    async fn missing_archives(&self) -> Result<Vec<String>, Status> {
+        let kept = self.status.status.get(NodeStatus::image_archives);
+        let store = self.releases.store().clone();
+        blocking(move || {
+            let missing = kept.iter().filter(|archive| {
+                store.get(archive).is_none_or(|own| !own.is_complete() || !own.is_imported())
+            });
+            missing.map(ToString::to_string).collect()
+        })
+        .await
     }
 
     pub(super) async fn pull_image(
@@ -99,5 +116,6 @@ fn reply(images: io::Result<Vec<Image>>) -> Result<wire::ImagesReply, Status> {
     Ok(wire::ImagesReply {
         images: images.into_iter().take(MAX_IMAGES).map(message).collect(),
         left_out,
+        missing_archives: Vec::new(),
     })
 }
