@@ -1,7 +1,7 @@
 //! `upgrade`: a rollout of a release, and the last step afterwards.
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use muster_messages::operator::disruption::{Kind, Reboot, Upgrade as ToRelease};
 use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgradeRequest};
 use serde::Serialize;
@@ -17,6 +17,7 @@ use crate::output::{Output, Render};
 #[command(
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
+    group(ArgGroup::new("upgrade_to").required(true).args(["release", "kubernetes", "os"])),
     // A release that fails later is kept, so it needs a longer proof than a restart.
     mut_arg("settle", |settle| settle.default_value("1m")),
     after_help = "Examples:\n  \
@@ -29,7 +30,7 @@ pub(crate) struct Upgrade {
     #[command(subcommand)]
     command: Option<UpgradeCommand>,
     /// Version of a release that the cluster keeps, as `musterctl release list` shows it
-    #[arg(long, value_name = "VERSION", required_unless_present_any = ["os", "kubernetes"])]
+    #[arg(long, value_name = "VERSION")]
     release: Option<String>,
     /// Instead, the newest release that has this version of Kubernetes, such as 1.35 or 1.35.2
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["release", "os", "drain_policy"], value_parser = NonEmptyStringValueParser::new())]
@@ -136,5 +137,22 @@ impl Render for Finished {
                  control-plane nodes support."
             )
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the error named only `--release`.
+    #[test]
+    fn an_upgrade_without_a_target_names_every_way_to_give_one() {
+        let command = || Upgrade::augment_args(clap::Command::new("upgrade"));
+        let error = command().try_get_matches_from(["upgrade"]).unwrap_err().to_string();
+        for option in ["--release", "--kubernetes", "--os"] {
+            assert!(error.contains(option), "{error}");
+            assert!(command().try_get_matches_from(["upgrade", option, "1"]).is_ok(), "{option}");
+        }
+        assert!(command().try_get_matches_from(["upgrade", "finish"]).is_ok());
     }
 }
