@@ -51,7 +51,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         let writers =
             Writers { pause: Duration::from_millis(200), timeout: Duration::from_secs(10) };
         let records = writers.during(&mut cluster, |cluster| {
-            cluster.run("upgrade --release 0.3.0 --settle 1s --canary 3 --watch")?.failure(1)?;
+            cluster.run("upgrade --release 0.3.0 --settle 1s --canary 3 --watch")?.success()?;
             let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
             ensure!(refused.contains("must be able to fall back"), "{refused}");
             cluster.run("rollout resume")?.success()?;

@@ -136,7 +136,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
             in_order(&cluster, next, || under_load(&cluster, &kubectl, &upgrade)?.success())?;
         } else {
             wrong_plans_are_refused(&cluster, next)?;
-            cluster.run(&format!("{upgrade} --allow-outage --canary 1"))?.failure(1)?;
+            cluster.run(&format!("{upgrade} --allow-outage --canary 1"))?.success()?;
             // The new release has started twice by now, so the stage is on the node's disk.
             until_minors(&cluster, [&[next], &[present], &[present]])?;
             cluster.run("rollout resume")?.success()?;

@@ -13,7 +13,7 @@ use muster_messages::operator::control_rollout_request::Action;
 use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest};
 
 use self::view::{RolloutListView, RolloutView};
-use self::watch::{follow, list_rollouts};
+use self::watch::{Goal, follow, list_rollouts};
 use super::failure::Failure;
 use super::{candidates, parse};
 use crate::client::{Api, CallKind};
@@ -78,7 +78,7 @@ pub(crate) struct Abort {
 impl RolloutCommand {
     pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let (action, node, force) = match self {
-            Self::Status(Status { watch: true }) => return follow(api, out).await,
+            Self::Status(Status { watch: true }) => return follow(Goal::AllNodes, api, out).await,
             Self::Status(Status { watch: false }) => {
                 let mut reply = list_rollouts(api).await?;
                 let last = reply.rollouts.pop();

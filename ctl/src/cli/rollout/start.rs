@@ -12,7 +12,7 @@ use muster_messages::operator::{
 };
 
 use super::view::{RolloutView, is_rollback, last_change};
-use super::watch::follow;
+use super::watch::{Goal, follow};
 use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::parse;
 use crate::client::{Api, CallKind};
@@ -165,7 +165,7 @@ impl Start {
             print_notice(&format!("warning: {warning}"));
         }
         if self.watch && !self.dry_run {
-            return follow(api, out).await;
+            return follow(self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries), api, out).await;
         }
         let now = rollout.as_ref().map_or(0, last_change);
         let nodes = rollout.as_ref().map(|rollout| rollout.nodes.clone()).unwrap_or_default();

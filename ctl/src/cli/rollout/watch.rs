@@ -20,6 +20,14 @@ const SILENT_LOOKS: u32 = 3;
 /// Time for which the cluster may not answer: the default deadline of a node.
 const OUTAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
+/// The state in which a command has succeeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    AllNodes,
+    /// Also the pause after the canaries.
+    Canaries,
+}
+
 /// Error of a rollout that has not done what it should.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RolloutError {
@@ -48,7 +56,7 @@ pub(super) async fn list_rollouts(api: &mut Api) -> Result<ListRolloutsReply, Ca
 
 /// Shows the last rollout until it is over or paused. No node may answer for a while: during an election,
 /// or while the only one restarts.
-pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn follow(goal: Goal, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
     let (mut failing_since, mut silent_looks) = (None, 0);
     loop {
         let reply = match list_rollouts(api).await {
@@ -73,7 +81,8 @@ pub(super) async fn follow(api: &mut Api, out: &mut Output<'_>) -> Result<(), Fa
         let last = rollouts.pop();
         let is_off = last.as_ref().is_some_and(|rollout| is_switched_off(rollout, &switched_off));
         silent_looks = if is_off { silent_looks + 1 } else { 0 };
-        let end = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS).map_or(Some(Ok(())), end);
+        let watched = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS);
+        let end = watched.map_or(Some(Ok(())), |rollout| end(rollout, goal));
         out.begin_repetition();
         out.show(&RolloutView::new(last, waiting_for, now_ms))?;
         if let Some(end) = end {
@@ -92,10 +101,13 @@ fn is_switched_off(rollout: &Rollout, switched_off: &[String]) -> bool {
 }
 
 /// Returns the result of a rollout that is over or paused.
-fn end(rollout: &Rollout) -> Option<Result<(), RolloutError>> {
+fn end(rollout: &Rollout, goal: Goal) -> Option<Result<(), RolloutError>> {
     let is_away = rollout.nodes.iter().any(|node| node.progress() == Progress::Disrupted);
     match rollout.phase() {
         Phase::Unspecified | Phase::Running => return None,
+        Phase::Paused if goal == Goal::Canaries && rollout.is_paused_after_canaries => {
+            return Some(Ok(()));
+        }
         Phase::Paused => {
             return Some(Err(RolloutError::Paused { reason: rollout.reason.clone() }));
         }
@@ -128,5 +140,17 @@ mod tests {
         };
         assert!(!is_switched_off(&rollout, &["a".to_owned()]));
         assert!(is_switched_off(&rollout, &["a".to_owned(), "b".to_owned()]));
+    }
+
+    /// The bug: `--canary 1 --watch` ended with 1 whether the canary worked or not.
+    #[test]
+    fn the_pause_after_the_canaries_is_a_success_for_the_command_that_asked_for_it() {
+        let result = |is_paused_after_canaries, goal| {
+            let phase = Phase::Paused.into();
+            end(&Rollout { phase, is_paused_after_canaries, ..Rollout::default() }, goal).unwrap()
+        };
+        assert!(result(true, Goal::Canaries).is_ok());
+        assert!(result(false, Goal::Canaries).is_err());
+        assert!(result(true, Goal::AllNodes).is_err());
     }
 }

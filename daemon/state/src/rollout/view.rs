@@ -53,6 +53,7 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
         created_by: rollout.created_by.clone(),
         phase: phase.into(),
         reason,
+        is_paused_after_canaries: rollout.phase == RolloutPhase::Paused(Pause::Canaries),
         stage: match rollout.stage {
             None => Stage::Unspecified,
             Some(UpgradeStage::ApiServers) => Stage::ApiServers,
