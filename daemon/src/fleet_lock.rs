@@ -15,30 +15,22 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
-use muster_services::node::node_client::NodeClient;
-use muster_transport::endpoint::{Endpoint, Trust};
-use muster_types::NodeId;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::api::node_calls::NodeCalls;
-use crate::api::slot_request::request_slot;
+use crate::api::slot_request;
 use crate::disruptions::updater;
-use crate::status::StatusReader;
 
 /// Interval at which a port in use is tried again.
 const BIND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time limit for a connection, with its one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// Time limit for a control-plane node to answer a worker.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of connections. One updater needs one.
 const MAX_CONNECTIONS: usize = 8;
@@ -49,10 +41,6 @@ const MAX_BODY: usize = 4 << 10;
 /// The server of this node.
 #[derive(Debug)]
 pub struct FleetLock {
-    pub me: NodeId,
-    pub endpoint: Endpoint,
-    pub trust: watch::Receiver<Arc<Trust>>,
-    pub status: StatusReader,
     pub node_calls: Arc<NodeCalls>,
 }
 
@@ -124,25 +112,11 @@ impl FleetLock {
 
     /// Asks the control plane.
     async fn request(&self, is_done: bool) -> Result<RequestSlotReply, Refusal> {
-        let unavailable = |why: &str| {
+        let request = RequestSlotRequest { is_done, restarts_kubelet: false };
+        slot_request::send(&self.node_calls, request).await.map_err(|why| {
             let why = format!("no control-plane node answers: {why}");
             (StatusCode::SERVICE_UNAVAILABLE, "control_plane_unavailable", why)
-        };
-        if let Some(group) = self.status.group() {
-            let reply = request_slot(&group, &self.status, self.me, is_done).await;
-            return reply.map_err(|status| unavailable(status.message()));
-        }
-        let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
-        let mut last = "none is known".to_owned();
-        for peer in peers {
-            let mut client = NodeClient::new(self.endpoint.channel(peer));
-            match timeout(CALL_TIMEOUT, client.request_slot(RequestSlotRequest { is_done })).await {
-                Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                Ok(Err(status)) => status.message().clone_into(&mut last),
-                Err(_) => "it timed out".clone_into(&mut last),
-            }
-        }
-        Err(unavailable(&last))
+        })
     }
 }
 

@@ -30,10 +30,10 @@ pub const NOT_ENABLED: &str = "this cluster runs no Kubernetes; set machine.kube
                                control-plane nodes, or see what they wait for in `musterctl status`";
 
 /// Shortest lifetime of kubelet's server certificate. Longer than that of the others, because a new one restarts
-/// kubelet.
+/// kubelet before 1.36.
 const KUBELET_SERVER_LIFETIME: Duration = Duration::from_hours(40 * 24);
 
-/// Most time that is added to it, by the node's id. Nodes that start together then restart kubelet at different times.
+/// Most time that is added to it, by the node's id. Nodes that start together then ask for the slot at different times.
 const KUBELET_SERVER_SPREAD: Duration = Duration::from_hours(20 * 24);
 
 /// The keys of one node, and the networks that they are for.

@@ -8,7 +8,7 @@ use muster_state::ClusterState;
 use muster_state::rollout::{
     Disruption, DrainPolicy, NodeProgress, Rollout, RolloutNode, RolloutOptions, RolloutPhase,
 };
-use muster_types::kubernetes::UpgradeStage;
+use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 use muster_types::{NodeId, Role, UnixMillis};
 
@@ -75,6 +75,7 @@ fn order(
         Disruption::RestartNode => return order,
         Disruption::RestartMachine => return DisruptRequest { by_updater: true, ..order },
         Disruption::RestartUnit { unit } => return DisruptRequest { unit: unit.clone(), ..order },
+        Disruption::RestartKubelet => return DisruptRequest { unit: KUBELET.to_owned(), ..order },
         Disruption::Upgrade { release } => {
             let role = |node: &RolloutNode| state.member(&node.node).map(|member| member.role);
             let is_proven = |other: &RolloutNode| {

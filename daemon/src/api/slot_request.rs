@@ -1,19 +1,24 @@
-//! Requests of nodes for the disruption slot, because their own updater restarts the machine.
+//! Requests of nodes for the disruption slot, because their own updater restarts the machine, or because their
+//! kubelet has a new certificate.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_kubernetes::api::{Client, drain};
 use muster_kubernetes::spec::KeyFile;
-use muster_messages::node::RequestSlotReply;
+use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
+use muster_services::node::node_client::NodeClient;
 use muster_state::command::StartRollout;
-use muster_state::rollout::{Disruption, Rollout, RolloutOptions};
+use muster_state::rollout::{Disruption, Rollout, RolloutOptions, kubelet_obstacles};
 use muster_state::{Actor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::node_calls::NodeCalls;
 use super::status::unavailable;
 use crate::raft::Group;
+use crate::rollout_observer::RolloutObserver;
 use crate::status::StatusReader;
 
 /// Time for which the node must be ready again before it gives the slot back.
@@ -21,6 +26,12 @@ const SETTLE: DurationMillis = DurationMillis::from_millis(10_000);
 
 /// Time for a machine to restart, with the installation of its update. Then the rollout pauses.
 const DEADLINE: DurationMillis = DurationMillis::from_millis(30 * 60 * 1000);
+
+/// Time for kubelet to be ready again. Then the rollout pauses.
+const KUBELET_DEADLINE: DurationMillis = DurationMillis::from_millis(5 * 60 * 1000);
+
+/// Time limit for a control-plane node to answer a worker.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for which the answer to a worker waits for the slot. The updater asks again.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,8 +53,77 @@ fn holds_slot(state: &ClusterState, node: &NodeId) -> bool {
     own_rollout(state, node).is_some_and(|rollout| state.holds_slot(node, rollout.id))
 }
 
-/// Asks for the slot for `node`, or for its end.
-pub async fn request_slot(
+/// Sends a request of this node to the control plane. The error is the reason why no node of it has answered.
+pub async fn send(
+    own: &Arc<NodeCalls>,
+    request: RequestSlotRequest,
+) -> Result<RequestSlotReply, String> {
+    if let Some(group) = own.status.status.group() {
+        let reply = Box::pin(answer(&group, own, group.me(), request)).await;
+        return reply.map_err(|status| status.message().to_owned());
+    }
+    let peers: Vec<_> = own.status.trust.borrow().control_plane().map(|(id, _)| *id).collect();
+    let mut last = "none is known".to_owned();
+    for peer in peers {
+        let mut client = NodeClient::new(own.status.endpoint.channel(peer));
+        match timeout(CALL_TIMEOUT, client.request_slot(request)).await {
+            Ok(Ok(reply)) => return Ok(reply.into_inner()),
+            Ok(Err(status)) => status.message().clone_into(&mut last),
+            Err(_) => "it timed out".clone_into(&mut last),
+        }
+    }
+    Err(last)
+}
+
+/// Answers a request of `node`.
+pub async fn answer(
+    group: &Group,
+    own: &Arc<NodeCalls>,
+    node: NodeId,
+    request: RequestSlotRequest,
+) -> Result<RequestSlotReply, Status> {
+    if request.restarts_kubelet {
+        let reason = Box::pin(restart_kubelet(group, own, node)).await?.unwrap_or_default();
+        return Ok(RequestSlotReply { is_held: false, reason });
+    }
+    request_slot(group, &own.status.status, node, request.is_done).await
+}
+
+/// Starts the rollout that restarts the kubelet of `node`. Returns the reason if it cannot begin now.
+async fn restart_kubelet(
+    group: &Group,
+    own: &Arc<NodeCalls>,
+    node: NodeId,
+) -> Result<Option<String>, Status> {
+    let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
+    // It stops no voter, so a control plane of one or two nodes has no outage.
+    let options =
+        RolloutOptions { allow_outage: true, ..RolloutOptions::new(SETTLE, KUBELET_DEADLINE) };
+    let start = StartRollout::new(
+        rand::random(),
+        Disruption::RestartKubelet,
+        options,
+        vec![node],
+        Actor::Node(node),
+    );
+    // Many nodes may ask during a long rollout. Their requests stay out of the log.
+    if let Err(refusal) = state.planned_rollout(&start) {
+        return Ok(Some(refusal.message));
+    }
+    let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+    let found =
+        observer.observe(&state, None, [node]).await.map_err(|error| unavailable(&error))?;
+    let obstacles = kubelet_obstacles(&state, &found, &node);
+    if !obstacles.is_empty() {
+        return Ok(Some(obstacles.join("; ")));
+    }
+    let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
+    let outcome = proposed.map_err(|error| unavailable(&error))?;
+    Ok(outcome.into_result().err().map(|refusal| refusal.message))
+}
+
+/// Asks for the slot for the machine of `node`, or for its end.
+async fn request_slot(
     group: &Group,
     status: &StatusReader,
     node: NodeId,

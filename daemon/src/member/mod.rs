@@ -277,13 +277,7 @@ impl MemberRuntime {
     /// Starts the server for the machine's updater, if the configuration has a port for it.
     fn answer_updater(&self, member_tasks: &mut MemberTasks) {
         let Some(port) = self.prepared.config.fleet_lock_port else { return };
-        let server = FleetLock {
-            me: self.me(),
-            endpoint: self.endpoint.clone(),
-            trust: self.trust_store.trust(),
-            status: self.status.reader(),
-            node_calls: Arc::clone(&self.node_calls),
-        };
+        let server = FleetLock { node_calls: Arc::clone(&self.node_calls) };
         member_tasks.tasks.spawn("fleet-lock", server.run(port, member_tasks.stop.clone()));
     }
 

@@ -89,7 +89,8 @@ fn rollout_level(start: &StartRollout) -> FeatureLevel {
         | Disruption::Rollback { .. }
         | Disruption::Rotate { .. }
         | Disruption::Shutdown
-        | Disruption::Reset { .. } => true,
+        | Disruption::Reset { .. }
+        | Disruption::RestartKubelet => true,
         Disruption::RestartNode
         | Disruption::RestartUnit { .. }
         | Disruption::Upgrade { .. }

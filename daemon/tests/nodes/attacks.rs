@@ -119,9 +119,10 @@ macro_rules! call_node {
                 client.check_health(within(CheckHealthRequest::default())).await.map(drop)
             }
             "Disrupt" => client.disrupt(within(DisruptRequest::default())).await.map(drop),
-            "RequestSlot" => {
-                client.request_slot(within(RequestSlotRequest { is_done: true })).await.map(drop)
-            }
+            "RequestSlot" => client
+                .request_slot(within(RequestSlotRequest { is_done: true, restarts_kubelet: false }))
+                .await
+                .map(drop),
             "DescribeRelease" => {
                 client.describe_release(within(DescribeReleaseRequest::default())).await.map(drop)
             }

@@ -398,10 +398,8 @@ impl Node for NodeService {
         let node = Caller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::RequestSlot)?;
         let group = self.group().await?;
-        let is_done = request.into_inner().is_done;
-        slot_request::request_slot(&group, &self.node_status.status, node, is_done)
-            .await
-            .map(Response::new)
+        let answer = slot_request::answer(&group, &self.node_calls, node, request.into_inner());
+        Box::pin(answer).await.map(Response::new)
     }
 
     async fn join_kubernetes(

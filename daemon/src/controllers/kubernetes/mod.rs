@@ -2,6 +2,7 @@
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
 mod images;
+mod kubelet_restart;
 mod manifests;
 mod network;
 mod nodes;
@@ -26,7 +27,7 @@ use muster_kubernetes::units::{self, Dependency, Unit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::NodeId;
-use muster_types::kubernetes::CONTAINERD;
+use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -296,10 +297,12 @@ impl KubernetesController {
                 status: self.status.clone(),
             };
             supervisors.spawn(name.as_str(), supervisor.run(stop.clone()));
+            let node_calls = Arc::clone(&self.node_calls);
             controllers.spawn(name.as_str(), async move {
                 tokio::select! {
                     _ = controller.run(&unit) => {}
                     () = unit.monitor(&nodes) => {}
+                    () = Box::pin(kubelet_restart::run(&unit, &node_calls)), if name.as_str() == KUBELET => {}
                 }
             });
         }

@@ -193,7 +193,9 @@ impl Safeguards {
             });
         let is_fresh =
             self.copied_for.is_some_and(|(id, at)| id == rollout.id && at.elapsed() < MAX_COPY_AGE);
-        if has_begun || is_fresh || !control_plane.contains(node) {
+        // That copy would replace the one from before the last upgrade, and no operator would know.
+        let is_routine = rollout.disruption == Disruption::RestartKubelet;
+        if has_begun || is_fresh || is_routine || !control_plane.contains(node) {
             return Ok(());
         }
         let member = self.etcd.member(state, &self.group.me(), clock::now())?;

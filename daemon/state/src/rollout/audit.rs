@@ -20,6 +20,9 @@ impl ClusterState {
                         format!("upgrade to {}", self.release_name(release))
                     }
                     Disruption::RestartMachine => "restart of the machine".to_owned(),
+                    Disruption::RestartKubelet => {
+                        "restart of kubelet for its certificate".to_owned()
+                    }
                     Disruption::Reboot { os: None } => "reboot".to_owned(),
                     Disruption::Reboot { os: Some(os) } => format!("reboot into {os}"),
                     Disruption::Shutdown => "shutdown".to_owned(),

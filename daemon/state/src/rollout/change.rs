@@ -124,10 +124,12 @@ impl ClusterState {
             return Err(refuse(RefusalKind::NotAMember, message));
         }
         let by_itself = matches!(start.by, Actor::Node(node) if start.nodes == [node]);
-        if by_itself != (start.disruption == Disruption::RestartMachine) {
+        if by_itself
+            != matches!(start.disruption, Disruption::RestartMachine | Disruption::RestartKubelet)
+        {
             return Err(refuse(
                 RefusalKind::NotAllowed,
-                "a node may announce the restart of its own machine, and nobody else may",
+                "a node may announce the restart of its own machine or kubelet, and nobody else may",
             ));
         }
         if let Disruption::Upgrade { release } = &start.disruption {
@@ -272,6 +274,12 @@ impl ClusterState {
 impl Rollouts {
     /// Adds a rollout to the ended ones, and drops the oldest beyond the limits.
     fn end(&mut self, rollout: Rollout) {
+        // Each node has one a month. They would displace the upgrade that a rollback needs.
+        if rollout.disruption == Disruption::RestartKubelet
+            && rollout.phase == RolloutPhase::Finished
+        {
+            return;
+        }
         self.ended.push_back(Arc::new(rollout));
         let nodes =
             |ended: &VecDeque<Arc<Rollout>>| ended.iter().map(|r| r.nodes.len()).sum::<usize>();

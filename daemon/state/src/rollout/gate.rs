@@ -130,6 +130,20 @@ pub fn obstacles(
     found
 }
 
+/// Returns the reasons why `node` must not start the rollout that restarts its kubelet. No person has asked for
+/// that rollout, and it holds back all others. So it begins only if it can end at once. It stops no voter.
+pub fn kubelet_obstacles(
+    state: &ClusterState,
+    observed: &RolloutObservation,
+    node: &NodeId,
+) -> Vec<String> {
+    let settle = SettleTime(Duration::ZERO);
+    let mut found = obstacles(state, observed, node, (settle, true));
+    let own = observed.nodes.get(node).and_then(|health| health.problem(settle));
+    found.extend(own.map(|problem| format!("{} {problem}", state.name_or_id(node))));
+    found
+}
+
 /// Returns the changes of Raft's and etcd's membership that are not complete.
 fn membership_changes(state: &ClusterState, evidence: &QuorumEvidence) -> Vec<String> {
     let without_vote =

@@ -27,7 +27,9 @@ use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-pub use gate::{NodeHealth, RolloutObservation, SettleTime, Unprepared, obstacles};
+pub use gate::{
+    NodeHealth, RolloutObservation, SettleTime, Unprepared, kubelet_obstacles, obstacles,
+};
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
 
@@ -57,6 +59,8 @@ pub enum Disruption {
     Shutdown,
     /// The node is drained and removed from the cluster. Then it deletes its state.
     Reset { then: PowerAction },
+    /// kubelet is restarted for its new server certificate. Only the node starts such a rollout, for itself.
+    RestartKubelet,
 }
 
 impl Disruption {

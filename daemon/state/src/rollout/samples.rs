@@ -69,10 +69,11 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 }
 
 /// The starts of feature level 3.
-pub(crate) fn newer_starts() -> [(&'static str, Command); 5] {
+pub(crate) fn newer_starts() -> [(&'static str, Command); 6] {
     let keys = super::view::KEYS[..5].iter().map(|(key, _)| *key).collect();
     [
         ("start-reboot", Disruption::Reboot { os: Some("42".to_owned()) }, DrainPolicy::Force),
+        ("start-kubelet-restart", Disruption::RestartKubelet, DrainPolicy::Pause),
         ("start-shutdown", Disruption::Shutdown, DrainPolicy::Pause),
         ("start-reset", Disruption::Reset { then: PowerAction::PowerOff }, DrainPolicy::Pause),
         (

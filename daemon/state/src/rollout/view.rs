@@ -6,7 +6,7 @@ use muster_messages::operator::rollout::{Node, Phase, Progress, Stage};
 use muster_pki::authority::AuthorityKind;
 use muster_release::Digest;
 use muster_types::NodeId;
-use muster_types::kubernetes::UpgradeStage;
+use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 
 use super::{
@@ -125,6 +125,7 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
     let kind = match disruption {
         Disruption::RestartNode => Kind::RestartNode(RestartNode {}),
         Disruption::RestartUnit { unit } => Kind::RestartUnit(RestartUnit { unit: unit.clone() }),
+        Disruption::RestartKubelet => Kind::RestartUnit(RestartUnit { unit: KUBELET.to_owned() }),
         Disruption::Upgrade { release } => {
             Kind::Upgrade(Upgrade { version: version(release), ..Upgrade::default() })
         }

@@ -161,6 +161,44 @@ fn a_node_announces_the_restart_of_its_own_machine_only() {
 }
 
 #[test]
+fn the_restarts_of_kubelets_take_turns_and_displace_no_other_rollout() {
+    let mut replica = cluster();
+    let restart = |author: u8, node: u8| {
+        let (disruption, author) = (Disruption::RestartKubelet, crate::Actor::Node(id(author)));
+        let start = StartRollout::new(node.into(), disruption, options(), vec![id(node)], author);
+        Command::StartRollout(Box::new(start))
+    };
+    assert_eq!(restart(4, 4).feature_level(), FeatureLevel(3));
+    assert_eq!(replica.refused(restart(4, 5)).kind, RefusalKind::NotAllowed);
+    replica.done(restart(4, 4));
+    replica.done(grant(&replica, 4));
+    assert_eq!(replica.refused(restart(5, 5)).kind, RefusalKind::Conflict);
+    replica.done(settle(&replica, 4, None));
+    assert_eq!(replica.state.rollouts().count(), 0);
+    replica.done(restart(5, 5));
+}
+
+#[test]
+fn the_restart_of_a_kubelet_begins_only_if_it_can_end_at_once() {
+    let (replica, mut observed) = (cluster(), observed());
+    let is_open = |observed: &RolloutObservation| {
+        [2, 4].map(|node| kubelet_obstacles(&replica.state, observed, &id(node)).is_empty())
+    };
+    assert_eq!(is_open(&observed), [true, true]);
+    observed.nodes.remove(&id(3));
+    assert_eq!(is_open(&observed), [false, true]);
+    observed.nodes.get_mut(&id(4)).unwrap().waiting_for = Some("kubelet".to_owned());
+    assert_eq!(is_open(&observed), [false, false]);
+}
+
+#[test]
+fn the_only_control_plane_node_may_restart_its_kubelet() {
+    let (replica, mut observed) = (Replica::with_etcd(1), observed());
+    observed.evidence.voters = [id(1)].into();
+    assert_eq!(kubelet_obstacles(&replica.state, &observed, &id(1)).join("; "), "");
+}
+
+#[test]
 fn canaries_pause_a_rollout_once() {
     let mut replica = cluster();
     replica.done(start(1, &[1, 2, 3], RolloutOptions { canaries: Some(1), ..options() }));

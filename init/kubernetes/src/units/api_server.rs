@@ -35,7 +35,6 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[API_SERVER_PORT],
     privileges: Privileges::User(FIRST_USER),
     check: UnitProbe::ApiServer,
-    read_once: None,
     render,
 };
 

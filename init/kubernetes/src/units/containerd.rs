@@ -19,7 +19,6 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[],
     privileges: Privileges::ContainerHost,
     check: UnitProbe::Runtime,
-    read_once: None,
     render,
 };
 

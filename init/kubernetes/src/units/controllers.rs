@@ -24,7 +24,6 @@ pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
     ports: &[10257],
     privileges: Privileges::User(FIRST_USER + 1),
     check: UnitProbe::Controller,
-    read_once: None,
     render: render_controller_manager,
 };
 
@@ -35,7 +34,6 @@ pub(super) static SCHEDULER_UNIT: Definition = Definition {
     ports: &[10259],
     privileges: Privileges::User(FIRST_USER + 2),
     check: UnitProbe::Controller,
-    read_once: None,
     render: |unit| render_common(unit, SchedulerServer, SchedulerClient),
 };
 

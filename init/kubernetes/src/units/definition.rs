@@ -42,8 +42,6 @@ pub struct Definition {
     pub(crate) ports: &'static [u16],
     pub(super) privileges: Privileges,
     pub(super) check: UnitProbe,
-    /// A certificate that it reads at its start only. It is restarted for a new one.
-    pub(super) read_once: Option<KeyFile>,
     pub(super) render: fn(&mut Renderer<'_>),
 }
 

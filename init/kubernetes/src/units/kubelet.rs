@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::definition::{CIPHER_SUITES, Definition, Dependency, Renderer, UnitProbe};
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
+use crate::spec::NodeSpec;
 
 pub(super) static UNIT: Definition = Definition {
     name: UnitName::new(KUBELET),
@@ -16,10 +17,20 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10248, 10250],
     privileges: Privileges::ContainerHost,
     check: UnitProbe::Node,
-    // Since 1.32 it reads the file again, but not for clients that connect by address, as the API server does.
-    read_once: Some(KubeletServer),
     render,
 };
+
+/// Returns true if a kubelet that was started with the first spec needs a restart for the server certificate of the
+/// second. Before 1.36 it serves a new one at most to clients that connect by name, and the API server connects by
+/// address (<https://github.com/kubernetes/kubernetes/pull/133654>).
+pub(super) fn needs_restart(minor: u32, started: &NodeSpec, current: &NodeSpec) -> bool {
+    let gates = started.flags.get(KUBELET).and_then(|flags| flags.get("feature-gates"));
+    // An operator may have turned the reload off.
+    let is_default =
+        gates.is_none_or(|gates| !gates.contains("ReloadKubelet") && !gates.contains("AllBeta"));
+    let reloads = minor >= 36 && is_default;
+    !reloads && started.keys.get(KubeletServer) != current.keys.get(KubeletServer)
+}
 
 fn render(unit: &mut Renderer<'_>) {
     let (spec, host) = (unit.spec, unit.host);
@@ -72,4 +83,22 @@ fn render(unit: &mut Renderer<'_>) {
     unit.kubeconfig(&["kubeconfig"], KubeletClient);
     unit.flag("hostname-override", &spec.name);
     unit.list("node-ip", spec.addresses());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_kubelet_that_does_not_reload_its_certificate_needs_a_restart() {
+        let (mut started, mut renewed) = (NodeSpec::example(), NodeSpec::example());
+        renewed.keys.insert(KubeletClient, "new".to_owned());
+        assert!(!needs_restart(20, &started, &renewed));
+        renewed.keys.insert(KubeletServer, "new".to_owned());
+        let needed = [20, 35, 36].map(|minor| needs_restart(minor, &started, &renewed));
+        assert_eq!(needed, [true, true, false]);
+        let gate = "ReloadKubeletServerCertificateFile=false".to_owned();
+        started.flags.insert(KUBELET, [("feature-gates".to_owned(), gate)].into());
+        assert!(needs_restart(36, &started, &renewed));
+    }
 }

@@ -25,7 +25,6 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10256, 10249],
     privileges: Privileges::Network,
     check: UnitProbe::Http,
-    read_once: None,
     render,
 };
 

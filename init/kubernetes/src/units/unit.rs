@@ -11,19 +11,21 @@ use muster_init::units::Version;
 use muster_init::units::{UnitHealth, UnitStatus};
 use muster_types::kubernetes::{Flags, KUBELET};
 use muster_types::text::sanitize;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::cgroup;
 use super::definition::Definition;
 use super::health::Prober;
 use super::launch::Launcher;
+use super::{cgroup, kubelet};
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Cache;
 use crate::host::Host;
-use crate::spec::SpecReceiver;
+use crate::spec::{KeyFile, SpecReceiver};
 
 /// Interval between the first probes of a process. It grows by a tenth each time, up to the second value.
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(150);
@@ -92,6 +94,19 @@ impl Unit {
         self.launcher.started.borrow().as_ref().map(|(version, _)| *version)
     }
 
+    /// Returns the server certificate of a running kubelet, if it needs a restart to serve a newer one.
+    pub fn outdated_certificate(&self) -> Option<CertificateDer<'static>> {
+        let Launcher { unit, specs, started, .. } = &*self.launcher;
+        let (version, old) = started.borrow().clone()?;
+        let is_outdated = unit.name.as_str() == KUBELET
+            && self.supervisor.status().borrow().phase == ProcessPhase::Running
+            && kubelet::needs_restart(version.minor, &old, &specs.borrow());
+        if !is_outdated {
+            return None;
+        }
+        CertificateDer::from_pem_slice(old.keys.get(KeyFile::KubeletServer).as_bytes()).ok()
+    }
+
     /// Keeps the status and the keys current, until the supervisor has ended.
     pub async fn monitor(&self, nodes: &Cache<KubernetesNode>) {
         tokio::select! {
@@ -152,10 +167,9 @@ impl Unit {
                 old.address != spec.address
                     || unit.name.as_str() == KUBELET
                         && old.secondary_address != spec.secondary_address
-                    || unit.read_once.is_some_and(|file| old.keys.get(file) != spec.keys.get(file))
             });
             if is_stale && self.supervisor.status().borrow().phase == ProcessPhase::Running {
-                info!(unit = %unit.name, "restarting a unit for its new address or certificate");
+                info!(unit = %unit.name, "restarting a unit for its new address");
                 self.supervisor.restart().await.ok(); // `follow_process` notices its end
             }
         }
