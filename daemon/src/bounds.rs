@@ -1,7 +1,7 @@
 //! Tests that each bound has one answer: what the config allows, the birth, the replicated state and
 //! the certificates accept, and one more is refused by each.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::SystemTime;
@@ -202,7 +202,7 @@ fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file
         meta: Some(NodeMeta { addresses, ..NodeMeta::default() }.into()),
     };
     let known = convert::directory(&view.members);
-    let seen: BTreeMap<_, _> = known.keys().map(|id| (*id, seen.clone())).collect();
+    let seen = known.map(|_, _| seen.clone());
     let credentials = Credentials {
         certificate_chain: vec![vec![0; 2048]; 2],
         machine_authorities: vec![vec![0; 2048]; 2],

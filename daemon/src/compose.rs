@@ -201,7 +201,7 @@ fn status(prepared: &Prepared) -> StatusWriter {
     let own = prepared
         .membership
         .as_ref()
-        .and_then(|known| known.directory().remove(&prepared.identity.node_id()));
+        .and_then(|known| known.directory().get(&prepared.identity.node_id()).cloned());
     let before = own.and_then(|own| own.addresses.first().copied());
     if let Some((before, now)) = before.zip(prepared.addresses.first.announced.first())
         && before != *now

@@ -130,8 +130,6 @@ async fn copy_both_ways(operator: &mut TcpStream, node: &mut TcpStream) -> io::R
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use muster_transport::endpoint::{Directory, Peer};
     use muster_types::{NodeId, PublicKey, Role};
     use tokio::io::AsyncReadExt as _;
@@ -149,7 +147,7 @@ mod tests {
             role: Role::ControlPlane,
             addresses: vec![node.local_addr().unwrap()],
         };
-        let directory: Directory = BTreeMap::from([(NodeId::from_bytes([1; 32]), Arc::new(peer))]);
+        let directory = Directory::from([(NodeId::from_bytes([1; 32]), Arc::new(peer))]);
         let trust = Arc::new(Trust { credentials: None, directory });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

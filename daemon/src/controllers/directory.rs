@@ -1,13 +1,12 @@
 //! The directory: the members that sessions are checked against, and the addresses to dial. It is
 //! the registry, with the addresses from gossip before those of the registry.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_gossip::{Liveness, LivenessState, LivenessView};
 use muster_transport::endpoint::{Directory, Peer};
 use muster_types::limits::MAX_ADDRESSES;
-use muster_types::{NodeId, Role};
+use muster_types::{NodeMap, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -33,17 +32,13 @@ pub fn registry(state: &ClusterState) -> Directory {
 }
 
 /// Adds the addresses from gossip before those of the registry, up to [`MAX_ADDRESSES`].
-pub fn with_gossip_addresses(
-    mut registry: Directory,
-    seen: &BTreeMap<NodeId, Liveness>,
-) -> Directory {
-    for (id, peer) in &mut registry {
-        let meta = seen.get(id).filter(|seen| seen.state != LivenessState::Unknown);
-        let Some(meta) = meta.and_then(|seen| seen.meta.as_ref()) else { continue };
-        if peer.addresses == meta.addresses {
+pub fn with_gossip_addresses(mut registry: Directory, seen: &NodeMap<Liveness>) -> Directory {
+    for (id, liveness) in seen.iter().filter(|(_, peer)| peer.state != LivenessState::Unknown) {
+        let Some(meta) = &liveness.meta else { continue };
+        if registry.get(id).is_some_and(|peer| peer.addresses == meta.addresses) {
             continue;
         }
-        let peer = Arc::make_mut(peer);
+        let Some(peer) = registry.get_mut(id).map(Arc::make_mut) else { continue };
         let remembered = std::mem::take(&mut peer.addresses);
         peer.addresses.clone_from(&meta.addresses);
         peer.addresses.extend(remembered.into_iter().filter(|a| !meta.addresses.contains(a)));
@@ -56,8 +51,8 @@ pub fn with_gossip_addresses(
 /// may have been replaced while this node was off, and only the new members can send it their state.
 fn with_newcomers(mut registry: Directory, state: &ClusterState, known: &Directory) -> Directory {
     for (id, peer) in known {
-        if peer.role == Role::ControlPlane && !state.is_removed(id) {
-            registry.entry(*id).or_insert_with(|| Arc::clone(peer));
+        if peer.role == Role::ControlPlane && !state.is_removed(id) && !registry.contains_key(id) {
+            registry.insert(*id, Arc::clone(peer));
         }
     }
     registry
@@ -109,7 +104,7 @@ pub async fn run(
 #[cfg(test)]
 mod tests {
     use muster_gossip::NodeMeta;
-    use muster_types::PublicKey;
+    use muster_types::{NodeId, PublicKey};
 
     use super::*;
 
@@ -131,15 +126,12 @@ mod tests {
             generation: 1,
             meta: Some(NodeMeta { addresses: vec![new], ..NodeMeta::default() }.into()),
         };
-        let merged = with_gossip_addresses(registry.clone(), &BTreeMap::from([(id, seen.clone())]));
+        let merged = with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen.clone())]));
         assert_eq!(merged[&id].addresses, [new, old]);
         seen.meta = Some(NodeMeta { addresses: vec![old], ..NodeMeta::default() }.into());
-        let merged = with_gossip_addresses(registry.clone(), &BTreeMap::from([(id, seen.clone())]));
+        let merged = with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen.clone())]));
         assert!(Arc::ptr_eq(&merged[&id], &registry[&id]), "an unchanged entry is not copied");
         seen.meta = None;
-        assert_eq!(
-            with_gossip_addresses(registry.clone(), &BTreeMap::from([(id, seen)])),
-            registry
-        );
+        assert_eq!(with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen)])), registry);
     }
 }

@@ -314,7 +314,7 @@ impl MembershipCheck {
             renew_reply::Outcome::Renewed(_) if is_left_behind => None,
             renew_reply::Outcome::Renewed(admitted) => {
                 let mut membership = Membership::from_admission(&admitted, self.role).ok()?;
-                let mut directory = with_control_plane(&trust.directory, membership.directory());
+                let mut directory = with_control_plane(&trust.directory, &membership.directory());
                 if let Some(peer) = directory.get_mut(&peer) {
                     prefer(Arc::make_mut(peer), address);
                 }
@@ -357,10 +357,9 @@ fn has_certificate(trust: &Trust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool
 }
 
 /// Replaces the control-plane members. The workers' entries stay until the next cluster view.
-fn with_control_plane(known: &Directory, control_plane: Directory) -> Directory {
+fn with_control_plane(known: &Directory, control_plane: &Directory) -> Directory {
     let workers = known.iter().filter(|(_, peer)| peer.role == Role::Worker);
-    let workers = workers.map(|(id, peer)| (*id, Arc::clone(peer)));
-    workers.chain(control_plane).collect()
+    workers.chain(control_plane).map(|(id, peer)| (*id, Arc::clone(peer))).collect()
 }
 
 /// Describes a clock that differs by hours. Reads well after "waits for …".

@@ -41,7 +41,9 @@ pub fn decode_view(buf: &mut impl Buf, known: &Directory) -> Result<ReceivedView
             members.push((id, entry));
         }
     }
-    Ok(ReceivedView { view, registry: members.into_iter().collect() })
+    let mut registry: Directory = members.into_iter().collect();
+    registry.share_with(known);
+    Ok(ReceivedView { view, registry })
 }
 
 /// Converts the members of a message to a directory.

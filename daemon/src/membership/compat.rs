@@ -3,6 +3,7 @@
 use std::fs;
 
 use muster_compat::{check, with_new_fields_json};
+use muster_types::PublicKey;
 
 use super::*;
 
@@ -22,7 +23,7 @@ fn membership() -> Membership {
         token_id: Some("foundingaa".parse().unwrap()),
         chain: vec![Base64(vec![0x30, 0])],
         authorities: vec![Base64(vec![0x30, 1, 2])],
-        peers: [(identity::node_id(&peer.public_key), KnownPeer(Arc::new(peer)))].into(),
+        peers: [(identity::node_id(&peer.public_key), Arc::new(peer))].into(),
     }
 }
 

@@ -5,11 +5,10 @@
 mod compat;
 #[cfg(test)]
 mod fuzz;
+mod peers;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use muster_pki::token::TokenId;
 use muster_pki::{CertificateDer, identity};
 use muster_transport::endpoint::{Directory, Peer};
 use muster_types::format::{self, NewerFormat, RecordError};
-use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role, Timeline};
+use muster_types::{ClusterId, NodeId, NodeName, Role, Timeline};
 use ring::digest::{Context, Digest, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +55,8 @@ pub struct Membership {
     /// Node certificate chain, DER in base64. Empty until the cluster has an authority.
     chain: Vec<Base64>,
     authorities: Vec<Base64>,
-    peers: BTreeMap<NodeId, KnownPeer>,
+    #[serde(with = "peers")]
+    peers: Directory,
 }
 
 /// A node certificate and the authorities that other nodes are checked against.
@@ -66,21 +66,6 @@ pub struct NodeCertificate {
     pub chain: Vec<CertificateDer<'static>>,
     /// Certificates of the machine authority, in DER.
     pub authorities: Vec<CertificateDer<'static>>,
-}
-
-/// An entry that is shared with the directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredPeer", into = "StoredPeer")]
-struct KnownPeer(Arc<Peer>);
-
-/// A [`KnownPeer`] in the file.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct StoredPeer {
-    public_key: PublicKey,
-    name: NodeName,
-    role: Role,
-    addresses: Vec<SocketAddr>,
 }
 
 /// Bytes, serialised as base64.
@@ -137,7 +122,7 @@ impl Membership {
             chain: Vec::new(),
             authorities: Vec::new(),
             peers: founders
-                .map(|peer| (identity::node_id(&peer.public_key), KnownPeer(Arc::new(peer))))
+                .map(|peer| (identity::node_id(&peer.public_key), Arc::new(peer)))
                 .collect(),
         }
     }
@@ -151,7 +136,7 @@ impl Membership {
         if credentials.certificate_chain.is_empty() || credentials.machine_authorities.is_empty() {
             return Err(malformed("empty credentials"));
         }
-        let mut membership = Self {
+        Ok(Self {
             format: FORMAT,
             timeline: Timeline(answer.timeline),
             cluster_id,
@@ -160,10 +145,8 @@ impl Membership {
             token_id: None,
             chain: credentials.certificate_chain.iter().cloned().map(Base64).collect(),
             authorities: credentials.machine_authorities.iter().cloned().map(Base64).collect(),
-            peers: BTreeMap::new(),
-        };
-        membership.set_peers(&convert::directory(&answer.peers));
-        Ok(membership)
+            peers: convert::directory(&answer.peers),
+        })
     }
 
     /// Returns this node's certificate and the authorities it trusts. `None` at genesis.
@@ -188,25 +171,27 @@ impl Membership {
 
     /// Returns the members that this node knows.
     pub fn directory(&self) -> Directory {
-        self.peers.iter().map(|(id, peer)| (*id, Arc::clone(&peer.0))).collect()
+        self.peers.clone()
     }
 
     /// Returns the name of a member in the cluster, if it is known.
     pub fn name_of(&self, node: &NodeId) -> Option<NodeName> {
-        self.peers.get(node).map(|peer| peer.0.name.clone())
+        self.peers.get(node).map(|peer| peer.name.clone())
     }
 
-    /// Replaces the known members.
+    /// Replaces the known members. Keeps an equal directory, because the published trust shares it.
     pub fn set_peers(&mut self, directory: &Directory) {
-        self.peers =
-            directory.iter().map(|(id, peer)| (*id, KnownPeer(Arc::clone(peer)))).collect();
+        if self.peers != *directory {
+            self.peers.clone_from(directory);
+        }
     }
 
     /// Returns true if nothing but additional workers distinguishes this from `before`.
     pub fn only_adds_workers(&self, before: &Self) -> bool {
-        let mut rest = self.clone();
-        rest.peers.retain(|id, peer| peer.0.role != Role::Worker || before.peers.contains_key(id));
-        rest == *before
+        let peers = self.peers.iter();
+        let rest =
+            peers.filter(|(id, peer)| peer.role != Role::Worker || before.peers.contains_key(id));
+        rest.eq(&before.peers) && *before == Self { peers: before.peers.clone(), ..self.clone() }
     }
 
     /// Returns the number of known members.
@@ -303,22 +288,6 @@ fn unseal(sealed: &[u8]) -> Option<Vec<u8>> {
     (expected.as_bytes() == sum).then_some(object)
 }
 
-impl From<StoredPeer> for KnownPeer {
-    fn from(peer: StoredPeer) -> Self {
-        let StoredPeer { public_key, name, role, addresses } = peer;
-        // The parser leaves room for four addresses.
-        let addresses = Vec::from(addresses.as_slice());
-        Self(Arc::new(Peer { public_key, name, role, addresses }))
-    }
-}
-
-impl From<KnownPeer> for StoredPeer {
-    fn from(peer: KnownPeer) -> Self {
-        let Peer { public_key, name, role, addresses } = Arc::unwrap_or_clone(peer.0);
-        Self { public_key, name, role, addresses }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -336,7 +305,7 @@ mod tests {
             token_id: None,
             chain: vec![Base64(vec![1; 40])],
             authorities: vec![Base64(vec![2; 40])],
-            peers: BTreeMap::new(),
+            peers: Directory::new(),
         };
         membership.save(&path).unwrap();
         assert_eq!(Membership::load(&path).unwrap(), Some(membership));

@@ -129,8 +129,8 @@ struct Context<'a> {
 fn write_context(directory: &Path, operator: &str, membership: &Membership) -> io::Result<()> {
     let certificate = membership.certificate();
     let authorities = certificate.map(|certificate| certificate.authorities).unwrap_or_default();
-    let control_planes = membership.directory().into_values();
-    let control_planes = control_planes.filter(|peer| peer.role == Role::ControlPlane);
+    let members = membership.directory();
+    let control_planes = members.values().filter(|peer| peer.role == Role::ControlPlane);
     let context = Context {
         format: 1,
         cluster_name: &membership.cluster_name,

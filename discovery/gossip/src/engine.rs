@@ -20,14 +20,13 @@ mod metadata;
 mod probe;
 mod reconnect;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use foca::{Codec as _, Foca, Header, Member, Message, NoCustomBroadcast, Timer};
-use muster_types::NodeId;
+use muster_types::{NodeId, NodeMap};
 use rand::rngs::StdRng;
 
 use super::identity::{
@@ -307,9 +306,8 @@ impl Engine {
     }
 
     /// Returns every member of the directory as this node sees it, itself included.
-    pub fn view(&self, now: Instant) -> BTreeMap<NodeId, Liveness> {
-        let mut view: BTreeMap<NodeId, Liveness> =
-            self.roster.iter().map(|(index, id)| (id, self.liveness(index))).collect();
+    pub fn view(&self, now: Instant) -> NodeMap<Liveness> {
+        let mut view = self.roster.map(|index| self.liveness(index));
         let me = *self.foca.identity();
         let states = self.foca.iter_membership_state().map(|m| (*m.id(), m.state().into()));
         for (id, state) in states.chain([(me, LivenessState::Alive)]) {

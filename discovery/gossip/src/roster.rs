@@ -4,9 +4,9 @@
 //! The index keeps a view of 10,000 members small and never leaves the process. An index is never
 //! reused, so a timer about a removed member cannot hit another one.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use muster_types::NodeId;
+use muster_types::{NodeId, NodeMap};
 
 /// First 128 bits of a node id; stands for a third node in a datagram. Finding another key with the
 /// same prefix is as hard as breaking a 128-bit cipher.
@@ -18,34 +18,43 @@ pub(crate) type MemberIndex = u32;
 /// The directory as gossip uses it. Cheap to share between the engines of a simulation.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
-    indices: HashMap<ShortId, MemberIndex>,
-    nodes: Vec<Option<NodeId>>,
+    /// Shares its ids with the directory.
+    indices: NodeMap<MemberIndex>,
+    /// Position in `indices` of each index that was ever given. `None` for a removed member.
+    positions: Vec<Option<u32>>,
 }
 
 impl Roster {
     /// Returns a roster of exactly these members, which keep their indices from `self`.
     #[must_use]
     pub fn with_members(&self, members: &BTreeSet<NodeId>) -> Self {
-        let mut next = self.clone();
-        next.indices.retain(|_, index| self.node(*index).is_some_and(|id| members.contains(&id)));
-        for node in &mut next.nodes {
-            *node = node.filter(|id| members.contains(id));
+        self.with_directory(&members.iter().map(|id| (*id, ())).collect::<NodeMap<()>>())
+    }
+
+    /// Like [`Roster::with_members`], without a copy of the ids.
+    pub(crate) fn with_directory<T>(&self, members: &NodeMap<T>) -> Self {
+        let mut given = self.positions.len();
+        let indices = members.map(|id, _| {
+            self.index(id).unwrap_or_else(|| {
+                given += 1;
+                MemberIndex::try_from(given - 1).unwrap_or(MemberIndex::MAX)
+            })
+        });
+        let mut positions = vec![None; given];
+        for (position, index) in (0..).zip(indices.values()) {
+            positions[*index as usize] = Some(position);
         }
-        for id in members {
-            let index = MemberIndex::try_from(next.nodes.len()).unwrap_or(MemberIndex::MAX);
-            // If two ids ever share their first half, the first keeps it and the other stays
-            // unknown to gossip. That is wrong about one member's health, never about trust.
-            next.indices.entry(short_id(id)).or_insert_with(|| {
-                next.nodes.push(Some(*id));
-                index
-            });
-        }
-        next
+        Self { indices, positions }
     }
 
     /// Returns true when exactly these are the members.
-    pub(crate) fn matches<T>(&self, members: &BTreeMap<NodeId, T>) -> bool {
-        self.len() == members.len() && members.keys().all(|id| self.index(id).is_some())
+    pub(crate) fn matches<T>(&self, members: &NodeMap<T>) -> bool {
+        self.indices.keys().eq(members.keys())
+    }
+
+    /// Returns a value for each member.
+    pub(crate) fn map<T>(&self, value: impl Fn(MemberIndex) -> T) -> NodeMap<T> {
+        self.indices.map(|_, index| value(*index))
     }
 
     pub fn len(&self) -> usize {
@@ -57,19 +66,24 @@ impl Roster {
     }
 
     pub(crate) fn index(&self, id: &NodeId) -> Option<MemberIndex> {
-        self.index_of_short(&short_id(id)).filter(|index| self.node(*index) == Some(*id))
+        self.indices.get(id).copied()
     }
 
+    /// Returns the member whose id begins so. If two ids ever share their first half, it is one of
+    /// them. That is wrong about a member's health, never about trust.
     pub(crate) fn index_of_short(&self, short: &ShortId) -> Option<MemberIndex> {
-        self.indices.get(short).copied()
+        let ids = self.indices.keys().as_slice();
+        let found = ids.binary_search_by(|id| id.as_bytes()[..short.len()].cmp(short.as_slice()));
+        self.indices.values().as_slice().get(found.ok()?).copied()
     }
 
     pub(crate) fn node(&self, index: MemberIndex) -> Option<NodeId> {
-        self.nodes.get(index as usize).copied().flatten()
+        let position = self.positions.get(index as usize).copied().flatten()?;
+        self.indices.keys().as_slice().get(position as usize).copied()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (MemberIndex, NodeId)> {
-        self.indices.values().filter_map(|index| Some((*index, self.node(*index)?)))
+        self.indices.iter().map(|(id, index)| (*index, *id))
     }
 }
 

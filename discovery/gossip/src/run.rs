@@ -1,12 +1,11 @@
 //! Task that owns the engine. Its inputs are datagrams, timers, the directory and the metadata; its
 //! outputs are datagrams and the view.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster_types::NodeId;
+use muster_types::{NodeId, NodeMap};
 use rand::rngs::StdRng;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -42,7 +41,7 @@ impl DatagramTransport for Endpoint {
 }
 
 /// Members as this node sees them.
-pub type LivenessView = Arc<BTreeMap<NodeId, Liveness>>;
+pub type LivenessView = Arc<NodeMap<Liveness>>;
 
 /// Inputs and parameters of gossip.
 #[derive(Debug)]
@@ -170,8 +169,7 @@ impl<D: DatagramTransport> GossipTask<D> {
     fn on_directory(&mut self) {
         let trust = Arc::clone(&self.params.trust.borrow_and_update());
         if !self.roster.matches(&trust.directory) {
-            self.roster =
-                Arc::new(self.roster.with_members(&trust.directory.keys().copied().collect()));
+            self.roster = Arc::new(self.roster.with_directory(&trust.directory));
         }
         let now = Instant::now().into_std();
         let roster = Arc::clone(&self.roster);
@@ -240,7 +238,7 @@ impl<D: DatagramTransport> GossipTask<D> {
 }
 
 /// Returns true when more than `last_heard` differs.
-fn differs(old: &BTreeMap<NodeId, Liveness>, new: &BTreeMap<NodeId, Liveness>) -> bool {
+fn differs(old: &NodeMap<Liveness>, new: &NodeMap<Liveness>) -> bool {
     old.len() != new.len()
         || old.iter().zip(new).any(|((a, old), (b, new))| {
             a != b

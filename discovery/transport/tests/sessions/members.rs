@@ -55,7 +55,11 @@ async fn optional_datagrams_are_dropped_while_enough_dials_are_running() {
     });
     let absent: Directory = absent.collect();
     form_cluster(&[&a, &b]);
-    a.trust.send_modify(|trust| Arc::make_mut(trust).directory.extend(absent.clone()));
+    a.trust.send_modify(|trust| {
+        for (id, peer) in &absent {
+            Arc::make_mut(trust).directory.insert(*id, Arc::clone(peer));
+        }
+    });
     let mut arrived = b.endpoint.datagrams();
     for id in absent.keys() {
         a.endpoint.send_optional_datagram(*id, Bytes::from_static(b"who is there"));

@@ -1,17 +1,16 @@
 //! Credentials and directory of this node, as one value in a watch. The daemon publishes it. The
 //! endpoint reads it at every handshake and call, and ends the sessions of removed members.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_pki::tls::{Credentials, TrustSource};
-use muster_types::{NodeId, NodeName, PublicKey, Role};
+use muster_types::{NodeId, NodeMap, NodeName, PublicKey, Role};
 use tokio::sync::watch;
 
-/// Members by node id: the registry of the Raft group in the form that sessions need. Copies and
-/// later versions share the entries, which are four fifths of its size.
-pub type Directory = BTreeMap<NodeId, Arc<Peer>>;
+/// Members by node id: the registry of the Raft group in the form that sessions need. A clone copies
+/// nothing. Later versions share the entries, which are four fifths of its size.
+pub type Directory = NodeMap<Arc<Peer>>;
 
 /// Credentials and directory. Replaced as a whole; a running session continues unless its peer left
 /// the directory.
