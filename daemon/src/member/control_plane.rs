@@ -24,7 +24,6 @@ use crate::controllers::{
     voters,
 };
 use crate::fatal::Fatal;
-use crate::membership::Membership;
 use crate::operator_reset;
 use crate::prepare::Prepared;
 use crate::raft::{self, Group, StartError};
@@ -34,6 +33,7 @@ use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
 use muster_state::feature_level::SUPPORTED;
 use muster_storage::{OpenError, StoreError};
+use muster_types::ClusterId;
 use muster_types::error::chain;
 
 impl MemberRuntime {
@@ -42,7 +42,7 @@ impl MemberRuntime {
         self,
         member_tasks: &mut MemberTasks,
         joined_as: JoinedAs,
-        membership: &Membership,
+        cluster: ClusterId,
         gossip: &Gossip,
     ) -> Result<(), Fatal> {
         let Prepared { identity, state, etcd: binary, restore_etcd, config, .. } = self.prepared;
@@ -54,7 +54,7 @@ impl MemberRuntime {
         let start = raft::StartOptions {
             dir: state.raft(),
             me: identity.node_id(),
-            cluster: membership.cluster_id,
+            cluster,
             founders,
             snapshot_every: raft::timing::SNAPSHOT_EVERY,
         };

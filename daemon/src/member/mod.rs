@@ -182,19 +182,20 @@ impl MemberRuntime {
         fatal_sender: mpsc::Sender<Fatal>,
         stop: CancellationToken,
     ) {
+        let cluster = membership.cluster_id;
         info!(
-            cluster = %membership.cluster_id.short(),
+            cluster = %cluster.short(),
             name = membership.cluster_name,
             founder = matches!(joined_as, JoinedAs::Founder(_)),
             "this node belongs to a cluster"
         );
-        if let Err(fatal) = self.claim_store(membership.cluster_id).await {
+        if let Err(fatal) = self.claim_store(cluster).await {
             fatal_sender.send(fatal).await.ok();
             stop.cancelled().await;
             return;
         }
-        self.status.set_cluster(membership.cluster_id);
-        self.trust_store.set_membership(membership.clone()).await;
+        self.status.set_cluster(cluster);
+        self.trust_store.set_membership(membership).await;
         let mut trust = self.trust_store.trust();
         stop.run_until_cancelled(trust.wait_for(|trust| !trust.directory.is_empty())).await;
         if self.prepared.config.kubernetes.is_some() {
@@ -230,7 +231,7 @@ impl MemberRuntime {
         member_tasks.tasks.spawn("events", events);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
-                self.control_plane(&mut member_tasks, joined_as, &membership, &gossip).await
+                self.control_plane(&mut member_tasks, joined_as, cluster, &gossip).await
             }
             Role::Worker => {
                 self.worker(&mut member_tasks, &gossip);
