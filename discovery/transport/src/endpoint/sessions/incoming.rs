@@ -2,35 +2,52 @@
 //! it dials this node, then only the packets to it are lost.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::time::Instant;
 
 use crate::endpoint::tls::trust::Directory;
+use crate::limits::Source;
 
-/// The latest incoming handshake of each address in the directory, which bounds the memory.
+/// The addresses in the directory, and their latest incoming handshakes.
 #[derive(Debug, Default)]
-pub(crate) struct IncomingHandshakes(BTreeMap<IpAddr, Option<Instant>>);
+pub(crate) struct IncomingHandshakes {
+    /// Canonical, sorted and distinct.
+    addresses: Vec<IpAddr>,
+    /// Has only keys of `addresses`, which bounds the memory.
+    latest: BTreeMap<IpAddr, Instant>,
+}
 
 impl IncomingHandshakes {
     /// Replaces the addresses, and keeps the times of those that remain.
     pub(crate) fn set_directory(&mut self, directory: &Directory) {
-        let known = std::mem::take(&mut self.0);
         let addresses = directory.values().flat_map(|peer| &peer.addresses);
-        let addresses = addresses.map(|address| address.ip().to_canonical());
-        self.0 = addresses.map(|ip| (ip, known.get(&ip).copied().flatten())).collect();
+        let mut addresses: Vec<_> = addresses.map(|address| address.ip().to_canonical()).collect();
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses.shrink_to_fit();
+        self.latest.retain(|ip, _| addresses.binary_search(ip).is_ok());
+        self.addresses = addresses;
+    }
+
+    /// Returns true if a member has an address in this source.
+    pub(crate) fn is_member_source(&self, source: Source) -> bool {
+        // A source is a prefix of its addresses, so both have the same order.
+        let source_of = |ip: &IpAddr| Source::from(SocketAddr::new(*ip, 0));
+        self.addresses.binary_search_by_key(&source, source_of).is_ok()
     }
 
     /// Notes the first packet of a handshake.
     pub(crate) fn record(&mut self, from: IpAddr, now: Instant) {
-        if let Some(latest) = self.0.get_mut(&from.to_canonical()) {
-            *latest = Some(now);
+        let from = from.to_canonical();
+        if self.addresses.binary_search(&from).is_ok() {
+            self.latest.insert(from, now);
         }
     }
 
     /// Returns the time of the latest handshake from any of these addresses.
     pub(crate) fn latest(&self, from: &[IpAddr]) -> Option<Instant> {
-        from.iter().filter_map(|ip| self.0.get(&ip.to_canonical()).copied().flatten()).max()
+        from.iter().filter_map(|ip| self.latest.get(&ip.to_canonical()).copied()).max()
     }
 }
 
@@ -64,5 +81,24 @@ mod tests {
         incoming.set_directory(&directory(3));
         assert_eq!(incoming.latest(&[ip(1)]), Some(now));
         assert_eq!(incoming.latest(&[ip(2), ip(3)]), None);
+    }
+
+    #[test]
+    fn a_members_source_is_its_ipv4_address_or_its_ipv6_network() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let known =
+            ["[2001:db8:0:2::9]:1", "[::ffff:192.0.2.7]:1", "[2001:db8::9]:1", "192.0.2.1:1"];
+        let peer = Peer {
+            public_key: PublicKey::from_bytes([1; 32]),
+            name: "a".parse().unwrap(),
+            role: Role::Worker,
+            addresses: known.map(address).to_vec(),
+        };
+        let mut incoming = IncomingHandshakes::default();
+        incoming.set_directory(&Directory::from([(NodeId::from_bytes([1; 32]), peer.into())]));
+        let is_member = |text: &str| incoming.is_member_source(Source::from(address(text)));
+        assert!(known.into_iter().all(is_member));
+        assert!(is_member("192.0.2.7:2") && is_member("[2001:db8::1]:2"));
+        assert!(!is_member("192.0.2.2:1") && !is_member("[2001:db8:0:1::9]:1"));
     }
 }

@@ -1,7 +1,7 @@
 //! Task that owns every session: it accepts and rejects sessions, assigns calls to connections and
 //! dials members. Other code reaches it by messages and watches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,13 +97,7 @@ pub(crate) struct SessionManager<A> {
     tasks: JoinSet<TaskOutput<A>>,
     /// Last applied credentials and directory, to detect members that left.
     known: Arc<Trust>,
-    member_sources: BTreeSet<Source>,
     incoming_handshakes: IncomingHandshakes,
-}
-
-fn sources(trust: &Trust) -> BTreeSet<Source> {
-    let addresses = trust.directory.values().flat_map(|peer| &peer.addresses);
-    addresses.map(|address| Source::from(*address)).collect()
 }
 
 impl<A: SessionAuthorizer> SessionManager<A> {
@@ -114,7 +108,6 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         services: Services<A>,
     ) -> Self {
         let known = Arc::clone(&services.trust.borrow());
-        let member_sources = sources(&known);
         let mut incoming_handshakes = IncomingHandshakes::default();
         incoming_handshakes.set_directory(&known.directory);
         let connections = PeerConnections::new(node_id(&me));
@@ -135,7 +128,6 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             last_id: 0,
             tasks: JoinSet::new(),
             known,
-            member_sources,
             incoming_handshakes,
         }
     }
@@ -217,7 +209,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         let from = incoming.remote_address();
         let source = Source::from(from);
         self.incoming_handshakes.record(from.ip(), Instant::now());
-        let is_member_address = self.member_sources.contains(&source);
+        let is_member_address = self.incoming_handshakes.is_member_source(source);
         let is_validated = incoming.remote_address_validated();
         let request = HandshakeRequest { source, is_member_address, is_validated };
         let permit = match self.gate.acquire(request) {
@@ -388,7 +380,6 @@ impl<A: SessionAuthorizer> SessionManager<A> {
 
     /// Applies new credentials or a new directory and ends every session of a removed member.
     fn apply_trust(&mut self, trust: Arc<Trust>) {
-        self.member_sources = sources(&trust);
         self.incoming_handshakes.set_directory(&trust.directory);
         let before = std::mem::replace(&mut self.known, trust);
         let left = |peer: &NodeId| {
