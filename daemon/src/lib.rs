@@ -1,6 +1,7 @@
 //! musterd: composes discovery, init and pki into one node. The only crate that knows Raft.
 
 pub mod agreed_config;
+pub mod allocator;
 pub mod api;
 pub mod args;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use musterd::allocator;
 use musterd::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
 use musterd::compose::{self, Stop};
 use musterd::core_dump;
@@ -28,6 +29,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const WRITER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
+    allocator::configure();
     // Files of this process and its children are for this user only.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let outputs = match LogOutput::stderr() {

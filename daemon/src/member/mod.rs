@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
+use crate::allocator;
 use crate::api::hello::HelloService;
 use crate::api::node_calls::NodeCalls;
 use crate::controllers::config::settings::SettingsController;
@@ -220,6 +221,7 @@ impl MemberRuntime {
         let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
         member_tasks.tasks.spawn("instance", shown);
         self.configure_machine(&mut member_tasks);
+        self.trim_heap(&mut member_tasks);
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
         self.run_kubernetes(&mut member_tasks);
@@ -260,6 +262,13 @@ impl MemberRuntime {
             status: self.status.clone(),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
+    }
+
+    /// Starts the task that returns free memory to the kernel.
+    fn trim_heap(&self, member_tasks: &mut MemberTasks) {
+        let (role, trust) = (self.prepared.config.role, self.trust_store.trust());
+        let run = allocator::trim_heap(role, trust, member_tasks.stop.clone());
+        member_tasks.tasks.spawn("trim-heap", run);
     }
 
     /// Starts the controller of the releases on this node's disk.

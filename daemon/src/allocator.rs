@@ -1,0 +1,64 @@
+//! Settings of glibc's allocator. With its defaults, a process keeps most of the memory that it has ever
+//! used. Other C libraries are left as they are.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_transport::endpoint::Trust;
+use muster_types::Role;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// Size from which a block has its own mapping, which ends when the block is freed. It is glibc's first
+/// value. Unless it is set, glibc raises it to the largest freed block, such as a list of all members.
+#[cfg(target_env = "gnu")]
+const MMAP_THRESHOLD: libc::c_int = 128 << 10;
+
+/// Time from a change of the directory until free memory is returned. Its readers have finished by then.
+const TRIM_DELAY: Duration = Duration::from_secs(5);
+
+/// Configures the allocator. Must be called before the second thread starts.
+pub fn configure() {
+    #[cfg(target_env = "gnu")]
+    set(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
+}
+
+/// Sets a parameter of `mallopt(3)`. A failure costs only memory.
+#[cfg(target_env = "gnu")]
+fn set(parameter: libc::c_int, value: libc::c_int) {
+    #[expect(unsafe_code, reason = "no safe crate in the tree has this call")]
+    // SAFETY: the call takes two integers, and no other thread runs yet.
+    unsafe {
+        libc::mallopt(parameter, value);
+    }
+}
+
+/// Returns the free pages of the heap to the kernel after the start, and on a worker after each change of
+/// the directory. The heap of a control-plane node may be large, and all allocations wait meanwhile.
+pub async fn trim_heap(
+    role: Role,
+    mut trust: watch::Receiver<Arc<Trust>>,
+    stop: CancellationToken,
+) {
+    let trimming = async {
+        loop {
+            sleep(TRIM_DELAY).await;
+            trim();
+            if role == Role::ControlPlane || trust.changed().await.is_err() {
+                break;
+            }
+        }
+    };
+    stop.run_until_cancelled(trimming).await;
+    stop.cancelled().await;
+}
+
+fn trim() {
+    #[cfg(target_env = "gnu")]
+    #[expect(unsafe_code, reason = "no safe crate in the tree has this call")]
+    // SAFETY: `malloc_trim(3)` locks the heap, and changes only free blocks.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
