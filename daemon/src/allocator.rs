@@ -22,6 +22,9 @@ const TRIM_DELAY: Duration = Duration::from_secs(5);
 pub fn configure() {
     #[cfg(target_env = "gnu")]
     set(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
+    // Tasks move between threads. With an arena for each, each would grow to the peak of all tasks.
+    #[cfg(target_env = "gnu")]
+    set(libc::M_ARENA_MAX, 1);
 }
 
 /// Sets a parameter of `mallopt(3)`. A failure costs only memory.
