@@ -45,6 +45,12 @@ impl AddressState {
     fn is_busy(&self) -> bool {
         self.dialled.is_some()
     }
+
+    /// Returns true if it was never dialled, and no peer has named it.
+    pub(super) fn is_untried(&self) -> bool {
+        let is_known = self.node.is_some() || self.named_by_peer.is_some();
+        !is_known && !self.is_busy() && self.failure.is_none()
+    }
 }
 
 impl FormationPlanner {
@@ -145,6 +151,7 @@ impl FormationPlanner {
     /// peer with many addresses is not greeted many times.
     pub fn take_due(&mut self, now: Instant) -> Vec<SocketAddr> {
         let mut due = Vec::new();
+        let deferred = self.defer_first_dials(now);
         let mut busy_nodes: BTreeSet<NodeId> =
             self.addresses.values().filter(|p| p.is_busy()).filter_map(|p| p.node).collect();
         let not_due: BTreeSet<NodeId> = self
@@ -160,7 +167,7 @@ impl FormationPlanner {
             let is_spared = entry
                 .node
                 .is_some_and(|node| not_due.contains(&node) || busy_nodes.contains(&node));
-            if entry.is_busy() || now < entry.next || is_spared {
+            if entry.is_busy() || now < entry.next || is_spared || deferred.contains(address) {
                 continue;
             }
             entry.dialled = Some(now);
@@ -172,7 +179,11 @@ impl FormationPlanner {
 
     /// Time at which [`FormationPlanner::take_due`] returns an address again.
     pub fn next_due(&self) -> Option<Instant> {
-        let reached = |entry: &AddressState| {
+        let first_dial = self.next_first_dial();
+        let earliest = |entry: &AddressState| {
+            if entry.is_untried() {
+                return first_dial;
+            }
             let peer = entry.node.and_then(|node| self.peers.get(&node));
             peer.and_then(|peer| peer.last_reached).map(|at| at + GREET_INTERVAL)
         };
@@ -184,7 +195,7 @@ impl FormationPlanner {
             .values()
             .filter(|entry| !entry.is_busy() && !entry.node.is_some_and(is_busy))
             .filter(|entry| !entry.node.is_some_and(is_suspended))
-            .map(|entry| reached(entry).map_or(entry.next, |at| at.max(entry.next)))
+            .map(|entry| earliest(entry).map_or(entry.next, |at| at.max(entry.next)))
             .min()
     }
 

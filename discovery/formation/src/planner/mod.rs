@@ -11,6 +11,7 @@ mod decide;
 mod duplicate_identity;
 #[cfg(test)]
 mod late_members;
+mod pace;
 pub mod search;
 #[cfg(test)]
 mod tests;
@@ -105,6 +106,7 @@ pub struct FormationPlanner {
     clock: Option<UnixMillis>,
     started: Instant,
     addresses: BTreeMap<SocketAddr, addresses::AddressState>,
+    pace: pace::Pace,
     peers: BTreeMap<NodeId, KnownCandidate>,
     /// Addresses at which this node reached itself.
     self_addresses: BTreeSet<SocketAddr>,
@@ -131,6 +133,7 @@ impl FormationPlanner {
             clock: None,
             started: now,
             addresses: BTreeMap::new(),
+            pace: pace::Pace::new(now),
             peers: BTreeMap::new(),
             self_addresses: BTreeSet::new(),
             selection: (Vec::new(), now),
