@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 
 use muster_messages::hello::{self, NodeRole, candidate::State};
 use muster_types::limits::{
-    MAX_ADDRESSES, MAX_BIRTH_FIELDS, MAX_FIELD_NAME, MAX_FIELD_VALUE, MAX_HINTS,
+    MAX_ADDRESSES, MAX_BIRTH_FIELDS, MAX_FIELD_NAME, MAX_FIELD_VALUE, MAX_HINTS, MAX_VERSION,
 };
+use muster_types::text::sanitize_within;
 use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role, UnixMillis};
 
 use crate::birth::Founder;
@@ -28,6 +29,8 @@ pub struct Candidate {
     pub name: NodeName,
     pub role: Role,
     pub addresses: Vec<SocketAddr>,
+    /// Version of its `musterd`, for messages only.
+    pub version: String,
     pub epoch: u64,
     pub state: CandidateCommitment,
     pub birth_fields: BTreeMap<String, String>,
@@ -100,6 +103,7 @@ impl Candidate {
                 }
             },
             addresses: addresses.map_err(|_| CandidateError("an address is not ip:port"))?,
+            version: sanitize_within(&wire.version, MAX_VERSION),
             epoch: wire.epoch,
             state,
             birth_fields: wire.birth_fields.into_iter().collect(),
@@ -117,7 +121,7 @@ impl Candidate {
             name: self.name.to_string(),
             role: NodeRole::from(self.role).into(),
             addresses: self.addresses.iter().take(MAX_ADDRESSES).map(ToString::to_string).collect(),
-            version: muster_types::VERSION.to_owned(),
+            version: self.version.clone(),
             birth_fields: self.birth_fields.clone().into_iter().collect(),
             state: state.into(),
             cluster_id,

@@ -152,6 +152,7 @@ pub fn prepare<N: Network>(
         name,
         role,
         addresses: addresses.borrow_and_update().clone(),
+        version: muster_types::VERSION.to_owned(),
         epoch: 0,
         state: CandidateCommitment::Fresh,
         birth_fields,

@@ -268,6 +268,8 @@ fn peers_and_servers_take_every_usual_form() {
     );
 }
 
+/// The snapshot must not change: founders of two versions with this file would found no cluster. A new
+/// birth field is absent while it has its default (docs/design/13-versions.md).
 #[test]
 fn birth_fields_name_what_founders_must_agree_on() {
     let document = parse(&template().render()).unwrap();

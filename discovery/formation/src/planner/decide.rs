@@ -130,7 +130,8 @@ impl FormationPlanner {
                     format!("{path} is {here} on {} and {there} on {}", own.name, other.name)
                 })
                 .collect();
-            (!described.is_empty()).then(|| described.join("; "))
+            // The versions come first, because a long reason is truncated.
+            (!described.is_empty()).then(|| version_difference(own, other) + &described.join("; "))
         };
         let described: Vec<_> = self.present(now).filter_map(differing).take(4).collect();
         (!described.is_empty()).then(|| {
@@ -237,6 +238,17 @@ impl FormationPlanner {
         until += RANK_DELAY * rank;
         if now < until { wait(reason, Some(until)) } else { Action::Propose(founders) }
     }
+}
+
+/// Names the versions of two candidates whose birth fields differ. Empty if they run the same one.
+fn version_difference(own: &Candidate, other: &Candidate) -> String {
+    if own.version == other.version {
+        return String::new();
+    }
+    format!(
+        "{} runs musterd {} and {} runs {} (if their files are equal, install one version on both); ",
+        own.name, own.version, other.name, other.version
+    )
 }
 
 fn wait(reason: String, until: Option<Instant>) -> Action {

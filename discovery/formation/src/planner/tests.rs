@@ -36,6 +36,7 @@ pub(super) fn candidates(count: usize) -> Vec<Candidate> {
         name: "x".parse().unwrap(),
         role: Role::ControlPlane,
         addresses: Vec::new(),
+        version: "0.1.0".to_owned(),
         epoch: 0,
         state: CandidateCommitment::Fresh,
         birth_fields: BTreeMap::new(),
@@ -339,6 +340,25 @@ fn fields_that_a_worker_omits_do_not_prevent_a_birth() {
     scenario.all[3].birth_fields.insert("cluster.clusterName".to_owned(), "other".to_owned());
     scenario.reaches(&[1, 2, 3], MET + STABLE_TIME);
     assert!(scenario.waits(MET + STABLE_TIME).contains("cluster.clusterName"));
+}
+
+/// The bug: only the config was blamed, although all machines had the same file.
+#[test]
+fn differing_birth_fields_name_the_versions_if_these_differ_too() {
+    let mut scenario = Scenario::of(0, 3);
+    scenario.all[2].birth_fields.insert("cluster.zone".to_owned(), "a".to_owned());
+    scenario.reaches(&[1, 2], MET);
+    assert!(!scenario.waits(MET).contains("musterd"));
+    scenario.all[2].version = "0.2.0".to_owned();
+    scenario.reaches(&[2], MET);
+    let reason = scenario.waits(MET);
+    assert!(reason.contains("m0 runs musterd 0.1.0 and m2 runs 0.2.0"), "{reason}");
+    assert!(reason.contains("cluster.zone is unset on m0"), "{reason}");
+    // The versions alone prevent nothing.
+    scenario.all[2].birth_fields.clear();
+    scenario.reaches(&[2], MET);
+    scenario.waits(MET);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
 }
 
 #[test]
