@@ -15,10 +15,11 @@ CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_BUILD_BUILD_DIR
 
 # Builds musterd in the current folder as target/$1/debug/musterd. `--examples` (there are none) makes Cargo
-# choose the features of the dependencies as it does for tests.
+# choose the features of the dependencies as it does for tests. With `rustix/time`, a commit from before that
+# feature does not compile rustix and clap again.
 build() {
   CARGO_TARGET_DIR=$target/$1 CARGO_INCREMENTAL=0 \
-    cargo build --locked --workspace --bin musterd --examples "${@:2}"
+    cargo build --locked --workspace --bin musterd --examples --features rustix/time "${@:2}"
 }
 
 # The tree may belong to another user than root.

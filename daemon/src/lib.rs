@@ -8,6 +8,9 @@ pub mod args;
 mod bounds;
 pub mod certificate;
 pub mod clock;
+#[cfg(test)]
+mod clock_recovery;
+mod clock_steps;
 pub mod compose;
 pub mod controllers;
 pub mod convert;

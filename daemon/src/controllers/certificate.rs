@@ -3,7 +3,7 @@
 //! node certificate when the registry entry changes. Open sessions survive a renewal.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
@@ -17,14 +17,10 @@ use tracing::info;
 
 use crate::certificate::{issue, issue_for_operators, profile};
 use crate::clock;
+use crate::clock_steps::ClockSteps;
 use crate::raft::Group;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
-
-/// Interval of a check without events. Certificates expire without one, and a clock that is set makes
-/// them due. A timerfd would report that at once (`TFD_TIMER_CANCEL_ON_SET`), but half a minute is soon
-/// enough for certificates that are valid for hours.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns true if a new certificate is due: there is none, the present one is old or not
 /// valid yet, or the profile has changed.
@@ -58,6 +54,7 @@ impl CertificateController {
     pub async fn run(self, stop: CancellationToken) {
         let mut states = self.group.watch_state();
         let (mut issued_for, mut issued_under) = (None, Vec::new());
+        let steps = ClockSteps::watch();
         loop {
             let state = Arc::clone(&states.borrow_and_update());
             self.renew_node(&state, &mut issued_for).await;
@@ -66,7 +63,7 @@ impl CertificateController {
                 biased;
                 () = stop.cancelled() => return,
                 changed = states.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RESYNC_INTERVAL) => {}
+                () = steps.next_check() => {}
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::raft::Group;
 use muster_state::Command;
 
 /// Interval of the comparison.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
 pub async fn run(group: Group, stop: CancellationToken) {

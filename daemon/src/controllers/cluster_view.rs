@@ -27,7 +27,7 @@ use crate::trust_store::TrustStore;
 const FIRST_VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before the next control-plane node is tried.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Number of control-plane nodes that fail in a row before the worker counts as disconnected. The loss of one
 /// is no fault of the worker.

@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use self::sampler::AddressSampler;
+use crate::clock_steps::ClockSteps;
 use crate::membership::{Membership, NodeCertificate};
 use crate::raft::Group;
 use crate::state_dir::StateDir;
@@ -43,19 +44,19 @@ use crate::trust_store::TrustStore;
 use crate::{clock, node_reset};
 
 /// Interval at which the need for a check is evaluated.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time without contact after which this node asks if it was removed.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause between two rounds of requests.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The same pause after a new certificate was due at once, because of a wrong clock.
-const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(30);
+pub(crate) const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(30);
 
 /// Time limit for one peer's reply.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Addresses of unknown nodes that one search for a later timeline asks. The survivors may have been replaced.
 const MAX_UNKNOWN_ASKED: usize = 4;
@@ -171,6 +172,7 @@ impl MembershipCheck {
     async fn check_until_removed(&self) -> Removal {
         let mut silent = Duration::ZERO;
         let mut sampler = AddressSampler::new(Arc::default());
+        let steps = ClockSteps::watch();
         loop {
             sleep(CHECK_INTERVAL).await;
             silent = if self.is_connected() {
@@ -214,7 +216,7 @@ impl MembershipCheck {
                 }
                 MembershipAnswer::Moved(_) | MembershipAnswer::Unknown => {}
             }
-            sleep(pause).await;
+            steps.pause(pause).await;
         }
     }
 

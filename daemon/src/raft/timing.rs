@@ -21,7 +21,7 @@ pub(super) const ELECTION_MIN: Duration = Duration::from_millis(250);
 /// candidates after a heartbeat. A killed leader is therefore replaced after lease and wait,
 /// counted from its last heartbeat: 0.7 to 0.9 s. A disk or
 /// a machine that stalls for three heartbeats causes no election.
-pub(super) const ELECTION_MAX: Duration = Duration::from_millis(450);
+pub(crate) const ELECTION_MAX: Duration = Duration::from_millis(450);
 
 /// Log entries between two snapshots, unless a test overrides it.
 pub const SNAPSHOT_EVERY: u64 = 2000;

@@ -35,7 +35,7 @@ pub use candidate::{Candidate, CandidateCommitment, CandidateError};
 use network::Network;
 use planner::{FormationPlanner, LocalNode};
 pub use quic_network::QuicNetwork;
-pub use task::FormationTask;
+pub use task::{FormationTask, REFUSED_RETRY_MAX};
 
 /// Capacity of the queue of peers' requests.
 const INBOX: usize = 64;

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 
 use crate::certificate::ips;
 use crate::clock;
+use crate::clock_steps::ClockSteps;
 use crate::etcd_clients;
 use crate::raft::Group;
 use crate::restore::Restore;
@@ -30,7 +31,7 @@ use muster_state::etcd::{Assignment, EtcdMemberPhase};
 use muster_state::{ClusterState, EtcdReport, Member};
 use muster_types::error::chain;
 
-/// Interval of a check without events: certificates expire and clocks are set without one.
+/// Time after which an unchanged spec is submitted again.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Lifetime of the certificate for the unit's health checks.
@@ -90,6 +91,7 @@ impl EtcdUnitController {
         let mut unit = self.handle.status();
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
+        let steps = ClockSteps::watch();
         loop {
             let order = self.orders.get();
             let state = Arc::clone(&states.borrow_and_update());
@@ -122,7 +124,7 @@ impl EtcdUnitController {
                 changed = states.changed() => if changed.is_err() { return },
                 changed = unit.changed() => if changed.is_err() { return },
                 () = self.orders.changed() => {}
-                () = tokio::time::sleep(RESYNC_INTERVAL) => {}
+                () = steps.next_check() => {}
             }
         }
     }

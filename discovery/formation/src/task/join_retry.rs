@@ -12,7 +12,9 @@ const JOIN_RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// The same after a refusal that only an operator can resolve; randomly reduced by up to half.
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
-const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Longest delay between two requests for admission.
+pub const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum number of kinds of members to distinguish: peers may claim any cluster.
 const MAX_KINDS: usize = 16;

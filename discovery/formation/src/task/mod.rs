@@ -34,6 +34,7 @@ use crate::birth::driver::BirthDriver;
 use crate::birth::step::Event;
 use jobs::{JobOutcome, JobResult};
 use join_retry::JoinRetry;
+pub use join_retry::REFUSED_RETRY_MAX;
 use requests::{BirthRequest, PeerRequests};
 use timing::{clock, restart_settle_timeout};
 

@@ -34,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 pub use auth::{
     AuthState, ChannelBinding, PreAuthService, RejectReason, Rejection, SessionAuthorizer,
 };
+pub use connections::MAX_REDIAL_PAUSE;
 pub use connections::channel::NodeChannel;
 pub use connections::dial::DialError;
 pub use connections::idle::MAX_DATAGRAM_SESSIONS;

@@ -43,7 +43,9 @@ const MIN_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Pause before the next dial after consecutive failures: doubles up to the limit.
 const BACKOFF: Duration = Duration::from_millis(50);
-const BACKOFF_LIMIT: Duration = Duration::from_secs(1);
+
+/// Longest pause between two dials of a member.
+pub const MAX_REDIAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Time for which a failed dial is remembered. An entry takes almost 1 KiB, and gossip dials every
 /// member that is off.
@@ -367,7 +369,7 @@ impl PeerEntry {
     }
 
     fn back_off(&mut self, now: Instant) {
-        let pause = (BACKOFF * 2u32.pow(self.failures.min(10))).min(BACKOFF_LIMIT);
+        let pause = (BACKOFF * 2u32.pow(self.failures.min(10))).min(MAX_REDIAL_PAUSE);
         self.failures += 1;
         self.not_before = Some(now + pause);
     }
