@@ -5,6 +5,8 @@
 #                     sample there: the oldest version that can run together with this one
 #   target/next       this tree with the feature `next`: a synthetic newer version
 #
+# --with-musterctl also builds the previous musterctl.
+#
 # Compiles only the crates of the workspace, if `cargo build --workspace --all-targets` has compiled the
 # dependencies before. With CARGO_INCREMENTAL=0 before as well, the next version compiles only the crates that
 # its feature changes.
@@ -13,6 +15,12 @@ cd "$(dirname "$0")/.."
 target=$PWD/target
 CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_BUILD_BUILD_DIR
+more=()
+case ${1-} in
+  '') ;;
+  --with-musterctl) more=(--bin musterctl) ;;
+  *) echo "other-versions.sh: unknown argument $1" >&2; exit 64 ;;
+esac
 
 # Builds musterd in the current folder as target/$1/debug/musterd. `--examples` (there are none) makes Cargo
 # choose the features of the dependencies as it does for tests. With `rustix/time`, a commit from before that
@@ -29,7 +37,7 @@ git() { command git -c safe.directory='*' "$@"; }
 same_version() {
   rm -rf "$1"
   mkdir -p "$1/debug"
-  ln -s "$CARGO_BUILD_BUILD_DIR/debug/musterd" "$1/debug/"
+  ln -s "$CARGO_BUILD_BUILD_DIR"/debug/{musterd,musterctl} "$1/debug/"
 }
 
 previous() {
@@ -63,7 +71,7 @@ previous() {
     echo "$commit" >"$folder/commit"
   fi
   # Lints are for the present code.
-  (cd "$folder/source" && unset RUSTC_WORKSPACE_WRAPPER && CARGO_PROFILE_DEV_DEBUG=0 build previous)
+  (cd "$folder/source" && unset RUSTC_WORKSPACE_WRAPPER && CARGO_PROFILE_DEV_DEBUG=0 build previous "${more[@]}")
 }
 
 previous

@@ -31,7 +31,7 @@ need_cargo
 prerequisites
 deploy/prerequisites.sh g++
 cargo build --locked --workspace --all-targets --quiet
-tests/other-versions.sh
+tests/other-versions.sh --with-musterctl
 
 # Always the whole workspace, as it was built; see run.sh.
 step 'Kubernetes until its first certificates have expired' \
@@ -66,7 +66,7 @@ step 'a release with a broken kubelet' \
 for parts in oldest newest upgrade; do
   step "Kubernetes: $parts" tests/kubernetes-versions.sh $parts
 done
-step 'upgrades in every order of the nodes' env MUSTER_UPGRADES=all timeout 1h \
+step 'upgrades in every order, mixed founders, the previous musterctl' env MUSTER_UPGRADES=all timeout 1h \
   cargo test --locked --workspace --test group versions:: -- --nocapture
 step "histories of the cluster state: $cases of each kind" \
   env MUSTER_CASES=$cases timeout 1h cargo test --locked --workspace --lib state::

@@ -20,14 +20,23 @@ pub enum Version {
 impl Version {
     /// Returns the path of its `musterd`.
     pub fn musterd(self) -> Result<PathBuf> {
+        self.program("musterd", "tests/other-versions.sh")
+    }
+
+    /// Returns the path of its `musterctl`. The next version has none.
+    pub fn musterctl(self) -> Result<PathBuf> {
+        self.program("musterctl", "tests/other-versions.sh --with-musterctl")
+    }
+
+    fn program(self, name: &str, build: &str) -> Result<PathBuf> {
         let folder = match self {
             Self::Previous => "previous",
-            Self::Current => return binary("musterd"),
+            Self::Current => return binary(name),
             Self::Next => "next",
         };
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
-        let path = target.join(folder).join("debug/musterd");
-        ensure!(path.exists(), "{} is missing: run tests/other-versions.sh", path.display());
+        let path = target.join(folder).join("debug").join(name);
+        ensure!(path.exists(), "{} is missing: run {build}", path.display());
         Ok(path)
     }
 }

@@ -21,6 +21,17 @@ fn a_role_that_does_not_suffice_is_refused_with_the_servers_message() {
 }
 
 #[test]
+fn a_call_that_an_older_node_does_not_have_names_the_remedy() {
+    let user = User::new();
+    let cluster = user.init();
+    let node = Node::start(&cluster);
+    cluster.script(|script| script.unknown_call = Some("etcd_defrag".to_owned()));
+    let output = user.run_at(&[node.address], &["etcd", "defrag"]);
+    let error = output.failure(1);
+    assert!(error.contains("does not have this call; use the musterctl of its version"), "{error}");
+}
+
+#[test]
 fn a_defragmentation_without_an_answer_is_never_repeated() {
     let user = User::new();
     let cluster = user.init();

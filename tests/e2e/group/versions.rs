@@ -6,10 +6,67 @@ use muster_tests::checker::clients::Clients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::releases::{import_script, start_with_slots};
 use muster_tests::{Cluster, Lab, Plan, Version, eventually, scenario, until};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Code, Request};
+use tonic_prost::ProstCodec;
 
 use super::failures::leader;
+
+/// Everyday commands of `musterctl`, each with a text of its output.
+const EVERYDAY: [(&str, &str); 14] = [
+    ("version", "feature level"),
+    ("members", "cp-3"),
+    ("status", "cp-3"),
+    ("health -o json", "true"),
+    ("describe cp-1", "cp-1"),
+    ("services -n all", "etcd"),
+    ("logs musterd -n cp-2 --tail all", "belongs to a cluster"),
+    ("etcd members", "cp-3"),
+    ("config status", "cp-3"),
+    ("token create --role worker --description everyday", "."),
+    ("token list -o json", "everyday"),
+    ("operator list", "admin"),
+    ("audit", "token"),
+    ("restart --dry-run", "cp-3"),
+];
+
+/// Runs the everyday commands with the `musterctl` of a version, and one node as its endpoint.
+fn operate(cluster: &Cluster, client: Version, through: &str) -> Result<()> {
+    let (program, home) = (client.musterctl()?, cluster.operator.dir());
+    let endpoint = cluster.node(through).host.ip().to_string();
+    for (line, text) in EVERYDAY {
+        eventually(&format!("`{line}` of {client:?} through {through}"), || {
+            let mut command = cluster.operator.command(&program);
+            command.args(line.split(' ')).args(["--endpoint", &endpoint]);
+            command.env("MUSTER_CONFIG", home.join("contexts")).env("HOME", home);
+            let CommandOutput { code, out, err } = output_of(&mut command)?;
+            let is_shown = out.contains(text) || err.contains(text);
+            ensure!(code == Some(0) && is_shown, "exit code {code:?}, no {text:?}: {out}{err}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks that a node answers a call of a later version with the code that `musterctl` explains.
+fn assert_lacks_call(cluster: &Cluster, node: &str) -> Result<()> {
+    let credentials = OperatorCredentials::of(cluster)?;
+    let address = cluster.node(node).host.address();
+    let answer = inside(&cluster.operator, || async {
+        let mut client = Grpc::new(credentials.channel(address).await?);
+        client.ready().await?;
+        let path = PathAndQuery::from_static("/muster.operator.v1.Operator/Later");
+        let reply = client.unary::<(), (), _>(Request::new(()), path, ProstCodec::default()).await;
+        Ok(reply.map(drop).map_err(|status| status.code()))
+    })?;
+    ensure!(answer == Err(Code::Unimplemented), "{node} answers {answer:?}");
+    Ok(())
+}
 
 /// Cluster of three nodes under load, whose versions change.
 struct Upgrade {
@@ -95,6 +152,8 @@ impl Upgrade {
 fn upgrade_and_return(order: [usize; 3]) {
     scenario("upgrade", |lab| {
         let mut upgrade = Upgrade::founded(lab, Version::Previous)?;
+        operate(&upgrade.cluster, Version::Current, "cp-1")?;
+        assert_lacks_call(&upgrade.cluster, "cp-1")?;
         for version in [Version::Current, Version::Previous] {
             let names = upgrade.names()?;
             for at in order {
@@ -137,7 +196,18 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
     });
 }
 
-/// A rollout takes the leader last. `MUSTER_UPGRADES=all` tries every order.
+/// Founds a cluster with nodes of two versions, and operates it with the previous `musterctl`.
+fn found_mixed_and_operate_with_previous_musterctl() {
+    scenario("mixed-founders", |lab| {
+        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        cluster.node_mut("cp-3").version = Version::Previous;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        operate(&cluster, Version::Previous, "cp-1")
+    });
+}
+
+/// A rollout takes the leader last. `MUSTER_UPGRADES=all` tries every order, and the previous `musterctl`.
 #[test]
 fn a_cluster_is_upgraded_under_load_and_returns_the_leader_first() {
     upgrade_and_return([0, 1, 2]);
@@ -145,6 +215,7 @@ fn a_cluster_is_upgraded_under_load_and_returns_the_leader_first() {
         for order in [[0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             upgrade_and_return(order);
         }
+        found_mixed_and_operate_with_previous_musterctl();
     }
 }
 
@@ -191,6 +262,7 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         ensure!(!tokens.contains(&revoked), "{revoked} was deleted: {tokens}");
         let refused = upgrade.create_token(older)?.failure(1)?;
         ensure!(refused.contains("a token needs a description"), "{refused}");
+        operate(&upgrade.cluster, Version::Current, newer)?;
 
         upgrade.cluster.stop(older)?;
         upgrade.cluster.node_mut(older).version = Version::Current;

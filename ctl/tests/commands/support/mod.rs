@@ -29,6 +29,8 @@ pub(crate) struct Script {
     pub(crate) unavailable_calls: usize,
     /// Call that is never answered.
     pub(crate) never_answered: Option<String>,
+    /// Call that the nodes' version does not have.
+    pub(crate) unknown_call: Option<String>,
     /// Member that does not answer the node that is called.
     pub(crate) silent_node: Option<String>,
     /// The next removal or defragmentation is done, but reported as unavailable.

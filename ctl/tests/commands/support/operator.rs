@@ -35,6 +35,9 @@ impl ScriptedOperator {
                 script.unavailable_calls -= 1;
                 return Err(Status::unavailable("cp-1 hears no majority of the voters"));
             }
+            if script.unknown_call.as_deref() == Some(call) {
+                return Err(Status::unimplemented(""));
+            }
             if script.deny && call != "members" {
                 return Err(Status::permission_denied("admin has the role reader here"));
             }
