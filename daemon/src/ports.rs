@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_transport::endpoint::{Bind, BindError, Endpoint, EndpointTask};
+use muster_types::backoff::Backoff;
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
@@ -19,8 +20,7 @@ use crate::status::StatusWriter;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Interval after which a busy port is logged again. It doubles each time.
-const FIRST_LOG_INTERVAL: Duration = Duration::from_secs(5);
-const MAX_LOG_INTERVAL: Duration = Duration::from_mins(10);
+const LOG_INTERVAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(10));
 
 /// Opens the QUIC endpoint. Waits while its port is busy. Cancel-safe.
 pub async fn open_endpoint(
@@ -117,10 +117,10 @@ pub struct LogIntervals {
 impl LogIntervals {
     /// Returns true if a line is due now. The next one is due after a longer interval.
     pub fn is_due(&mut self, now: Instant) -> bool {
-        let (at, interval) = self.next.unwrap_or((now, FIRST_LOG_INTERVAL));
+        let (at, interval) = self.next.unwrap_or((now, LOG_INTERVAL.first));
         let is_due = now >= at;
         if is_due {
-            self.next = Some((now + interval, (interval * 2).min(MAX_LOG_INTERVAL)));
+            self.next = Some((now + interval, LOG_INTERVAL.after(interval)));
         }
         is_due
     }

@@ -14,6 +14,7 @@ use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfi
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use muster_types::backoff::Backoff;
 use muster_types::text::counted;
 use tracing::{debug, warn};
 
@@ -25,7 +26,7 @@ pub const SERVICE: &str = "_muster._udp";
 /// Maximum number of SRV targets to resolve.
 const MAX_TARGETS: usize = 32;
 /// Delay after a lookup that found nothing: initial and maximum.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Bounds on a TTL. The lower one prevents floods; the upper one ensures that changes are seen.
 const REFRESH: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(1));
 /// Time for which an answer of the system counts: it has no TTL.
@@ -210,31 +211,31 @@ async fn with_timeout<T>(
 
 /// Delay until the next lookup: the TTL if something was found, otherwise exponential backoff.
 #[derive(Debug)]
-pub(super) struct Backoff {
+pub(super) struct LookupSchedule {
     next_retry: Duration,
 }
 
-impl Backoff {
+impl LookupSchedule {
     pub(super) fn new() -> Self {
-        Self { next_retry: RETRY.0 }
+        Self { next_retry: RETRY.first }
     }
 
     /// Returns the delay after a lookup that found records valid for `ttl`.
     pub(super) fn on_found(&mut self, ttl: Duration) -> Duration {
-        self.next_retry = RETRY.0;
+        self.next_retry = RETRY.first;
         ttl.clamp(REFRESH.0, REFRESH.1)
     }
 
     /// Returns the delay after a lookup that found nothing or failed.
     pub(super) fn on_empty(&mut self) -> Duration {
         let pause = self.next_retry;
-        self.next_retry = (pause * 2).min(RETRY.1);
+        self.next_retry = RETRY.after(pause);
         pause
     }
 
     /// Resets the delay after an explicit request for a lookup.
     pub(super) fn reset(&mut self) {
-        self.next_retry = RETRY.0;
+        self.next_retry = RETRY.first;
     }
 }
 
@@ -242,7 +243,7 @@ impl Backoff {
 pub(super) async fn run(domain: String, port: u16, resolver: Resolver, mut reporter: Reporter) {
     let domain = domain.trim_end_matches('.').to_owned();
     let mut last: BTreeSet<SocketAddr> = BTreeSet::new();
-    let mut backoff = Backoff::new();
+    let mut backoff = LookupSchedule::new();
     let mut was_failing = false;
     loop {
         let search = reporter.latest_search();
@@ -313,11 +314,11 @@ mod tests {
 
     #[test]
     fn an_empty_lookup_is_repeated_with_backoff() {
-        let mut backoff = Backoff::new();
+        let mut backoff = LookupSchedule::new();
         let pauses: Vec<_> = (0..7).map(|_| backoff.on_empty().as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
         backoff.reset();
-        assert_eq!(backoff.on_empty(), RETRY.0);
+        assert_eq!(backoff.on_empty(), RETRY.first);
         assert_eq!(backoff.on_found(Duration::ZERO), REFRESH.0);
         assert_eq!(backoff.on_found(Duration::from_hours(24)), REFRESH.1);
     }

@@ -29,6 +29,7 @@ use mdns_sd::{
     ServiceEvent, ServiceInfo,
 };
 use muster_types::NodeId;
+use muster_types::backoff::Backoff;
 use muster_types::text::counted;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep_until};
@@ -51,8 +52,7 @@ const ANSWER_TIME: Duration = Duration::from_millis(1240);
 /// Duration of a search: the library reports its whole cache at the end of [`ANSWER_TIME`].
 const SEARCH_TIME: Duration = Duration::from_millis(1300);
 /// Delay before browsing again after a search. It doubles each time, up to the maximum.
-const MIN_BROWSE_DELAY: Duration = Duration::from_secs(2);
-const MAX_BROWSE_DELAY: Duration = Duration::from_mins(2);
+const BROWSE_DELAY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(2));
 /// Maximum number of multicast groups, and so of interfaces, that one IPv4 socket can join.
 const MEMBERSHIP_LIMIT: &str = "/proc/sys/net/ipv4/igmp_max_memberships";
 /// Interval at which the library polls interfaces: a link may come up after the node.
@@ -197,8 +197,8 @@ impl BrowseBackoff {
 
     fn next(&mut self) -> Duration {
         let pause = self.0;
-        let is_first = pause < MIN_BROWSE_DELAY;
-        self.0 = if is_first { MIN_BROWSE_DELAY } else { (pause * 2).min(MAX_BROWSE_DELAY) };
+        let is_first = pause < BROWSE_DELAY.first;
+        self.0 = if is_first { BROWSE_DELAY.first } else { BROWSE_DELAY.after(pause) };
         pause
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use muster_types::number::parse_digits;
 use muster_types::text::counted;
 
-use super::dns::{Backoff, Resolver};
+use super::dns::{LookupSchedule, Resolver};
 use super::{ALL_SEARCHES, MAX_HINTS_PER_SOURCE, Reporter};
 
 /// An entry of `discovery.static`.
@@ -106,7 +106,7 @@ pub(super) async fn run(texts: Vec<String>, port: u16, resolver: Resolver, mut r
     if names.is_empty() {
         return std::future::pending().await;
     }
-    let mut backoff = Backoff::new();
+    let mut backoff = LookupSchedule::new();
     let mut known = vec![BTreeSet::new(); names.len()];
     loop {
         let search = reporter.latest_search();

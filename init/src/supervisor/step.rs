@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use muster_types::backoff::Backoff;
+
 /// Timing of restarts, stops and hang detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
@@ -313,8 +315,8 @@ impl StateMachine {
     }
 
     fn back_off(&mut self, revision: Revision, now: Instant, jitter: f64) {
-        let doubled = self.policy.initial_backoff.saturating_mul(1 << self.failures.min(20));
-        let longest = doubled.min(self.policy.max_backoff);
+        let backoff = Backoff::new(self.policy.initial_backoff, self.policy.max_backoff);
+        let longest = backoff.delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         let pause = longest.mul_f64(1.0 - jitter.clamp(0.0, 1.0) / 2.0);
         self.state = ProcessState::BackingOff { revision, until: now + pause };

@@ -3,6 +3,7 @@
 
 pub mod address;
 mod audit_action;
+pub mod backoff;
 pub mod error;
 pub mod etcd;
 pub mod format;

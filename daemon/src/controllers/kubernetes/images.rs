@@ -11,6 +11,7 @@ use muster_init::releases::ReleaseError;
 use muster_init::units::{UnitHealth, UnitName};
 use muster_kubernetes::runtime::{Existing, Images};
 use muster_release::{Architecture, Digest, IMAGES};
+use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::kubernetes::CONTAINERD;
 use tokio::task::spawn_blocking;
@@ -23,9 +24,8 @@ use crate::status::{NodeStatus, StatusReader};
 /// Interval at which new archives are noticed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay after the first failure of an archive. It doubles each time, up to the second value.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
-const MAX_RETRY_DELAY: Duration = Duration::from_hours(1);
+/// Delay after a failed import of an archive.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_hours(1));
 
 /// An archive of images.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,10 +62,8 @@ impl ImageImporter {
             attempts.retain(|known, _| archives.contains(known));
             for archive in archives {
                 let delay = match attempts.get(&archive) {
-                    None => FIRST_RETRY_DELAY,
-                    Some(Some((at, delay))) if *at <= Instant::now() => {
-                        MAX_RETRY_DELAY.min(*delay * 2)
-                    }
+                    None => RETRY.first,
+                    Some(Some((at, delay))) if *at <= Instant::now() => RETRY.after(*delay),
                     Some(_) => continue,
                 };
                 let error = Box::pin(self.import(&archive)).await.err();

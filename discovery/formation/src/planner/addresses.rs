@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use muster_types::NodeId;
+use muster_types::backoff::Backoff;
 
 use super::{FormationPlanner, GREET_INTERVAL, MAX_DIALLED_ADDRESSES, PEER_TTL, REDIAL_DELAY};
 
@@ -14,6 +15,9 @@ const PEER_HINT_TTL: Duration = Duration::from_secs(3);
 /// Time after which a dial under way counts as lost when a search begins: its packets may have been
 /// sent before the link came up, and QUIC repeats them ever more rarely.
 const STALE_DIAL: Duration = Duration::from_millis(500);
+
+/// Delay after a failed dial.
+const REDIAL: Backoff = Backoff::new(REDIAL_DELAY, REDIAL_DELAY.saturating_mul(4));
 
 /// State of one address to dial.
 #[derive(Debug, Clone)]
@@ -137,7 +141,7 @@ impl FormationPlanner {
         if let Some(entry) = self.addresses.get_mut(&address) {
             entry.dialled = None;
             entry.failure = Some(why);
-            entry.next = now + REDIAL_DELAY * (1 << entry.failures.min(2));
+            entry.next = now + REDIAL.delay(entry.failures);
             entry.failures = entry.failures.saturating_add(1);
             if let Some(node) = entry.node
                 && self.peers.get(&node).is_none_or(|peer| now - peer.last_seen >= PEER_TTL)

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_messages::hello;
 use muster_pki::identity;
+use muster_types::backoff::Backoff;
 use muster_types::{NodeId, PublicKey};
 use tracing::{info, warn};
 
@@ -19,7 +20,7 @@ use crate::{FormationError, jobs};
 
 /// Maximum random pause after an abandoned birth. It doubles with each of the first five, so that
 /// another founder proposes if this one's births fail.
-const MAX_PAUSE: Duration = Duration::from_millis(400);
+const MAX_PAUSE: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_millis(12_800));
 
 impl<N: Network> FormationTask<N> {
     /// Waits for the promised proposal to be settled, and inquires after a timeout.
@@ -105,7 +106,7 @@ impl<N: Network> FormationTask<N> {
             Commitment::None => {
                 info!(epoch = record.epoch, "birth abandoned");
                 self.settle_deadline = None;
-                let pause = random_up_to(MAX_PAUSE * (1 << self.abandoned_births.min(5)));
+                let pause = random_up_to(MAX_PAUSE.delay(self.abandoned_births));
                 // Not if a peer's inquiry has ended an epoch in which this node promised nothing.
                 if before.promise().is_some() {
                     self.abandoned_births = self.abandoned_births.saturating_add(1);

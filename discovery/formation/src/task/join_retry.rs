@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use muster_types::backoff::Backoff;
 use muster_types::{ClusterId, NodeId, Role};
 
 /// Delay between requests for admission: initial and maximum.
-const JOIN_RETRY: Duration = Duration::from_millis(250);
-const JOIN_RETRY_MAX: Duration = Duration::from_secs(5);
+const JOIN_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// The same after a refusal that only an operator can resolve; randomly reduced by up to half.
-const REFUSED_RETRY: Duration = Duration::from_secs(5);
+const REFUSED_RETRY: Backoff = Backoff::new(Duration::from_secs(5), REFUSED_RETRY_MAX);
 
 /// Longest delay between two requests for admission.
 pub const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
@@ -59,8 +59,8 @@ impl JoinRetry {
         Self {
             is_busy: false,
             next: now,
-            pause: JOIN_RETRY,
-            refusal_pause: REFUSED_RETRY,
+            pause: JOIN_RETRY.first,
+            refusal_pause: REFUSED_RETRY.first,
             last_failure: None,
             last_refusal: None,
             last_asked: None,
@@ -74,7 +74,7 @@ impl JoinRetry {
     pub(super) fn on_members(&mut self, kinds: impl IntoIterator<Item = MemberKind>, now: Instant) {
         for kind in kinds {
             if self.kinds.len() < MAX_KINDS && self.kinds.insert(kind) {
-                self.refusal_pause = REFUSED_RETRY;
+                self.refusal_pause = REFUSED_RETRY.first;
                 self.next = self.next.min(now);
             }
         }
@@ -103,19 +103,19 @@ impl JoinRetry {
     pub(super) fn on_result(&mut self, result: JoinResult, chance: f64, now: Instant) {
         self.is_busy = false;
         self.next = now + self.pause.mul_f64(0.5 + chance);
-        self.pause = (self.pause * 2).min(JOIN_RETRY_MAX);
+        self.pause = JOIN_RETRY.after(self.pause);
         match result {
             JoinResult::Failed(why) => self.record_failure(why),
             JoinResult::Refused(why) => {
                 if self.last_refusal.as_ref() != Some(&why) {
                     self.last_refusal = Some(why.clone());
-                    self.refusal_pause = REFUSED_RETRY;
+                    self.refusal_pause = REFUSED_RETRY.first;
                 }
                 self.next = now + self.refusal_pause.mul_f64(0.5 + chance / 2.0);
-                self.refusal_pause = (self.refusal_pause * 2).min(REFUSED_RETRY_MAX);
+                self.refusal_pause = REFUSED_RETRY.after(self.refusal_pause);
                 self.record_failure(why);
             }
-            JoinResult::Redirected => self.next = now + JOIN_RETRY,
+            JoinResult::Redirected => self.next = now + JOIN_RETRY.first,
             JoinResult::Admitted => {}
         }
     }
@@ -164,22 +164,22 @@ mod tests {
         assert_eq!(pauses, [5, 10, 20, 30, 30]);
         // A temporary failure in between does not count as another refusal.
         assert!(request(&mut joining, JoinResult::Failed("no answer".to_owned())) < SECOND * 10);
-        assert_eq!(request(&mut joining, JoinResult::Redirected), JOIN_RETRY);
-        assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY_MAX);
+        assert_eq!(request(&mut joining, JoinResult::Redirected), JOIN_RETRY.first);
+        assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY.max);
         let other = JoinResult::Refused("the token was revoked".to_owned());
-        assert_eq!(request(&mut joining, other), REFUSED_RETRY);
-        assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY);
+        assert_eq!(request(&mut joining, other), REFUSED_RETRY.first);
+        assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY.first);
     }
 
     #[test]
     fn a_temporary_failure_is_retried_soon() {
         let mut joining = JoinRetry::new(Instant::now());
         let busy = || JoinResult::Failed("no leader".to_owned());
-        assert_eq!(request(&mut joining, busy()), JOIN_RETRY.mul_f64(1.5));
+        assert_eq!(request(&mut joining, busy()), JOIN_RETRY.first.mul_f64(1.5));
         for _ in 0..10 {
             request(&mut joining, busy());
         }
-        assert_eq!(request(&mut joining, busy()), JOIN_RETRY_MAX.mul_f64(1.5));
+        assert_eq!(request(&mut joining, busy()), JOIN_RETRY.max.mul_f64(1.5));
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
             assert_eq!(joining.next, now + SECOND * 20);
             joining.on_members([kind(Role::Worker, 1), new], now);
             assert_eq!(joining.next, now);
-            assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY);
+            assert_eq!(request(&mut joining, name_taken()), REFUSED_RETRY.first);
         }
         // A peer that invents clusters cannot make this node ask indefinitely.
         for cluster in 3..=u8::MAX {

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use muster_types::backoff::Backoff;
+
 /// Timeout of an unsettled promise, after which this node inquires of the other founders. Up to
 /// as much again is added at random, so that they do not all inquire at once.
-const SETTLE_TIMEOUT: Duration = Duration::from_millis(1500);
+const SETTLE_TIMEOUT: Backoff = Backoff::new(Duration::from_millis(1500), Duration::from_secs(12));
 
 /// The same timeout for a promise found in the store at the start.
 pub(super) const RESTART_SETTLE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -21,7 +23,7 @@ pub(super) fn random_up_to(most: Duration) -> Duration {
 
 /// Timeout of a promise; doubles with each of the first three abandoned births.
 pub(super) fn settle_timeout(abandoned_births: u32) -> Duration {
-    let most = SETTLE_TIMEOUT * (1 << abandoned_births.min(3));
+    let most = SETTLE_TIMEOUT.delay(abandoned_births);
     most + random_up_to(most)
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use muster_types::backoff::Backoff;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -125,8 +126,11 @@ impl Engine {
             }
             self.reconnect.next_round = Some(now + pause);
             self.timers.add(now + pause, Task::Reconnect);
-            let slower = self.reconnect.pause.saturating_mul(2);
-            self.reconnect.pause = slower.min(self.settings.reconnect_max_interval);
+            let backoff = Backoff::new(
+                self.settings.reconnect_min_interval,
+                self.settings.reconnect_max_interval,
+            );
+            self.reconnect.pause = backoff.after(self.reconnect.pause);
         }
     }
 

@@ -11,6 +11,7 @@ use muster_config::SnapshotSchedule;
 use muster_init::units::etcd::client::AlarmKind;
 use muster_init::units::etcd::client::snapshot::SaveError;
 use muster_state::ClusterState;
+use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::{ConfigVersion, UnixMillis};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -46,9 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the directory and the hook are looked at.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Delay after a failure. It doubles each time, up to the second value: an attempt may send the whole database.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
-const MAX_RETRY_DELAY: Duration = Duration::from_mins(15);
+/// Delay after a failure. It becomes long, because an attempt may send the whole database.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(15));
 
 /// The last failure of a step, unless it has succeeded since.
 #[derive(Debug, Default)]
@@ -64,10 +64,10 @@ impl Retry {
     }
 
     fn record(&mut self, result: Result<(), String>) {
-        let delay = self.0.as_ref().map_or(FIRST_RETRY_DELAY, |(.., delay)| *delay * 2);
+        let delay = self.0.as_ref().map_or(RETRY.first, |(.., delay)| RETRY.after(*delay));
         self.0 = result.err().map(|reason| {
             warn!(reason, "a scheduled snapshot has failed; retrying");
-            (reason, Instant::now(), delay.min(MAX_RETRY_DELAY))
+            (reason, Instant::now(), delay)
         });
     }
 }

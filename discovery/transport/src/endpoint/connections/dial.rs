@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use tokio::time::{Instant, sleep_until};
 
@@ -18,7 +19,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Pause between attempts on the same address; doubles. With QUIC's own retransmissions a first
 /// packet leaves every second. A peer is thus reached within one second after the network heals.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), HANDSHAKE_TIMEOUT);
 
 /// Reasons why a peer was not reached.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -69,7 +70,7 @@ pub(crate) async fn race(
     let mut attempts = FuturesUnordered::new();
     let mut started = 0;
     let mut next = begun;
-    let mut retry = RETRY_INTERVAL;
+    let mut retries = 0;
     let mut failure = None;
     if addresses.is_empty() {
         return Err(DialError::NoAddress);
@@ -100,8 +101,8 @@ pub(crate) async fn race(
                 let pause = if started < addresses.len() {
                     ATTEMPT_DELAY
                 } else {
-                    retry *= 2;
-                    retry / 2
+                    retries += 1;
+                    RETRY.delay(retries - 1)
                 };
                 next = Instant::now() + pause;
             }

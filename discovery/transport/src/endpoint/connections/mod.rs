@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_types::NodeId;
+use muster_types::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ const RETIRE_OTHER: Duration = Duration::from_secs(40);
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Pause before the next dial after consecutive failures: doubles up to the limit.
-const BACKOFF: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_REDIAL_PAUSE);
 
 /// Longest pause between two dials of a member.
 pub const MAX_REDIAL_PAUSE: Duration = Duration::from_secs(1);
@@ -369,7 +370,7 @@ impl PeerEntry {
     }
 
     fn back_off(&mut self, now: Instant) {
-        let pause = (BACKOFF * 2u32.pow(self.failures.min(10))).min(MAX_REDIAL_PAUSE);
+        let pause = BACKOFF.delay(self.failures);
         self.failures += 1;
         self.not_before = Some(now + pause);
     }

@@ -95,6 +95,6 @@ fn a_failed_dial_is_forgotten_after_a_while() {
     connections.on_dial_failed(id, DisconnectReason::new("no answer"), now);
     connections.check(&directory, now + FAILURE_TTL);
     assert_eq!(connections.entries.len(), 1);
-    connections.check(&directory, now + FAILURE_TTL + BACKOFF);
+    connections.check(&directory, now + FAILURE_TTL + BACKOFF.first);
     assert!(connections.entries.is_empty());
 }
