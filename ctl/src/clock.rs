@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use jiff::Timestamp;
+use muster_types::UnixMillis;
 
 /// Current wall-clock time.
 #[expect(clippy::disallowed_methods, reason = "the edge where the clock is read")]
@@ -12,14 +12,7 @@ pub(crate) fn now() -> SystemTime {
 
 /// Formats a time as RFC 3339 in UTC. `None` for 0, which means "never" on the wire.
 pub(crate) fn rfc3339(milliseconds: i64) -> Option<String> {
-    if milliseconds == 0 {
-        return None;
-    }
-    // A time outside the calendar's range is shown as a plain number.
-    Some(
-        Timestamp::from_millisecond(milliseconds)
-            .map_or_else(|_| milliseconds.to_string(), |at| at.to_string()),
-    )
+    (milliseconds != 0).then(|| UnixMillis::from_millis(milliseconds).to_rfc3339())
 }
 
 /// Formats a span of time in its one or two largest units: `3d 4h`, `12s`, `0s`.

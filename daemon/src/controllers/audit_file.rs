@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use muster_init::logs::{Log, LogConfig, LogWriter};
 use muster_messages::node::FetchAuditRequest;
 use muster_services::node::node_client::NodeClient;
@@ -66,7 +65,7 @@ impl<'a> Line<'a> {
     fn of(entry: &'a AuditEntry) -> Self {
         Self {
             index: entry.index,
-            time: rfc3339(entry.time),
+            time: entry.time.to_rfc3339(),
             actor: &entry.actor,
             operator_key: entry.origin.map(|origin| origin.key.to_string()),
             address: entry.origin.map(|origin| origin.address.to_string()),
@@ -75,11 +74,6 @@ impl<'a> Line<'a> {
             outcome: &entry.outcome,
         }
     }
-}
-
-fn rfc3339(time: UnixMillis) -> String {
-    let millis = time.as_millis();
-    Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |at| at.to_string())
 }
 
 /// The file, and the log index up to which it is complete.

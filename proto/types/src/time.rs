@@ -64,6 +64,13 @@ impl UnixMillis {
         let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         Self(self.0.saturating_add(millis))
     }
+
+    /// Formats the time as RFC 3339 in UTC. A time outside the calendar's range is the plain number.
+    #[cfg(feature = "calendar")]
+    pub fn to_rfc3339(self) -> String {
+        jiff::Timestamp::from_millisecond(self.0)
+            .map_or_else(|_| self.0.to_string(), |at| at.to_string())
+    }
 }
 
 impl From<SystemTime> for UnixMillis {
@@ -119,6 +126,13 @@ mod tests {
         let time = UNIX_EPOCH + Duration::from_millis(7);
         assert_eq!(SystemTime::from(UnixMillis::from(time)), time);
         assert_eq!(SystemTime::from(UnixMillis(-7)), UNIX_EPOCH);
+    }
+
+    #[cfg(feature = "calendar")]
+    #[test]
+    fn a_time_is_written_as_a_date_if_it_has_one() {
+        assert_eq!(UnixMillis(1_500).to_rfc3339(), "1970-01-01T00:00:01.5Z");
+        assert_eq!(UnixMillis(i64::MAX).to_rfc3339(), i64::MAX.to_string());
     }
 
     #[test]
