@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT};
+use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT, Subnet};
 
 /// Range of X to search: far from 127.0.0.0/16, where distributions put their resolvers.
 const FIRST: u8 = 64;
@@ -23,7 +23,7 @@ const CALLER: u8 = 254;
 const PRIVATE: [[u8; 2]; 3] = [[10, 77], [172, 29], [192, 168]];
 
 /// Shortest prefix of a route to a network. A VPN replaces the default route with shorter ones.
-const MIN_PREFIX: u32 = 8;
+const MIN_PREFIX: u8 = 8;
 
 /// Number of blocks to try.
 const TRIES: usize = 64;
@@ -43,19 +43,10 @@ pub(crate) struct AddressError {
     source: io::Error,
 }
 
-/// An IPv4 subnet.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Subnet {
-    address: Ipv4Addr,
-    prefix: u32,
-}
-
-impl Subnet {
-    /// Parses `ADDRESS/PREFIX` or a single address.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
-        Some(Self { address: address.parse().ok()?, prefix: prefix.parse().ok()? })
-    }
+/// Parses an IPv4 network as `ip route` writes it: `ADDRESS/PREFIX` or a single address.
+pub(super) fn parse_destination(text: &str) -> Option<Subnet> {
+    let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
+    Subnet::containing(IpAddr::V4(address.parse().ok()?), prefix.parse().ok()?)
 }
 
 /// A block of addresses, `A.B.C.0/24`.
@@ -70,7 +61,8 @@ impl fmt::Display for AddressBlock {
 
 impl AddressBlock {
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let [a, b, c, _] = Subnet::parse(text)?.address.octets();
+        let IpAddr::V4(network) = parse_destination(text)?.host(0) else { return None };
+        let [a, b, c, _] = network.octets();
         Some(Self([a, b, c]))
     }
 
@@ -100,9 +92,8 @@ impl AddressBlock {
     }
 
     pub(super) fn overlaps(self, other: Subnet) -> bool {
-        let [a, b, c] = self.0;
-        let common = (u32::from_be_bytes([a, b, c, 0]) ^ other.address.to_bits()).leading_zeros();
-        other.prefix >= MIN_PREFIX && common >= other.prefix.min(24)
+        other.prefix_length() >= MIN_PREFIX
+            && Subnet::containing(self.host(0), 24).is_some_and(|own| own.overlaps(&other))
     }
 
     /// Finds a private block outside of `used`. `random` selects the first one to try.
@@ -200,7 +191,7 @@ mod tests {
     #[test]
     fn a_private_block_avoids_the_routes_of_the_machine() {
         let find = |routes: &[&str]| {
-            let used: Vec<_> = routes.iter().filter_map(|route| Subnet::parse(route)).collect();
+            let used: Vec<_> = routes.iter().filter_map(|route| parse_destination(route)).collect();
             AddressBlock::find_private(&used, 255).map(|block| block.to_string())
         };
         assert_eq!(find(&["default", "0.0.0.0/1", "10.77.254.0/24"]).unwrap(), "10.77.255.0/24");

@@ -9,9 +9,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use muster_types::Subnet;
 use serde::{Deserialize, Serialize};
 
-use super::addresses::{AddressBlock, Subnet};
+use super::addresses::{AddressBlock, parse_destination};
 use super::process::{GRACE_PERIOD, Process, ProcessError};
 use super::program::Programs;
 use crate::files::{self, FileError};
@@ -229,7 +230,7 @@ pub(crate) fn find_block(
     taken: impl Iterator<Item = String>,
 ) -> Result<AddressBlock, MachineError> {
     let mut used = routes()?;
-    used.extend(taken.filter_map(|block| Subnet::parse(&block)));
+    used.extend(taken.filter_map(|block| parse_destination(&block)));
     AddressBlock::find_private(&used, rand::random()).ok_or(MachineError::NoSubnet)
 }
 
@@ -238,7 +239,7 @@ fn routes() -> Result<Vec<Subnet>, MachineError> {
     let action = "list the routes";
     let routes: Vec<serde_json::Value> = serde_json::from_str(&network(action, &["routes"])?)
         .map_err(|error| MachineError::Script { action, output: error.to_string() })?;
-    Ok(routes.iter().filter_map(|route| Subnet::parse(route["dst"].as_str()?)).collect())
+    Ok(routes.iter().filter_map(|route| parse_destination(route["dst"].as_str()?)).collect())
 }
 
 /// Arguments of `unshare` for a part of `network.sh`.

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use if_addrs::IfAddr;
+use muster_types::Subnet;
 use tokio::sync::watch as channel;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -49,7 +50,7 @@ pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
     let listed = listed.into_iter().filter(if_addrs::Interface::is_oper_up).map(|interface| {
         // An IPv4 address may have a label: `eth0:1`.
         let name = interface.name.split(':').next().unwrap_or_default().to_owned();
-        (name, Subnet::of(&interface.addr))
+        (name, AssignedAddress::of(&interface.addr))
     });
     let mut found = classify(listed, &Ipv6Flags::parse(&flags));
     found.sort();
@@ -57,14 +58,14 @@ pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
     Ok(found)
 }
 
-/// An address with its subnet.
+/// An address with the prefix length of its subnet.
 #[derive(Debug, Clone, Copy)]
-struct Subnet {
+struct AssignedAddress {
     address: IpAddr,
     prefix: u8,
 }
 
-impl Subnet {
+impl AssignedAddress {
     fn of(address: &IfAddr) -> Self {
         match address {
             IfAddr::V4(v4) => Self { address: v4.ip.into(), prefix: v4.prefixlen },
@@ -72,13 +73,8 @@ impl Subnet {
         }
     }
 
-    fn network(&self) -> (u128, u8) {
-        let (bits, width) = match self.address {
-            IpAddr::V4(v4) => (u128::from(v4.to_bits()), Ipv4Addr::BITS),
-            IpAddr::V6(v6) => (v6.to_bits(), Ipv6Addr::BITS),
-        };
-        let host_bits = width.saturating_sub(u32::from(self.prefix));
-        (bits.checked_shr(host_bits).unwrap_or(0), self.prefix)
+    fn network(&self) -> Option<Subnet> {
+        Subnet::containing(self.address, self.prefix)
     }
 
     fn is_host(&self) -> bool {
@@ -117,7 +113,7 @@ impl Ipv6Flags {
 /// Determines the kind of each address. Omits those that cannot be used yet, or never. The kernel lists
 /// the primary address of a subnet before the others.
 fn classify(
-    listed: impl Iterator<Item = (String, Subnet)>,
+    listed: impl Iterator<Item = (String, AssignedAddress)>,
     flags: &Ipv6Flags,
 ) -> Vec<InterfaceAddress> {
     let listed: Vec<_> = listed
@@ -125,7 +121,7 @@ fn classify(
         .collect();
     let kind = |at: usize| {
         let (interface, own) = &listed[at];
-        let is_neighbour = |(name, other): &&(String, Subnet)| {
+        let is_neighbour = |(name, other): &&(String, AssignedAddress)| {
             name == interface && other.address.is_ipv4() == own.address.is_ipv4()
         };
         let mut before = listed[..at].iter().filter(is_neighbour);
@@ -151,7 +147,7 @@ fn classify(
             AddressKind::Primary
         }
     };
-    let address = |(at, (interface, own)): (usize, &(String, Subnet))| InterfaceAddress {
+    let address = |(at, (interface, own)): (usize, &(String, AssignedAddress))| InterfaceAddress {
         interface: interface.clone(),
         address: own.address,
         kind: kind(at),
@@ -222,8 +218,10 @@ mod tests {
     fn kinds(listed: &[(&str, &str)], flags: &str) -> Vec<(String, AddressKind)> {
         let parse = |(name, subnet): &(&str, &str)| {
             let (address, prefix) = subnet.split_once('/').unwrap();
-            let subnet =
-                Subnet { address: address.parse().unwrap(), prefix: prefix.parse().unwrap() };
+            let subnet = AssignedAddress {
+                address: address.parse().unwrap(),
+                prefix: prefix.parse().unwrap(),
+            };
             ((*name).to_owned(), subnet)
         };
         let found = classify(listed.iter().map(parse), &Ipv6Flags::parse(flags));

@@ -18,6 +18,12 @@ pub struct Subnet {
 }
 
 impl Subnet {
+    /// Returns the network of this prefix length that contains `address`. `None` if the prefix is longer than
+    /// the address.
+    pub fn containing(address: IpAddr, bits: u8) -> Option<Self> {
+        Some(Self { address: masked(address, bits)?, bits })
+    }
+
     /// Returns whether the address is in this network. An IPv4 address never is in an IPv6 one.
     pub fn contains(&self, address: IpAddr) -> bool {
         masked(address, self.bits) == Some(self.address)
