@@ -9,8 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_files::{PRIVATE_MODE, WriteError};
-use muster_init::facts::boot_id;
+use muster_files::{PRIVATE_MODE, WriteError, boot_id};
 use muster_state::PowerAction;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
 use rustix::io::Errno;
@@ -77,7 +76,7 @@ fn check_openat2(error: Option<Errno>) -> Result<(), String> {
 
 /// Records the order. Blocks.
 pub fn order(state_dir: &Path, then: PowerAction) -> Result<(), WriteError> {
-    let boot = boot_id().map(|boot| boot.to_string()).unwrap_or_default();
+    let boot = boot_id().unwrap_or_default();
     muster_files::replace(&state_dir.join(RESET), encode(then, &boot).as_bytes(), PRIVATE_MODE)
 }
 
@@ -115,7 +114,7 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
     if StateDir::kubernetes_in(state_dir).exists() {
         empty(Path::new(KUBELET_DIR), &[]).map_err(failed)?;
     }
-    if boot_id().is_ok_and(|boot| boot.to_string() == ordered_in) {
+    if boot_id().is_ok_and(|boot| boot == ordered_in) {
         return Err(Fatal::Machine(match run_driver(config_dir, then) {
             Ok(()) => "this node was reset; it joins as a new node after the next boot".to_owned(),
             Err(why) => format!("this node was reset, but {why}; reboot the machine"),

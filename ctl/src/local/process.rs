@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use muster_files::boot_id;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -173,10 +174,6 @@ fn field(pid: u32, number: usize) -> io::Result<String> {
     rest.and_then(|rest| rest.split_ascii_whitespace().nth(number.checked_sub(3)?))
         .map(str::to_owned)
         .ok_or_else(|| io::ErrorKind::InvalidData.into())
-}
-
-fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
 #[cfg(test)]

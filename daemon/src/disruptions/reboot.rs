@@ -23,8 +23,6 @@ const DRIVER_TIMEOUT: Duration = Duration::from_hours(1);
 /// File in the state directory with the last order and the boot in which it came. Further words are ignored.
 const RECORD: &str = "reboot";
 
-pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-
 /// The two steps. The second needs an order of its own: the node may lose the slot during the first.
 #[derive(Debug, Default)]
 pub(super) struct RebootJobs {
@@ -60,14 +58,14 @@ pub(super) async fn proceed(
 ) -> Progress {
     let (path, config_dir, os) =
         (paths.state_dir.join(RECORD), paths.config_dir.clone(), order.os.clone());
-    let boot = match read_to_string(BOOT_ID).await {
+    let boot = match muster_files::boot_id() {
         Ok(boot) => boot,
-        Err(error) => return Progress::Failed(format!("cannot read {BOOT_ID}: {error}")),
+        Err(error) => return Progress::Failed(error.to_string()),
     };
     let record = read_to_string(&path).await.unwrap_or_default();
     match (ordered_in(&record, attempt), order.drain()) {
-        (Some(before), _) if before != boot.trim() && os.is_empty() => Progress::Done,
-        (Some(before), _) if before != boot.trim() => {
+        (Some(before), _) if before != boot && os.is_empty() => Progress::Done,
+        (Some(before), _) if before != boot => {
             job.poll(attempt, async move { run_driver(&config_dir, "status", &os).await.into() })
         }
         (None, Drain::Unspecified) if !job.has_begun(attempt) => Progress::Working,
@@ -86,7 +84,7 @@ pub(super) async fn proceed(
 
 /// Returns the text of [`RECORD`].
 fn encode((rollout, granted): Attempt, boot: &str) -> String {
-    format!("{rollout} {granted} {boot}")
+    format!("{rollout} {granted} {boot}\n")
 }
 
 /// Returns the boot id in a record of this attempt.
@@ -136,7 +134,7 @@ async fn end_boot(config_dir: PathBuf, action: PowerAction) -> Progress {
 mod tests {
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        let written = super::encode((9, 12), "a-b\n");
+        let written = super::encode((9, 12), "a-b");
         let sample = muster_compat::check("node/reboot.txt", written.as_bytes());
         assert_eq!(super::ordered_in(&String::from_utf8(sample).unwrap(), (9, 12)), Some("a-b"));
     }

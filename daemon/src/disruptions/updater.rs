@@ -6,11 +6,9 @@ use std::{fs, io};
 
 use tokio::task::spawn_blocking;
 
-use super::reboot::BOOT_ID;
-
 /// Returns the empty file that records the request. Its name is the id of this boot, so it needs no sync.
 fn marker(directory: &Path) -> io::Result<PathBuf> {
-    Ok(directory.join(fs::read_to_string(BOOT_ID)?.trim()))
+    Ok(directory.join(muster_files::boot_id()?))
 }
 
 fn directory(state_dir: &Path) -> PathBuf {

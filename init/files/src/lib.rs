@@ -1,5 +1,7 @@
-//! Atomic file replacement: after a crash or power cut a file is the old one or the new one. Reads
-//! no file's content and knows no format.
+//! Atomic file replacement: after a crash or power cut a file is the old one or the new one. Knows
+//! no format. Also reads the boot id, for files that count during one boot only.
+
+mod boot;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -7,6 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
+
+pub use boot::boot_id;
 
 /// Mode of a node's files: readable by the owner only.
 pub const PRIVATE_MODE: u32 = 0o600;

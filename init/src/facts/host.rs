@@ -1,56 +1,8 @@
-//! Host name, boot id, disk space and memory.
+//! Host name, disk space and memory.
 
-use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
-
-use serde::{Deserialize, Serialize};
-
-/// One boot of one machine: the kernel draws it at random (`/proc/sys/kernel/random/boot_id`).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct BootId(String);
-
-impl BootId {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for BootId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl FromStr for BootId {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let fits = text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-');
-        if fits {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(format!("{:?} is not a boot id", text.chars().take(40).collect::<String>()))
-        }
-    }
-}
-
-impl TryFrom<String> for BootId {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<BootId> for String {
-    fn from(id: BootId) -> Self {
-        id.0
-    }
-}
 
 /// A fact that could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -71,13 +23,6 @@ impl FactError {
 pub fn hostname() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     name.split('.').next().unwrap_or_default().to_ascii_lowercase()
-}
-
-/// Identifier of the current boot.
-pub fn boot_id() -> Result<BootId, FactError> {
-    let path = Path::new("/proc/sys/kernel/random/boot_id");
-    let text = fs::read_to_string(path).map_err(FactError::read(path))?;
-    text.trim().parse().map_err(|content| FactError::Unexpected { path: path.to_owned(), content })
 }
 
 /// Size in bytes: total and free.
@@ -117,18 +62,10 @@ mod tests {
     #[test]
     fn this_machine_answers() {
         assert!(!hostname().is_empty() && !hostname().contains('.'));
-        assert_eq!(boot_id().unwrap(), boot_id().unwrap());
         let memory = memory().unwrap();
         assert!(memory.free > 0 && memory.free <= memory.total);
         let disk = space(Path::new("/")).unwrap();
         assert!(disk.total > 0 && disk.free <= disk.total);
         assert!(space(Path::new("/nowhere")).unwrap_err().to_string().contains("/nowhere"));
-    }
-
-    #[test]
-    fn a_boot_id_is_a_uuid() {
-        assert!("b8773d77-e856-40dc-ad4c-62bc742ca660".parse::<BootId>().is_ok());
-        assert!("b8773d77".parse::<BootId>().is_err());
-        assert!(serde_json::from_str::<BootId>("\"x\"").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Facts about this machine: name, boot, addresses, free space. Each call reads them again. Nothing
+//! Facts about this machine: name, addresses, free space. Each call reads them again. Nothing
 //! is cached or decided here, except which address to advertise.
 
 mod addresses;
@@ -9,4 +9,4 @@ pub use addresses::{
     AddressKind, AddressesError, InterfaceAddress, addresses, is_container_interface, watch,
 };
 pub use best_address::{AddressScope, Routes, best_address};
-pub use host::{BootId, FactError, Space, boot_id, hostname, memory, space};
+pub use host::{FactError, Space, hostname, memory, space};

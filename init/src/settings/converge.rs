@@ -33,7 +33,8 @@ impl SettingsStore {
     /// Opens the record at `path`.
     pub fn open(path: PathBuf, state_dir: &Path) -> Result<Self, RecordReadError> {
         let mut record = Record::load(&path)?;
-        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        // Every version stores the id with its line end, and compares it so.
+        let boot_id = muster_files::boot_id().map(|id| id + "\n");
         record.on_boot(boot_id.unwrap_or_default());
         Ok(Self { path, record, state_dir: state_dir.to_owned() })
     }

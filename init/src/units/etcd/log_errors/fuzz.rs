@@ -4,7 +4,6 @@ use muster_fuzz::{Verdict, refused, target};
 use muster_types::etcd::EtcdMemberId;
 
 use super::last_error;
-use crate::facts::BootId;
 use crate::logs::LastLines;
 use crate::units::Version;
 
@@ -26,9 +25,6 @@ fn etcd_output() {
         let Ok(text) = std::str::from_utf8(bytes) else { return refused("not text") };
         if let Ok(id) = text.parse::<EtcdMemberId>() {
             assert_eq!(id.to_string().parse(), Ok(id));
-        }
-        if let Ok(id) = text.parse::<BootId>() {
-            assert_eq!(id.as_str(), text);
         }
         if let Ok(version) = text.parse::<Version>() {
             assert_eq!(version.to_string().parse(), Ok(version));
