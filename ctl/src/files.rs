@@ -1,17 +1,15 @@
 //! Private files of a user, written atomically: each is either complete or absent.
 //!
-//! Several `musterctl` may write one file at the same time, so each uses a temporary name of its own.
-//! (`muster_files` uses one name per file, for a node's only writer.) Knows no file's content.
+//! `muster_files` does the writing. This module adds the errors for a user, and sets of files. Knows no file's
+//! content.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_files::{PRIVATE_MODE, WriteError};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
-use tempfile::NamedTempFile;
+use muster_files::concurrent::TemporaryFile;
+use muster_files::{PRIVATE_MODE, WriteError, parent};
 
 /// Error of a file operation.
 #[derive(Debug, thiserror::Error)]
@@ -87,73 +85,8 @@ pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>
 
 /// A file being written, until [`PendingUserFile::commit`].
 pub(crate) struct PendingUserFile {
-    file: Temporary,
+    file: TemporaryFile,
     target: PathBuf,
-}
-
-enum Temporary {
-    /// Without a name (`O_TMPFILE`): nothing is left of it, however this process ends.
-    Unnamed(File),
-    /// Next to its target, on a file system that has no unnamed files.
-    Named(NamedTempFile),
-}
-
-impl Temporary {
-    fn create_in(directory: &Path) -> io::Result<Self> {
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        if let Ok(file) = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)
-            && path_of(&file).exists()
-        {
-            return Ok(Self::Unnamed(file.into()));
-        }
-        name()
-            .permissions(Permissions::from_mode(PRIVATE_MODE))
-            .tempfile_in(directory)
-            .map(Self::Named)
-    }
-
-    fn as_file(&self) -> &File {
-        match self {
-            Self::Unnamed(file) => file,
-            Self::Named(file) => file.as_file(),
-        }
-    }
-
-    /// Gives the file its final name. Fails if there is such a file.
-    fn persist_noclobber(self, target: &Path) -> io::Result<()> {
-        match self {
-            Self::Unnamed(file) => link(&file, target),
-            Self::Named(file) => file.persist_noclobber(target).map(drop).map_err(|e| e.error),
-        }
-    }
-
-    /// Gives the file its final name, in place of another file.
-    fn persist(self, target: &Path) -> io::Result<()> {
-        match self {
-            // Only a file with a name can replace another.
-            Self::Unnamed(file) => {
-                let named = name().make_in(parent(target), |path| link(&file, path))?;
-                named.persist(target).map_err(|e| e.error)
-            }
-            Self::Named(file) => file.persist(target).map(drop).map_err(|e| e.error),
-        }
-    }
-}
-
-/// Form of temporary names.
-fn name() -> tempfile::Builder<'static, 'static> {
-    let mut name = tempfile::Builder::new();
-    name.prefix(".musterctl-");
-    name
-}
-
-/// Path of an open file, with or without a name.
-fn path_of(file: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
-fn link(file: &File, path: &Path) -> io::Result<()> {
-    Ok(rustix::fs::linkat(CWD, path_of(file), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
 }
 
 impl PendingUserFile {
@@ -169,7 +102,7 @@ impl PendingUserFile {
 
     /// Creates the temporary file with mode 0600, for [`Self::replace`].
     pub(crate) fn create_temporary(target: &Path) -> Result<Self, FileError> {
-        let file = Temporary::create_in(parent(target)).map_err(|error| match error.kind() {
+        let file = TemporaryFile::next_to(target).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => FileError::NoDirectory(parent(target).to_owned()),
             // The error's own text has the temporary name.
             kind => FileError::Write(target.to_owned(), kind.into()),
@@ -188,10 +121,7 @@ impl PendingUserFile {
     }
 
     fn persist(self) -> io::Result<()> {
-        let Self { file, target } = self;
-        file.as_file().sync_all()?;
-        file.persist_noclobber(&target)?;
-        Ok(muster_files::sync_directory(parent(&target))?)
+        self.file.commit_new(&self.target)
     }
 
     /// Returns the temporary file, for a writer that needs one.
@@ -202,10 +132,7 @@ impl PendingUserFile {
     /// Syncs the file and renames it to its target, in place of an existing file.
     pub(crate) fn replace(self) -> Result<(), FileError> {
         let Self { file, target } = self;
-        file.as_file().sync_all().map_err(|e| FileError::Write(target.clone(), e))?;
-        file.persist(&target).map_err(|e| FileError::Write(target.clone(), e))?;
-        let synced = muster_files::sync_directory(parent(&target));
-        synced.map_err(|e| FileError::Write(target, e.into()))
+        file.commit(&target).map_err(|error| FileError::Write(target, error))
     }
 }
 
@@ -215,10 +142,6 @@ fn create_error(target: PathBuf, error: io::Error) -> FileError {
         io::ErrorKind::AlreadyExists => FileError::Exists(target),
         _ => FileError::Write(target, error),
     }
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Writes a file with mode 0600, replacing an existing one.
@@ -305,6 +228,8 @@ pub(crate) fn open_log(path: &Path) -> Result<File, FileError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     /// The logs of local clusters grew without bound.
@@ -358,19 +283,6 @@ mod tests {
         let text = error.to_string();
         assert!(!text.contains("nothing was written"), "{text}");
         assert!(text.contains("b (no storage space)") && text.contains("stays\ntry: "), "{text}");
-    }
-
-    /// After SIGKILL, or Ctrl-C during `etcd snapshot`, gigabytes or an operator's key stayed under a
-    /// hidden name.
-    #[test]
-    fn nothing_is_left_of_a_file_whose_writer_was_killed() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut file = PendingUserFile::create(&dir.path().join("x")).unwrap();
-        file.write(b"half").unwrap();
-        let has_name = fs::read_dir(dir.path()).unwrap().next().is_some();
-        assert_eq!(has_name, matches!(file.file, Temporary::Named(_)));
-        file.commit().unwrap();
-        assert_eq!(fs::read(dir.path().join("x")).unwrap(), b"half");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use muster_files::{PRIVATE_MODE, create_private_directory, replace};
+use muster_files::{PRIVATE_MODE, create_private_directory, replace, sync_directory};
 use muster_types::kubernetes::{KUBELET, PROGRAMS, UpgradeStage};
 
 /// Directory of the programs in the state directory. It is empty for the installed ones.
@@ -86,7 +86,7 @@ pub(super) fn link(
             fs::hard_link(release.join(name), directory.join(name))?;
         }
     }
-    fs::File::open(directory)?.sync_all()
+    sync_directory(&directory)
 }
 
 #[cfg(test)]

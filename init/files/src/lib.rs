@@ -2,6 +2,8 @@
 //! no format. Also reads the boot id, for files that count during one boot only.
 
 mod boot;
+#[cfg(feature = "concurrent")]
+pub mod concurrent;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -175,7 +177,8 @@ pub fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-fn parent(path: &Path) -> &Path {
+/// Returns the directory of a file: `.` for a bare name.
+pub fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
