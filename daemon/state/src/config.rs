@@ -5,18 +5,15 @@
 //! A version may be on *trial*: unless an operator confirms it in time, the one before becomes current
 //! again, as a new version.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use muster_messages::OperatorMethod;
-use muster_types::{ConfigVersion, DurationMillis, UnixMillis};
+use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Actor, ApplyConfig, ConfirmConfig, EndTrial};
 use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, limits};
-
-/// Text of each file by its name.
-pub type ConfigFiles = BTreeMap<String, String>;
 
 /// One version of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,10 +23,7 @@ use super::rules;
 use super::snapshots::SnapshotSchedule;
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
-use muster_types::{FeatureLevel, NodeName, Role};
-
-/// Text of each file by its name.
-pub type ConfigFiles = BTreeMap<String, String>;
+use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 
 /// Sections and keys that a node can read only if it supports feature level 3.
 const FIELDS_OF_LEVEL_3: [(&str, &str); 6] = [

@@ -1,6 +1,7 @@
 //! The difference between two configurations as a JSON merge patch (RFC 7396).
 
-use super::cluster_config::ConfigFiles;
+use muster_types::ConfigFiles;
+
 use super::fields::patches::PATCHES;
 use super::problem::Problems;
 use super::tree::{self, Pair, Value, YamlNode};

@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 
 use saphyr_parser::{Event, Parser, Span};
 
-use super::ConfigFiles;
+use muster_types::ConfigFiles;
+
 use super::problem::{ConfigError, Problems};
 use super::tree::{self, Pair, Value, YamlNode};
 use super::write;

@@ -45,8 +45,7 @@ mod write;
 
 pub use check::managed_elsewhere;
 pub use cluster_config::{
-    ClusterConfig, ConfigFiles, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust,
-    RequiredDevices,
+    ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,
 };
 pub use difference::as_patch;
 pub use document::Document;

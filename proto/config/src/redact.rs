@@ -1,6 +1,8 @@
 //! The configuration without its secrets, for operators who may read it and not more.
 
-use super::cluster_config::{ConfigFiles, NodeSettings};
+use muster_types::ConfigFiles;
+
+use super::cluster_config::NodeSettings;
 use super::fields::CLUSTER_CONFIG;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};

@@ -33,6 +33,9 @@ pub use subnet::Subnet;
 pub use time::{DurationMillis, UnixMillis};
 pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline};
 
+/// The files of a cluster's configuration: the text of each by its name.
+pub type ConfigFiles = std::collections::BTreeMap<String, String>;
+
 /// The version of this build, as every node and `musterctl` report it.
 pub const VERSION: &str = if cfg!(feature = "next") {
     concat!(env!("CARGO_PKG_VERSION"), "+next")

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::{ConfigFiles, managed_elsewhere, redact};
+use muster_config::{managed_elsewhere, redact};
 use muster_messages::operator::{
     ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfigRevision,
     ConfirmConfigRequest, NodeConfigStatus,
 };
+use muster_types::ConfigFiles;
 use muster_types::time::whole_millis;
 use serde::Serialize;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use muster_config::{ClusterConfig, ConfigFiles, ConfigFilesError, MAX_BYTES};
+use muster_config::{ClusterConfig, ConfigFilesError, MAX_BYTES};
 use muster_messages::operator::ConfigFile;
+use muster_types::ConfigFiles;
 use similar::TextDiff;
 
 use crate::cli::failure::{CommandError, ExitCode};

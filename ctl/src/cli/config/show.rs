@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use muster_config::ConfigFiles;
 use muster_messages::operator::{EffectiveConfigReply, EffectiveConfigRequest};
+use muster_types::ConfigFiles;
 use serde::Serialize;
 
 use super::fetch::{Secrets, fetch};

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use muster_config::{ClusterConfig, ConfigFiles, KubernetesSettings, NodeSettings, redact};
+use muster_config::{ClusterConfig, KubernetesSettings, NodeSettings, redact};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{Actor, AuditAction, ClusterState, Command, Outcome, Revision};
 use muster_types::kubernetes::WORKER_UNITS;
 use muster_types::text::sanitize;
 use muster_types::time::whole_millis;
-use muster_types::{ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
+use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
 
 use super::OperatorContext;

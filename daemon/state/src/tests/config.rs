@@ -1,10 +1,10 @@
 use std::time::Duration;
 
-use muster_types::{ConfigVersion, DurationMillis, FeatureLevel};
+use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, FeatureLevel};
 
 use crate::command::{ApplyConfig, ConfirmConfig, EndTrial};
 use crate::fixtures::*;
-use crate::{Command, ConfigFiles, Outcome, RefusalKind, limits};
+use crate::{Command, Outcome, RefusalKind, limits};
 
 /// A cluster that uses the feature level of these commands.
 fn cluster() -> Replica {
