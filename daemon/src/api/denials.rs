@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use muster_transport::limits::{RateLimiter, Source};
+use muster_transport::limits::{RateLimiter, SourceAddress};
 use muster_types::OperatorKey;
 use tokio::sync::mpsc;
 use tokio::time;
@@ -68,14 +68,14 @@ impl Denials {
 enum Author {
     Operator(OperatorKey),
     /// A stranger can have any number of keys.
-    Stranger(Source),
+    Stranger(SourceAddress),
 }
 
 /// Limits on the entries, and the number of denials without one.
 #[derive(Debug)]
 struct DenialLimiter {
     operators: RateLimiter<OperatorKey>,
-    sources: RateLimiter<Source>,
+    sources: RateLimiter<SourceAddress>,
     strangers: RateLimiter<()>,
     skipped: BTreeMap<Author, u64>,
 }
@@ -125,7 +125,7 @@ pub(super) async fn record(
         let OperatorOrigin { key, address } = denial.origin;
         let author = match state.operator(&key) {
             Some(_) => Author::Operator(key),
-            None => Author::Stranger(Source::from(SocketAddr::new(address, 0))),
+            None => Author::Stranger(SourceAddress::from(SocketAddr::new(address, 0))),
         };
         let now = time::Instant::now().into_std();
         let Some(skipped) = limiter.try_acquire(author, now) else { continue };
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn stranger(number: u32) -> Author {
-        Author::Stranger(Source::from(SocketAddr::from((Ipv4Addr::from(number), 1))))
+        Author::Stranger(SourceAddress::from(SocketAddr::from((Ipv4Addr::from(number), 1))))
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_pki::operator::operator_key_of;
 use muster_pki::tls::PeerError;
 use muster_state::OperatorOrigin;
-use muster_transport::limits::{ConcurrencyLimiter, Permit, Source};
+use muster_transport::limits::{ConcurrencyLimiter, Permit, SourceAddress};
 use muster_types::{OperatorKey, OperatorRole};
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -130,7 +130,7 @@ pub(super) async fn listen(
     let serve = |stream, remote| {
         let Admission { tls, role_of, denials } = admission.clone();
         let (ready, slots) = (ready.clone(), slots.clone());
-        let unproven = handshakes.add(Source::from(remote));
+        let unproven = handshakes.add(SourceAddress::from(remote));
         async move {
             let handshake = timeout(HANDSHAKE_TIMEOUT, handshake(stream, tls));
             let (stream, key) = tokio::select! {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_transport::endpoint::Trust;
-use muster_transport::limits::{ConcurrencyLimiter, Source};
+use muster_transport::limits::{ConcurrencyLimiter, SourceAddress};
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -56,7 +56,7 @@ async fn relay(listener: TcpListener, trust: watch::Receiver<Arc<Trust>>, stop: 
     let unproven = UnprovenConnections::new(MAX_UNPROVEN, MAX_UNPROVEN_PER_SOURCE);
     let proven = ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE);
     let serve = |operator, remote| {
-        let source = Source::from(remote);
+        let source = SourceAddress::from(remote);
         let (unproven, proven) = (unproven.add(source), proven.clone());
         let addresses = control_plane_addresses(&trust.borrow(), remote);
         async move {

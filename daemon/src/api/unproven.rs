@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_transport::limits::Source;
+use muster_transport::limits::SourceAddress;
 use tokio_util::sync::CancellationToken;
 
 /// Cloneable handle; all clones share the connections.
@@ -20,7 +20,7 @@ pub(super) struct UnprovenConnections {
 struct Open {
     next: u64,
     /// By their number, so the oldest comes first.
-    connections: BTreeMap<u64, (Source, CancellationToken)>,
+    connections: BTreeMap<u64, (SourceAddress, CancellationToken)>,
 }
 
 /// Place of one connection, released on drop.
@@ -37,9 +37,9 @@ impl UnprovenConnections {
     }
 
     /// Adds a connection from this source.
-    pub(super) fn add(&self, source: Source) -> UnprovenConnection {
+    pub(super) fn add(&self, source: SourceAddress) -> UnprovenConnection {
         let mut open = lock(&self.open);
-        let mut counts = BTreeMap::<Source, usize>::new();
+        let mut counts = BTreeMap::<SourceAddress, usize>::new();
         for (source, _) in open.connections.values() {
             *counts.entry(*source).or_default() += 1;
         }
@@ -85,8 +85,8 @@ mod tests {
 
     use super::*;
 
-    fn from(host: u32) -> Source {
-        Source::from(SocketAddr::from((Ipv4Addr::from(host), 1)))
+    fn from(host: u32) -> SourceAddress {
+        SourceAddress::from(SocketAddr::from((Ipv4Addr::from(host), 1)))
     }
 
     fn is_open(connection: &UnprovenConnection) -> bool {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_pki::identity::node_id;
 use muster_transport::hello::{RejectReason, Rejection};
-use muster_transport::limits::{RateLimiter, Source};
+use muster_transport::limits::{RateLimiter, SourceAddress};
 use muster_types::{NodeId, UnixMillis};
 use tokio::sync::mpsc;
 use tokio::time;
@@ -40,14 +40,14 @@ const MAX_REMEMBERED: usize = 1024;
 
 /// Key of equal rejections: the source, the reason, and the node that was recognised by its key. The
 /// token is not part of it: a peer can claim a new one each time.
-type RejectionKey = (Source, RejectReason, Option<NodeId>);
+type RejectionKey = (SourceAddress, RejectReason, Option<NodeId>);
 
 fn rejection_key(rejection: &Rejection) -> RejectionKey {
     let node = match rejection.reason {
         RejectReason::NotForWorkers | RejectReason::Removed => Some(node_id(&rejection.public_key)),
         RejectReason::NotAToken | RejectReason::UnknownToken | RejectReason::WrongProof => None,
     };
-    (Source::from(rejection.remote), rejection.reason, node)
+    (SourceAddress::from(rejection.remote), rejection.reason, node)
 }
 
 /// Limits on audit entries: their rate, and one entry per peer within the window.

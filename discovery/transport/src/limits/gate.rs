@@ -5,7 +5,7 @@
 //! of a member, or proves the token.
 
 use super::concurrency::{ConcurrencyLimiter, Permit};
-use super::source::Source;
+use super::source::SourceAddress;
 
 /// Permits for the addresses of members, and as many for all other sources, so that other sources
 /// cannot take the last one.
@@ -33,7 +33,7 @@ pub(crate) enum HandshakeDecision {
 #[derive(Debug)]
 pub(crate) struct HandshakePermit {
     _class: Permit<Class>,
-    _source: Permit<Source>,
+    _source: Permit<SourceAddress>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ enum Class {
 /// Facts of a first packet that the gate decides on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HandshakeRequest {
-    pub(crate) source: Source,
+    pub(crate) source: SourceAddress,
     /// True if a member of the directory has this address.
     pub(crate) is_member_address: bool,
     /// True if the source has shown that it receives packets at this address.
@@ -55,7 +55,7 @@ pub(crate) struct HandshakeRequest {
 #[derive(Debug)]
 pub(crate) struct Gate {
     classes: ConcurrencyLimiter<Class>,
-    sources: ConcurrencyLimiter<Source>,
+    sources: ConcurrencyLimiter<SourceAddress>,
 }
 
 impl Gate {
@@ -89,8 +89,8 @@ mod tests {
 
     use super::*;
 
-    fn from(host: u32) -> Source {
-        Source::from(SocketAddr::from((Ipv4Addr::from(host), 1)))
+    fn from(host: u32) -> SourceAddress {
+        SourceAddress::from(SocketAddr::from((Ipv4Addr::from(host), 1)))
     }
 
     fn request_from(host: u32) -> HandshakeRequest {

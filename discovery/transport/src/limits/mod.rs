@@ -3,7 +3,7 @@
 //!
 //! - [`RateLimiter`]: events per key over time.
 //! - [`ConcurrencyLimiter`]: permits held at the same time, in total and per key.
-//! - [`Source`]: the key of unauthenticated peers.
+//! - [`SourceAddress`]: the key of unauthenticated peers.
 
 mod concurrency;
 pub(crate) mod gate;
@@ -12,4 +12,4 @@ mod source;
 
 pub use concurrency::{ConcurrencyLimiter, Permit};
 pub use rate::RateLimiter;
-pub use source::Source;
+pub use source::SourceAddress;

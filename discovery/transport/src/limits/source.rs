@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// IPv4 address, or the /64 network of an IPv6 address: one host can use all of the latter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Source(IpAddr);
+pub struct SourceAddress(IpAddr);
 
-impl From<SocketAddr> for Source {
+impl From<SocketAddr> for SourceAddress {
     fn from(address: SocketAddr) -> Self {
         Self(match address.ip().to_canonical() {
             IpAddr::V6(ip) => {
@@ -22,8 +22,8 @@ impl From<SocketAddr> for Source {
 mod tests {
     use super::*;
 
-    fn source(text: &str) -> Source {
-        Source::from(text.parse::<SocketAddr>().unwrap())
+    fn source(text: &str) -> SourceAddress {
+        SourceAddress::from(text.parse::<SocketAddr>().unwrap())
     }
 
     #[test]

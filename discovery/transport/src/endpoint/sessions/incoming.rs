@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::time::Instant;
 
 use crate::endpoint::tls::trust::Directory;
-use crate::limits::Source;
+use crate::limits::SourceAddress;
 
 /// The addresses in the directory, and their latest incoming handshakes.
 #[derive(Debug, Default)]
@@ -31,9 +31,9 @@ impl IncomingHandshakes {
     }
 
     /// Returns true if a member has an address in this source.
-    pub(crate) fn is_member_source(&self, source: Source) -> bool {
+    pub(crate) fn is_member_source(&self, source: SourceAddress) -> bool {
         // A source is a prefix of its addresses, so both have the same order.
-        let source_of = |ip: &IpAddr| Source::from(SocketAddr::new(*ip, 0));
+        let source_of = |ip: &IpAddr| SourceAddress::from(SocketAddr::new(*ip, 0));
         self.addresses.binary_search_by_key(&source, source_of).is_ok()
     }
 
@@ -96,7 +96,7 @@ mod tests {
         };
         let mut incoming = IncomingHandshakes::default();
         incoming.set_directory(&Directory::from([(NodeId::from_bytes([1; 32]), peer.into())]));
-        let is_member = |text: &str| incoming.is_member_source(Source::from(address(text)));
+        let is_member = |text: &str| incoming.is_member_source(SourceAddress::from(address(text)));
         assert!(known.into_iter().all(is_member));
         assert!(is_member("192.0.2.7:2") && is_member("[2001:db8::1]:2"));
         assert!(!is_member("192.0.2.2:1") && !is_member("[2001:db8:0:1::9]:1"));

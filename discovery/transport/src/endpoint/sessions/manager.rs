@@ -30,7 +30,7 @@ use crate::endpoint::tls::Tls;
 use crate::endpoint::tls::handshake::{Alpn, Handshake, exporter};
 use crate::endpoint::tls::trust::Trust;
 use crate::limits::gate::{Gate, HandshakeDecision, HandshakePermit, HandshakeRequest};
-use crate::limits::{ConcurrencyLimiter, Permit, RateLimiter, Source};
+use crate::limits::{ConcurrencyLimiter, Permit, RateLimiter, SourceAddress};
 
 /// Limits on authenticated hello sessions, in total and per identity.
 const MAX_AUTHENTICATED: usize = 1024;
@@ -89,7 +89,7 @@ pub(crate) struct SessionManager<A> {
     services: Services<A>,
     connections: PeerConnections,
     gate: Gate,
-    failed_proofs: RateLimiter<Source>,
+    failed_proofs: RateLimiter<SourceAddress>,
     /// Limits authenticated hello sessions.
     hello_limiter: ConcurrencyLimiter<NodeId>,
     sessions: BTreeMap<SessionId, SessionEntry>,
@@ -207,7 +207,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     /// Handles a first packet: accepts it, requests a Retry or rejects it.
     fn on_incoming(&mut self, incoming: quinn::Incoming) {
         let from = incoming.remote_address();
-        let source = Source::from(from);
+        let source = SourceAddress::from(from);
         self.incoming_handshakes.record(from.ip(), Instant::now());
         let is_member_address = self.incoming_handshakes.is_member_source(source);
         let is_validated = incoming.remote_address_validated();
@@ -318,7 +318,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     /// Starts serving `muster-hello/1`. The session holds its permit until it has proved the token.
     fn start_hello_session(&mut self, handshake: Handshake, permit: HandshakePermit) {
         let Handshake { connection, peer, .. } = handshake;
-        let source = Source::from(connection.remote_address());
+        let source = SourceAddress::from(connection.remote_address());
         let is_blocked = self.failed_proofs.is_limited(&source, Instant::now().into_std());
         let (false, Some(exporter)) = (is_blocked, exporter(&connection)) else {
             return CloseCode::Busy.close(&connection);
@@ -355,7 +355,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         let Some(entry) = self.sessions.get(&id) else { return };
         if let ProofOutcome::Closed { denied } = outcome {
             if *denied {
-                let source = Source::from(session.connection.remote_address());
+                let source = SourceAddress::from(session.connection.remote_address());
                 self.failed_proofs.record(source, Instant::now().into_std());
             }
             self.sessions.remove(&id);
