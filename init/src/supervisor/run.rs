@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, Command, StartCheck, StartRefusal, launch};
-use super::step::{Effect, Event, Exit, Policy, ProcessState, Revision, StateMachine};
+use super::step::{CommandRevision, Effect, Event, Exit, Policy, ProcessState, StateMachine};
 use crate::logs::Log;
 
 /// Number of ineffective SIGKILLs after which a process counts as stuck in the kernel.
@@ -97,7 +97,7 @@ impl Supervisor {
             log,
             machine,
             desired: None,
-            revision: Revision::default(),
+            revision: CommandRevision::default(),
             child: None,
             kills: 0,
             inbox,
@@ -150,7 +150,7 @@ pub struct SupervisorTask {
     log: Log,
     machine: StateMachine,
     desired: Option<ProcessSpec>,
-    revision: Revision,
+    revision: CommandRevision,
     child: Option<Child>,
     kills: u32,
     inbox: mpsc::Receiver<Request>,

@@ -60,7 +60,7 @@ impl fmt::Display for Exit {
 
 /// Number of a desired command, in order of the requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Revision(pub u64);
+pub struct CommandRevision(pub u64);
 
 /// State of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,18 +68,18 @@ pub enum ProcessState {
     /// Nothing runs and nothing is desired.
     Stopped,
     /// The start check refused this revision; only another one is tried.
-    Refused(Revision),
+    Refused(CommandRevision),
     /// Spawn was requested.
-    Starting(Revision),
+    Starting(CommandRevision),
     Running {
-        revision: Revision,
+        revision: CommandRevision,
         pid: u32,
         since: Instant,
         answered: bool,
         missed: Option<MissedProbes>,
     },
     /// Waits before the next attempt.
-    BackingOff { revision: Revision, until: Instant },
+    BackingOff { revision: CommandRevision, until: Instant },
     /// SIGTERM was sent; SIGKILL follows at `until`.
     Stopping { pid: u32, until: Instant, reason: StopReason },
 }
@@ -104,7 +104,7 @@ pub enum StopReason {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Event {
     /// The desired revision; `None` to stop.
-    SetDesired(Option<Revision>),
+    SetDesired(Option<CommandRevision>),
     Spawned {
         pid: u32,
     },
@@ -130,7 +130,7 @@ pub enum Event {
 /// Action for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    Spawn(Revision),
+    Spawn(CommandRevision),
     /// SIGTERM.
     Terminate,
     /// SIGKILL.
@@ -141,7 +141,7 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateMachine {
     policy: Policy,
-    desired: Option<Revision>,
+    desired: Option<CommandRevision>,
     state: ProcessState,
     failures: u32,
     restarts: u64,
@@ -306,7 +306,7 @@ impl StateMachine {
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "reads as one arm of `converge`")]
-    fn start(&mut self, revision: Revision) -> Option<Effect> {
+    fn start(&mut self, revision: CommandRevision) -> Option<Effect> {
         if self.last_exit.is_some() {
             self.restarts += 1;
         }
@@ -314,7 +314,7 @@ impl StateMachine {
         Some(Effect::Spawn(revision))
     }
 
-    fn back_off(&mut self, revision: Revision, now: Instant, jitter: f64) {
+    fn back_off(&mut self, revision: CommandRevision, now: Instant, jitter: f64) {
         let backoff = Backoff::new(self.policy.initial_backoff, self.policy.max_backoff);
         let longest = backoff.delay(self.failures);
         self.failures = self.failures.saturating_add(1);

@@ -2,8 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-const ONE: Revision = Revision(1);
-const TWO: Revision = Revision(2);
+const ONE: CommandRevision = CommandRevision(1);
+const TWO: CommandRevision = CommandRevision(2);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn running(policy: Policy, t0: Instant) -> StateMachine {
@@ -135,7 +135,7 @@ fn a_refused_start_is_not_tried_again_until_something_else_is_wanted() {
 
 fn events() -> impl Strategy<Value = Event> {
     prop_oneof![
-        proptest::option::of(1..4u64).prop_map(|n| Event::SetDesired(n.map(Revision))),
+        proptest::option::of(1..4u64).prop_map(|n| Event::SetDesired(n.map(CommandRevision))),
         (1..9u32).prop_map(|pid| Event::Spawned { pid }),
         (0.0..1.0).prop_map(|jitter| Event::NotSpawned { jitter }),
         Just(Event::Refused),
