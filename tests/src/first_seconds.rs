@@ -12,7 +12,7 @@ use muster_formation::birth::{
 use muster_init::units::Version;
 use muster_init::units::etcd::client::snapshot::SnapshotDigest;
 use muster_init::units::etcd::{
-    Binary, Credential, Credentials, EtcdSpec, InitialCluster, TrustedAuthorities, Tuning,
+    Binary, Credential, EtcdCredentials, EtcdSpec, InitialCluster, TrustedAuthorities, Tuning,
 };
 use muster_messages::hello::{Admitted, Credentials as Issued};
 use muster_pki::identity::Identity;
@@ -161,11 +161,11 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
 }
 
 /// Returns etcd's certificates and keys of this epoch.
-pub fn credentials(epoch: u64) -> Result<Credentials> {
+pub fn credentials(epoch: u64) -> Result<EtcdCredentials> {
     let certificate = || CertificateDer::from(sectors(epoch));
     let credential = || Credential::new(vec![certificate()], Zeroizing::new(sectors(epoch)));
     let authorities = TrustedAuthorities::new(vec![certificate()]);
-    Ok(Credentials {
+    Ok(EtcdCredentials {
         authorities: anyhow::Context::context(authorities, "one")?,
         server: credential(),
         peer: credential(),

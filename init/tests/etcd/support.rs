@@ -11,7 +11,7 @@ use muster_init::supervisor::Policy;
 use muster_init::units::etcd::client::{Deadlines, EtcdClient, MemberClient, Tls};
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
-    Credential, Credentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster, Tool,
+    Credential, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster, Tool,
     TrustedAuthorities, Tuning, credentials, locate, policy,
 };
 use muster_pki::authority::{self, AuthorityKind};
@@ -48,18 +48,18 @@ impl Authority {
     }
 
     /// Issues a member's credentials.
-    pub(crate) fn credentials(&self, addresses: &[IpAddr]) -> Result<Credentials> {
+    pub(crate) fn credentials(&self, addresses: &[IpAddr]) -> Result<EtcdCredentials> {
         self.issued(addresses, now())
     }
 
     /// Issues a member's credentials that expire after `after`.
-    pub(crate) fn expiring(&self, address: IpAddr, after: Duration) -> Result<Credentials> {
+    pub(crate) fn expiring(&self, address: IpAddr, after: Duration) -> Result<EtcdCredentials> {
         self.issued(&[address], now() + after - leaf::ETCD_LIFETIME)
     }
 
-    fn issued(&self, addresses: &[IpAddr], at: SystemTime) -> Result<Credentials> {
+    fn issued(&self, addresses: &[IpAddr], at: SystemTime) -> Result<EtcdCredentials> {
         let (name, addresses) = (TestCluster::name(1), addresses.to_vec());
-        Ok(Credentials {
+        Ok(EtcdCredentials {
             authorities: self.authorities(),
             server: self.leaf(
                 &Profile::EtcdServer { name: name.clone(), addresses: addresses.clone() },

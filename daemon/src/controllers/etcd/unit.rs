@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use muster_init::units::Version;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
-    Binary, Credential, Credentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster,
+    Binary, Credential, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster,
     TrustedAuthorities, Tuning,
 };
 use muster_pki::authority::AuthorityKind;
@@ -320,10 +320,10 @@ impl Leaves {
             || leaves.iter().any(|(leaf, _)| leaf.is_due(now))
     }
 
-    fn credentials(&self, trusted: Vec<muster_pki::CertificateDer<'static>>) -> Credentials {
+    fn credentials(&self, trusted: Vec<muster_pki::CertificateDer<'static>>) -> EtcdCredentials {
         let credential =
             |(leaf, key): &(Leaf, KeyPair)| Credential::new(leaf.chain.clone(), key.to_pkcs8());
-        Credentials {
+        EtcdCredentials {
             authorities: TrustedAuthorities::new(trusted)
                 .expect("one of them has issued the leaves"),
             server: credential(&self.server),

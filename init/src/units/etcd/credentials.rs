@@ -70,7 +70,7 @@ impl fmt::Debug for Credential {
 
 /// All credentials of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Credentials {
+pub struct EtcdCredentials {
     pub authorities: TrustedAuthorities,
     /// Presented to clients. Names the client address and is also valid for client authentication,
     /// because etcd's own gateway connects to itself with it.
@@ -98,7 +98,7 @@ impl CredentialPaths {
 }
 
 /// Writes the credential files. A running etcd uses them from its next handshake on.
-pub fn write(paths: &CredentialPaths, credentials: &Credentials) -> Result<(), WriteError> {
+pub fn write(paths: &CredentialPaths, credentials: &EtcdCredentials) -> Result<(), WriteError> {
     if let Some(directory) = paths.server.parent() {
         muster_files::create_private_directory(directory)?;
     }

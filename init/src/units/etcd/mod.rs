@@ -19,7 +19,7 @@ mod upgrade;
 mod wal;
 
 pub use binary::{Binary, LocateError, Tool, locate, locate_blocking};
-pub use credentials::{Credential, Credentials, TrustedAuthorities};
+pub use credentials::{Credential, EtcdCredentials, TrustedAuthorities};
 pub use handle::{EtcdUnit, EtcdUnitError};
 pub use peer_relay::{PeerRoute, PeerRoutes};
 pub use spec::{EtcdSpec, Tuning};

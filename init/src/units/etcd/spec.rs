@@ -10,7 +10,7 @@ use muster_types::etcd::{EtcdGeneration, InitialClusterState, initial_cluster, u
 use muster_types::{NodeName, Timeline};
 
 use super::binary::Binary;
-use super::credentials::{CredentialPaths, Credentials};
+use super::credentials::{CredentialPaths, EtcdCredentials};
 use super::dir::EtcdDir;
 use super::peer_relay::PeerRelay;
 use super::start_record::InitialCluster;
@@ -64,7 +64,7 @@ pub struct EtcdSpec {
     /// Listen address for clients, also advertised to them.
     pub client: SocketAddr,
     pub tuning: Tuning,
-    pub credentials: Credentials,
+    pub credentials: EtcdCredentials,
 }
 
 /// Delay between the first starts of two founders: several times the time that etcd takes from

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use muster_init::units::etcd::client::{Deadlines, MemberClient, MemberHealth, Tls};
 use muster_init::units::etcd::credentials::{CredentialPaths, write};
-use muster_init::units::etcd::{Credential, Credentials, TrustedAuthorities};
+use muster_init::units::etcd::{Credential, EtcdCredentials, TrustedAuthorities};
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::leaf::{self, KeyPair, Profile};
 use muster_pki::{CertificateDer, Zeroizing};
@@ -73,11 +73,11 @@ impl Etcd {
         TrustedAuthorities::new(vec![self.authority.certificate().clone()]).context("there is one")
     }
 
-    fn credentials(&self, node: &Node) -> Result<Credentials> {
+    fn credentials(&self, node: &Node) -> Result<EtcdCredentials> {
         let (name, addresses) = (node.name.clone(), vec![node.host.address().into()]);
         let lifetime = Duration::from_hours(1);
         let server = Profile::EtcdServer { name: name.clone(), addresses: addresses.clone() };
-        Ok(Credentials {
+        Ok(EtcdCredentials {
             authorities: self.authorities()?,
             server: self.issue(&server)?,
             peer: self.issue(&Profile::EtcdPeer { name, addresses })?,

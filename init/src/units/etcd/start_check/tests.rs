@@ -4,7 +4,7 @@ use muster_types::NodeName;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 
 use super::super::binary::Binary;
-use super::super::credentials::{Credential, Credentials, TrustedAuthorities};
+use super::super::credentials::{Credential, EtcdCredentials, TrustedAuthorities};
 use super::super::spec::Tuning;
 use super::super::start_record::InitialCluster;
 use super::*;
@@ -34,7 +34,7 @@ pub(crate) fn spec(generation: u32) -> EtcdSpec {
         peer,
         client: "127.0.0.1:2379".parse().unwrap(),
         tuning: Tuning::default(),
-        credentials: Credentials {
+        credentials: EtcdCredentials {
             authorities: TrustedAuthorities::new(vec![certificate]).unwrap(),
             server: credential.clone(),
             peer: credential.clone(),

@@ -7,7 +7,7 @@ use muster_pki::leaf::{self, KeyPair, Profile};
 use muster_types::ClusterId;
 use muster_types::etcd::EtcdGeneration;
 
-use super::super::{Credential, Credentials, TrustedAuthorities, start_check};
+use super::super::{Credential, EtcdCredentials, TrustedAuthorities, start_check};
 use super::*;
 
 /// A member at addresses without a listener, with valid credentials.
@@ -23,7 +23,7 @@ fn spec(generation: u32, port: u16) -> EtcdSpec {
     let own = Credential::new(own.chain, key.to_pkcs8());
     EtcdSpec {
         peer: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-        credentials: Credentials {
+        credentials: EtcdCredentials {
             authorities: TrustedAuthorities::new(vec![authority.certificate().clone()]).unwrap(),
             server: own.clone(),
             peer: own.clone(),
