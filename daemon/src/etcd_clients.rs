@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use muster_init::units::etcd::client::{
-    CredentialsError, Deadlines, EtcdClient, EtcdMember, MemberClient, Tls,
+    Deadlines, EtcdClient, EtcdMember, EtcdTlsError, MemberClient, Tls,
 };
 use muster_init::units::etcd::{Credential, TrustedAuthorities};
 use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
@@ -46,7 +46,7 @@ pub enum EtcdClientError {
     #[error("cannot issue a client certificate for etcd")]
     Issue(#[from] leaf::IssueError),
     #[error("cannot use the client certificate for etcd")]
-    Credentials(#[from] CredentialsError),
+    Credentials(#[from] EtcdTlsError),
 }
 
 /// Creates clients for etcd. Renews the credentials, and reuses connections while the members'

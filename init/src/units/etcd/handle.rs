@@ -2,7 +2,7 @@
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::client::CredentialsError;
+use super::client::EtcdTlsError;
 use super::dir::EtcdDirError;
 use super::peer_relay::{PeerRelay, PeerRoutes};
 use super::spec::EtcdSpec;
@@ -14,7 +14,7 @@ use muster_files::WriteError;
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdUnitError {
     #[error("cannot use etcd's credentials")]
-    Credentials(#[from] CredentialsError),
+    Credentials(#[from] EtcdTlsError),
     #[error("cannot use etcd's directory")]
     EtcdDir(#[from] EtcdDirError),
     #[error("cannot write etcd's files")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_types::etcd::{DataState, EtcdGeneration};
 use tokio::time::timeout;
 
-use super::client::{CredentialsError, Deadlines, MemberClient, MemberHealth, Tls};
+use super::client::{Deadlines, EtcdTlsError, MemberClient, MemberHealth, Tls};
 use super::dir::{EtcdDir, EtcdDirError};
 use super::spec::EtcdSpec;
 
@@ -36,7 +36,7 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    pub(super) fn new(spec: &EtcdSpec, dir: &EtcdDir) -> Result<Self, CredentialsError> {
+    pub(super) fn new(spec: &EtcdSpec, dir: &EtcdDir) -> Result<Self, EtcdTlsError> {
         let credentials = &spec.credentials;
         let deadlines = Deadlines { call: TIMEOUT, ..Deadlines::default() };
         let tls = Tls::new(&credentials.authorities, &credentials.client)?;

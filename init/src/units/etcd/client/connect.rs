@@ -33,7 +33,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Credentials that cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
+pub enum EtcdTlsError {
     #[error("cannot use an authority's certificate")]
     Authority(#[source] rustls::Error),
     #[error("cannot use the certificate and key")]
@@ -46,21 +46,18 @@ pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
     /// Configuration that trusts these authorities and presents this certificate.
-    pub fn new(
-        authorities: &TrustedAuthorities,
-        own: &Credential,
-    ) -> Result<Self, CredentialsError> {
+    pub fn new(authorities: &TrustedAuthorities, own: &Credential) -> Result<Self, EtcdTlsError> {
         let mut roots = RootCertStore::empty();
         for authority in authorities.certificates() {
-            roots.add(authority.clone()).map_err(CredentialsError::Authority)?;
+            roots.add(authority.clone()).map_err(EtcdTlsError::Authority)?;
         }
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.key().to_vec()));
         let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
-            .map_err(CredentialsError::Certificate)?
+            .map_err(EtcdTlsError::Certificate)?
             .with_root_certificates(roots)
             .with_client_auth_cert(own.chain().to_vec(), key)
-            .map_err(CredentialsError::Certificate)?;
+            .map_err(EtcdTlsError::Certificate)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self(Arc::new(config)))
     }
