@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use muster_init::units::etcd::client::{
-    Deadlines, EtcdClient, EtcdMember, EtcdTlsError, MemberClient, Tls,
+    Deadlines, EtcdClient, EtcdMember, EtcdTls, EtcdTlsError, MemberClient,
 };
 use muster_init::units::etcd::{Credential, TrustedAuthorities};
 use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
@@ -54,7 +54,7 @@ pub enum EtcdClientError {
 #[derive(Debug)]
 pub struct EtcdClients {
     key: KeyPair,
-    tls: Option<(Tls, Leaf)>,
+    tls: Option<(EtcdTls, Leaf)>,
     /// The authorities that `tls` was made with.
     trusted: Vec<muster_pki::CertificateDer<'static>>,
     client: Option<(Vec<SocketAddr>, EtcdClient)>,
@@ -98,7 +98,11 @@ impl EtcdClients {
     }
 
     /// Returns the TLS configuration of this node's own calls.
-    pub fn tls(&mut self, state: &ClusterState, now: SystemTime) -> Result<Tls, EtcdClientError> {
+    pub fn tls(
+        &mut self,
+        state: &ClusterState,
+        now: SystemTime,
+    ) -> Result<EtcdTls, EtcdClientError> {
         let trusted = state.trusted(AuthorityKind::Etcd);
         if let Some((tls, leaf)) = &self.tls
             && !leaf.is_due(now)
@@ -113,7 +117,7 @@ impl EtcdClients {
         let authorities =
             TrustedAuthorities::new(trusted.clone()).expect("the authorities are installed");
         let tls =
-            Tls::new(&authorities, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
+            EtcdTls::new(&authorities, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
         self.tls = Some((tls.clone(), leaf));
         self.client = None;
         self.trusted = trusted;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use muster_init::units::etcd::client::Tls;
+use muster_init::units::etcd::client::EtcdTls;
 use muster_messages::operator::PortProbe;
 use muster_state::ClusterState;
 use muster_transport::endpoint::{Endpoint, Peer, Trust};
@@ -75,7 +75,7 @@ impl PortProber {
 
 async fn etcd_port(
     state: &ClusterState,
-    tls: &Tls,
+    tls: &EtcdTls,
     node: NodeId,
     address: SocketAddr,
 ) -> PortProbe {

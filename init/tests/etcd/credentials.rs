@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use muster_init::units::etcd::client::{CallErrorKind, Deadlines, MemberClient, Tls};
+use muster_init::units::etcd::client::{CallErrorKind, Deadlines, EtcdTls, MemberClient};
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{Authority, TestCluster, end_all, start_all, until};
@@ -61,14 +61,14 @@ async fn a_stranger_is_refused_by_etcd_and_etcd_by_a_stranger() -> Result<()> {
     start_all(&nodes).await?;
     let stranger = Authority::new();
     let own = stranger.client("root")?;
-    let trusting = Tls::new(&cluster.authority.authorities(), &own)?;
+    let trusting = EtcdTls::new(&cluster.authority.authorities(), &own)?;
     let refused =
         MemberClient::new(nodes[0].spec.client, &trusting, Deadlines::default()).health().await;
     let refused = refused.err().context("no entry")?;
     assert_eq!(refused.kind, CallErrorKind::Unreachable, "{refused}");
     assert!(refused.to_string().contains("alert"), "{refused}");
     let good = cluster.authority.client("root")?;
-    let distrusting = Tls::new(&stranger.authorities(), &good)?;
+    let distrusting = EtcdTls::new(&stranger.authorities(), &good)?;
     let member = MemberClient::new(nodes[0].spec.client, &distrusting, Deadlines::default());
     let refused = member.health().await.err().context("no trust")?;
     assert!(refused.to_string().contains("invalid peer certificate"), "{refused}");

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow};
 use muster_init::supervisor::Policy;
-use muster_init::units::etcd::client::{Deadlines, EtcdClient, MemberClient, Tls};
+use muster_init::units::etcd::client::{Deadlines, EtcdClient, EtcdTls, MemberClient};
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
     Credential, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster, Tool,
@@ -130,7 +130,7 @@ impl Node {
 
     pub(crate) fn member(&self) -> Result<MemberClient> {
         let credentials = &self.spec.credentials;
-        let tls = Tls::new(&credentials.authorities, &credentials.client)?;
+        let tls = EtcdTls::new(&credentials.authorities, &credentials.client)?;
         Ok(MemberClient::new(self.spec.client, &tls, Deadlines::default()))
     }
 
@@ -217,7 +217,7 @@ impl TestCluster {
     }
 
     pub(crate) fn client(&self, nodes: &[Node]) -> Result<EtcdClient> {
-        let tls = Tls::new(&self.authority.authorities(), &self.authority.client("test")?)?;
+        let tls = EtcdTls::new(&self.authority.authorities(), &self.authority.client("test")?)?;
         let endpoints: Vec<_> = nodes.iter().map(|node| node.spec.client).collect();
         EtcdClient::new(&endpoints, &tls, Deadlines::default()).context("there are nodes")
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use futures::future::BoxFuture;
-use muster_init::units::etcd::client::{Deadlines, MemberClient, Tls};
+use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
@@ -110,7 +110,7 @@ fn etcd_alone(times: u32) -> Result<Samples> {
 fn settled_leader(
     operator: &muster_tests::lab::Host,
     endpoints: &BTreeMap<String, SocketAddr>,
-    tls: &Tls,
+    tls: &EtcdTls,
 ) -> Result<String> {
     inside(operator, || async {
         for endpoint in endpoints.values() {

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::Tls;
+use muster_init::units::etcd::client::EtcdTls;
 use tokio::task::JoinSet;
 
 use super::measurement::{Measurement, Samples};
@@ -25,7 +25,7 @@ const CLIENTS: u32 = 64;
 /// Addresses and credentials for the clients.
 struct Targets {
     operator: OperatorCredentials,
-    tls: Tls,
+    tls: EtcdTls,
     muster: LeaderAndFollower,
     etcd: LeaderAndFollower,
 }

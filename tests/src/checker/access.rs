@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{Deadlines, MemberClient, Tls};
+use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient};
 use muster_init::units::etcd::{Credential, TrustedAuthorities};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 use rustls::pki_types::pem::PemObject as _;
@@ -43,7 +43,7 @@ impl Addresses {
 #[derive(Debug, Clone)]
 pub struct Access {
     operator: OperatorCredentials,
-    etcd: Tls,
+    etcd: EtcdTls,
     addresses: Addresses,
 }
 
@@ -60,7 +60,7 @@ impl Access {
         let key = zeroize::Zeroizing::new(key.secret_pkcs8_der().to_vec());
         let own = Credential::new(certificates(&text(&out.join("client.crt"))?)?, key);
         let operator = OperatorCredentials::of(cluster)?;
-        Ok(Self { operator, etcd: Tls::new(&authorities, &own)?, addresses })
+        Ok(Self { operator, etcd: EtcdTls::new(&authorities, &own)?, addresses })
     }
 
     /// Returns a client of one node's operator API. It connects on first use and reconnects as

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_types::etcd::{DataState, EtcdGeneration};
 use tokio::time::timeout;
 
-use super::client::{Deadlines, EtcdTlsError, MemberClient, MemberHealth, Tls};
+use super::client::{Deadlines, EtcdTls, EtcdTlsError, MemberClient, MemberHealth};
 use super::dir::{EtcdDir, EtcdDirError};
 use super::spec::EtcdSpec;
 
@@ -30,7 +30,7 @@ pub(super) enum ProbeResult {
 pub(super) struct Probe {
     member: MemberClient,
     peer: std::net::SocketAddr,
-    peer_tls: Tls,
+    peer_tls: EtcdTls,
     dir: EtcdDir,
     generation: EtcdGeneration,
 }
@@ -39,11 +39,11 @@ impl Probe {
     pub(super) fn new(spec: &EtcdSpec, dir: &EtcdDir) -> Result<Self, EtcdTlsError> {
         let credentials = &spec.credentials;
         let deadlines = Deadlines { call: TIMEOUT, ..Deadlines::default() };
-        let tls = Tls::new(&credentials.authorities, &credentials.client)?;
+        let tls = EtcdTls::new(&credentials.authorities, &credentials.client)?;
         Ok(Self {
             member: MemberClient::new(spec.client, &tls, deadlines),
             peer: spec.peer,
-            peer_tls: Tls::new(&credentials.authorities, &credentials.peer)?,
+            peer_tls: EtcdTls::new(&credentials.authorities, &credentials.peer)?,
             dir: dir.clone(),
             generation: spec.generation,
         })

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{Deadlines, MemberClient, MemberHealth, Tls};
+use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient, MemberHealth};
 use muster_init::units::etcd::credentials::{CredentialPaths, write};
 use muster_init::units::etcd::{Credential, EtcdCredentials, TrustedAuthorities};
 use muster_pki::authority::{Authority, AuthorityKind};
@@ -87,10 +87,10 @@ impl Etcd {
     }
 
     /// Returns client credentials and trust for this cluster.
-    pub fn tls(&self) -> Result<Tls> {
+    pub fn tls(&self) -> Result<EtcdTls> {
         let lifetime = Duration::from_hours(1);
         let profile = Profile::EtcdClient { common_name: "bench".to_owned(), lifetime };
-        Ok(Tls::new(&self.authorities()?, &self.issue(&profile)?)?)
+        Ok(EtcdTls::new(&self.authorities()?, &self.issue(&profile)?)?)
     }
 
     /// Starts a member with the settings that etcd's guide recommends for static members and TLS.
@@ -152,7 +152,7 @@ pub fn endpoint_of(host: &Host) -> SocketAddr {
 
 /// Returns the credentials of a Muster node's etcd, which a client may use too. `None` before they
 /// are written.
-pub fn tls_of(host: &Host) -> Result<Option<Tls>> {
+pub fn tls_of(host: &Host) -> Result<Option<EtcdTls>> {
     let paths = CredentialPaths::in_dir(&host.dir().join("state/etcd"));
     let read = |path: &Path| std::fs::read(path).ok();
     let (Some(own), Some(authorities)) = (read(&paths.server), read(&paths.authorities)) else {
@@ -165,16 +165,16 @@ pub fn tls_of(host: &Host) -> Result<Option<Tls>> {
     let trusted: Vec<_> =
         CertificateDer::pem_slice_iter(&authorities).collect::<Result<_, _>>().context("ca.crt")?;
     let trusted = TrustedAuthorities::new(trusted).context("ca.crt is empty")?;
-    Ok(Some(Tls::new(&trusted, &Credential::new(chain, key))?))
+    Ok(Some(EtcdTls::new(&trusted, &Credential::new(chain, key))?))
 }
 
 /// Returns a client of one member.
-pub fn member(endpoint: SocketAddr, tls: &Tls) -> MemberClient {
+pub fn member(endpoint: SocketAddr, tls: &EtcdTls) -> MemberClient {
     MemberClient::new(endpoint, tls, Deadlines::default())
 }
 
 /// Waits until a member answers a linearizable read.
-pub async fn until_serving(endpoint: SocketAddr, tls: &Tls) -> Instant {
+pub async fn until_serving(endpoint: SocketAddr, tls: &EtcdTls) -> Instant {
     // A call to a member that has just started to listen must not wait long.
     let call = Duration::from_millis(500);
     let member = MemberClient::new(endpoint, tls, Deadlines { call, ..Deadlines::default() });
@@ -187,7 +187,7 @@ pub async fn until_serving(endpoint: SocketAddr, tls: &Tls) -> Instant {
 }
 
 /// Returns the name of the leading member.
-pub async fn leader(endpoints: &BTreeMap<String, SocketAddr>, tls: &Tls) -> Result<String> {
+pub async fn leader(endpoints: &BTreeMap<String, SocketAddr>, tls: &EtcdTls) -> Result<String> {
     for (name, endpoint) in endpoints {
         let status = member(*endpoint, tls).status().await?;
         if status.leader == Some(status.id) {

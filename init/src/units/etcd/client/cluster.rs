@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use muster_types::etcd::EtcdMemberId;
 
-use super::connect::Tls;
+use super::connect::EtcdTls;
 use super::error::{CallError, CallErrorKind};
 use super::member::{Alarm, Deadlines, EtcdMember, MemberClient};
 
@@ -34,7 +34,7 @@ macro_rules! try_each {
 impl EtcdClient {
     /// Client of these endpoints, in this order; `None` if the list is empty. Must be called within
     /// a tokio runtime. Create a new client when the credentials are renewed.
-    pub fn new(endpoints: &[SocketAddr], tls: &Tls, deadlines: Deadlines) -> Option<Self> {
+    pub fn new(endpoints: &[SocketAddr], tls: &EtcdTls, deadlines: Deadlines) -> Option<Self> {
         let members: Vec<_> =
             endpoints.iter().map(|endpoint| MemberClient::new(*endpoint, tls, deadlines)).collect();
         (!members.is_empty()).then_some(Self { members })

@@ -42,9 +42,9 @@ pub enum EtcdTlsError {
 
 /// TLS client configuration with one member's or client's credentials.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct EtcdTls(Arc<ClientConfig>);
 
-impl Tls {
+impl EtcdTls {
     /// Configuration that trusts these authorities and presents this certificate.
     pub fn new(authorities: &TrustedAuthorities, own: &Credential) -> Result<Self, EtcdTlsError> {
         let mut roots = RootCertStore::empty();
@@ -131,8 +131,8 @@ async fn wait_for_first_bytes(
     }
 }
 
-impl std::fmt::Debug for Tls {
+impl std::fmt::Debug for EtcdTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tls").finish_non_exhaustive()
+        f.debug_struct("EtcdTls").finish_non_exhaustive()
     }
 }

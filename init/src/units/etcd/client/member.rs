@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::connect::{Connections, Tls};
+use super::connect::{Connections, EtcdTls};
 use super::error::{CallError, CallErrorKind};
 use super::wire;
 use super::wire::cluster_client::ClusterClient;
@@ -131,7 +131,7 @@ pub struct MemberClient {
 
 impl MemberClient {
     /// Client of `endpoint`. Must be called within a tokio runtime.
-    pub fn new(endpoint: SocketAddr, tls: &Tls, deadlines: Deadlines) -> Self {
+    pub fn new(endpoint: SocketAddr, tls: &EtcdTls, deadlines: Deadlines) -> Self {
         let (channel, connections) = tls.channel(endpoint);
         Self { endpoint, channel, connections, deadlines }
     }

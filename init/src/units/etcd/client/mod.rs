@@ -10,7 +10,7 @@ mod member;
 pub mod snapshot;
 
 pub use cluster::EtcdClient;
-pub use connect::{EtcdTlsError, Tls};
+pub use connect::{EtcdTls, EtcdTlsError};
 pub use error::{CallError, CallErrorKind};
 pub use member::{
     Alarm, AlarmKind, Deadlines, EtcdMember, MemberClient, MemberHealth, MemberStatus,
