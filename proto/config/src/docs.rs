@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, Schema, Unit};
+use super::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, RestartTarget, Schema};
 
 const GUIDE: &str = "../../docs/guide/config.md";
 const REGENERATE: &str = "MUSTER_BLESS=1 cargo test -p muster-config docs";
@@ -42,9 +42,9 @@ fn change(disturbs: Disturbs) -> &'static str {
     match disturbs {
         Disturbs::Nothing => "",
         Disturbs::Live => "live",
-        Disturbs::Restart(Unit::Musterd) => "restarts musterd",
-        Disturbs::Restart(Unit::Etcd) => "restarts etcd",
-        Disturbs::Restart(Unit::Kubernetes) => "at the next start",
+        Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
+        Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
+        Disturbs::Restart(RestartTarget::Kubernetes) => "at the next start",
         Disturbs::Reboot => "reboots",
         Disturbs::BirthOnly => "fixed",
     }

@@ -102,7 +102,7 @@ pub enum Disturbs {
     /// Running units use the new value without a restart.
     Live,
     /// This unit restarts.
-    Restart(Unit),
+    Restart(RestartTarget),
     /// The machine reboots.
     Reboot,
     /// The value is fixed at the cluster's birth, or when the node becomes a member. A later change
@@ -112,7 +112,7 @@ pub enum Disturbs {
 
 /// A process that a change can restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub enum RestartTarget {
     Musterd,
     Etcd,
     /// The component of Kubernetes that the field is about. An operator starts the rollout.

@@ -53,7 +53,7 @@ pub use edit::merge_patch;
 pub use effective::{
     Audit, Cluster, Config, Discovery, Dns, Etcd, GivenAuthority, Network, Operator,
 };
-pub use field::{Disturbs, Entry, Patchable, Unit};
+pub use field::{Disturbs, Entry, Patchable, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};

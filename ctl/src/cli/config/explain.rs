@@ -1,7 +1,7 @@
 //! `config explain`: the fields of the configuration, from its schema.
 
 use clap::Args;
-use muster_config::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, Schema, Unit};
+use muster_config::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, RestartTarget, Schema};
 use serde::Serialize;
 
 use crate::cli::candidates;
@@ -94,9 +94,11 @@ const fn change(disturbs: Disturbs) -> &'static str {
     match disturbs {
         Disturbs::Nothing => "disturbs nothing",
         Disturbs::Live => "is applied while the node runs",
-        Disturbs::Restart(Unit::Musterd) => "restarts musterd",
-        Disturbs::Restart(Unit::Etcd) => "restarts etcd",
-        Disturbs::Restart(Unit::Kubernetes) => "takes effect with `musterctl config rollout`",
+        Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
+        Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
+        Disturbs::Restart(RestartTarget::Kubernetes) => {
+            "takes effect with `musterctl config rollout`"
+        }
         Disturbs::Reboot => "reboots the machine",
         Disturbs::BirthOnly => "has no effect: the value is fixed once the node is a member",
     }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::super::field::Patchable::Always;
-use super::super::field::Unit::Musterd;
+use super::super::field::RestartTarget::Musterd;
 use super::super::field::{Disturbs, Entry, Field};
 use super::super::{SecretText, kind};
 use super::cluster::SAME_FOR_ALL;

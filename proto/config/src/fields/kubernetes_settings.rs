@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::super::field::Patchable::Always;
-use super::super::field::Unit::Kubernetes;
+use super::super::field::RestartTarget::Kubernetes;
 use super::super::field::{Disturbs, Entry, Field, MappingList};
 use super::super::kind;
 use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS, MAX_MANIFESTS, MAX_MIRRORS, MAX_REGISTRIES};

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use super::super::field::Patchable::{Always, ByName, Never};
-use super::super::field::Unit::{Etcd, Musterd};
+use super::super::field::RestartTarget::{Etcd, Musterd};
 use super::super::field::{Disturbs, Entry, Field};
 use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};
 use super::super::value::HostPort;
