@@ -3,7 +3,7 @@
 use muster_compat::{BLESS, check, sample, with_new_fields_json, write_once};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, read};
-use crate::{ArchiveReader, Manifest, PublicKey, TrustedKeys, Version, write_archive};
+use crate::{ArchiveReader, Manifest, MinisignKey, TrustedKeys, Version, write_archive};
 
 #[test]
 fn a_manifest_is_read_as_it_was_written() {
@@ -42,7 +42,7 @@ fn a_release_is_read_as_it_was_written() {
     let stored = sample("release/muster.release");
     let signed = ArchiveReader::new(&stored[..]).unwrap().signed().clone();
     let public = String::from_utf8(sample("release/key.txt")).unwrap();
-    let public: PublicKey = public.parse().unwrap();
+    let public: MinisignKey = public.parse().unwrap();
     signed.verify(&TrustedKeys::new(vec![public], 1).unwrap()).unwrap();
     let mut again = Vec::new();
     write_archive(&mut again, &signed, |chunk, bytes| read(&PROGRAMS, chunk, bytes)).unwrap();

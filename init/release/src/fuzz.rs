@@ -3,7 +3,7 @@
 use muster_fuzz::{Verdict, refused, target};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, sign};
-use crate::{ArchiveReader, Manifest, PublicKey, Signature};
+use crate::{ArchiveReader, Manifest, MinisignKey, Signature};
 
 #[test]
 fn release_manifest() {
@@ -28,7 +28,7 @@ fn release_signature() {
     let seeds = seeds.map(String::into_bytes);
     target("release_signature").longest(1 << 10).seeds(seeds).run(move |bytes| {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
-        if let Ok(key) = text.parse::<PublicKey>() {
+        if let Ok(key) = text.parse::<MinisignKey>() {
             assert_eq!(key.as_str(), text);
             return Verdict::Accepted;
         }

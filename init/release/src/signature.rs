@@ -32,12 +32,12 @@ pub struct KeyId(u64);
 /// A public key: the second line of `minisign.pub`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PublicKey {
+pub struct MinisignKey {
     text: String,
     id: KeyId,
 }
 
-/// Error of parsing a [`PublicKey`].
+/// Error of parsing a [`MinisignKey`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a release key is the second line of a public key file of minisign: 56 characters from RW")]
 pub struct PublicKeyError;
@@ -76,7 +76,7 @@ impl fmt::Display for KeyId {
     }
 }
 
-impl PublicKey {
+impl MinisignKey {
     pub fn id(&self) -> KeyId {
         self.id
     }
@@ -100,7 +100,7 @@ impl PublicKey {
     }
 }
 
-impl FromStr for PublicKey {
+impl FromStr for MinisignKey {
     type Err = PublicKeyError;
 
     fn from_str(text: &str) -> Result<Self, PublicKeyError> {
@@ -112,7 +112,7 @@ impl FromStr for PublicKey {
     }
 }
 
-impl TryFrom<String> for PublicKey {
+impl TryFrom<String> for MinisignKey {
     type Error = PublicKeyError;
 
     fn try_from(text: String) -> Result<Self, PublicKeyError> {
@@ -120,13 +120,13 @@ impl TryFrom<String> for PublicKey {
     }
 }
 
-impl From<PublicKey> for String {
-    fn from(key: PublicKey) -> Self {
+impl From<MinisignKey> for String {
+    fn from(key: MinisignKey) -> Self {
         key.text
     }
 }
 
-impl fmt::Display for PublicKey {
+impl fmt::Display for MinisignKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.text)
     }
@@ -175,11 +175,11 @@ mod tests {
     /// The key and the signature of minisign's documentation.
     #[test]
     fn ids_are_shown_as_minisign_shows_them() {
-        let key: PublicKey =
+        let key: MinisignKey =
             "RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3".parse().unwrap();
         assert_eq!(key.id().to_string(), "E7620F1842B4E81F");
         for wrong in ["", "RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO", " RWQf"] {
-            assert_eq!(wrong.parse::<PublicKey>(), Err(PublicKeyError));
+            assert_eq!(wrong.parse::<MinisignKey>(), Err(PublicKeyError));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::manifest::{Manifest, ManifestError};
-use crate::signature::{KeyId, MAX_KEYS, PublicKey, Signature};
+use crate::signature::{KeyId, MAX_KEYS, MinisignKey, Signature};
 use crate::{Digest, SignatureError};
 
 /// A manifest as it was signed, with at most one signature for each key. Nothing says yet that they are
@@ -18,7 +18,7 @@ pub struct SignedManifest {
 /// The keys whose signatures are trusted, and the number of them that a release needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustedKeys {
-    keys: Vec<PublicKey>,
+    keys: Vec<MinisignKey>,
     threshold: usize,
 }
 
@@ -58,12 +58,12 @@ fn list(keys: &[KeyId]) -> String {
 
 impl TrustedKeys {
     /// Creates the rule. Two keys with one Ed25519 key would let its owner sign twice.
-    pub fn new(keys: Vec<PublicKey>, threshold: usize) -> Result<Self, TrustedKeysError> {
+    pub fn new(keys: Vec<MinisignKey>, threshold: usize) -> Result<Self, TrustedKeysError> {
         if keys.is_empty() || keys.len() > MAX_KEYS {
             return Err(TrustedKeysError::Number);
         }
-        let distinct: BTreeSet<_> = keys.iter().map(PublicKey::material).collect();
-        let ids: BTreeSet<_> = keys.iter().map(PublicKey::id).collect();
+        let distinct: BTreeSet<_> = keys.iter().map(MinisignKey::material).collect();
+        let ids: BTreeSet<_> = keys.iter().map(MinisignKey::id).collect();
         if distinct.len() != keys.len() || ids.len() != keys.len() {
             return Err(TrustedKeysError::Twice);
         }
@@ -118,7 +118,7 @@ impl SignedManifest {
             return Ok(());
         }
         let signed = self.signatures.iter().map(Signature::key).collect();
-        let trusted_ids = trusted.keys.iter().map(PublicKey::id).collect();
+        let trusted_ids = trusted.keys.iter().map(MinisignKey::id).collect();
         let threshold = trusted.threshold;
         Err(VerifyError::TooFew { valid, threshold, signed, trusted: trusted_ids })
     }

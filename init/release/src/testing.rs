@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use muster_types::FeatureLevel;
 
 use crate::{
-    Architecture, Chunk, ChunkHasher, Component, Manifest, PublicKey, Signature, SignedManifest,
+    Architecture, Chunk, ChunkHasher, Component, Manifest, MinisignKey, Signature, SignedManifest,
     Version, write_archive,
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn key(number: u8) -> Key {
 }
 
 impl Key {
-    pub(crate) fn public(&self) -> PublicKey {
+    pub(crate) fn public(&self) -> MinisignKey {
         minisign::PublicKey::from_secret_key(&self.0).unwrap().to_base64().parse().unwrap()
     }
 

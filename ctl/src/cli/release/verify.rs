@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_release::{MAX_KEYS, PublicKey, TrustedKeys};
+use muster_release::{MAX_KEYS, MinisignKey, TrustedKeys};
 
 use super::error::ReleaseError;
 use super::file;
@@ -21,7 +21,7 @@ pub(crate) struct Verify {
     file: PathBuf,
     /// Public key that is trusted; may be repeated
     #[arg(long = "key", value_name = "PUBLIC", required = true)]
-    keys: Vec<PublicKey>,
+    keys: Vec<MinisignKey>,
     /// Number of these keys that must have signed the release
     #[arg(long, value_name = "N", default_value = "1", value_parser = threshold)]
     threshold: usize,
