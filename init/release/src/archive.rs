@@ -11,7 +11,7 @@ use tar::{EntryType, Header};
 
 use crate::chunks::ChunkHasher;
 use crate::manifest::{Chunk, Component, MAX_MANIFEST, ManifestError};
-use crate::signature::{MAX_KEYS, MAX_SIGNATURE, Signature, SignatureError};
+use crate::signature::{MAX_KEYS, MAX_SIGNATURE, MinisignSignature, SignatureError};
 use crate::{KeyId, SignedManifest};
 
 /// Bytes of a block: a header is one, and contents are filled up to whole ones.
@@ -181,7 +181,7 @@ impl<R: Read> ArchiveReader<R> {
             }
             let text = read_text(&mut input, &next, "a signature", MAX_SIGNATURE)?;
             let text = text.ok_or(SignatureError::TooLarge)?;
-            let signature = Signature::parse(&text)?;
+            let signature = MinisignSignature::parse(&text)?;
             let name = signature_name(signature.key());
             check_header(&next, &header(&name, text.len() as u64, TEXT_MODE), &name)?;
             if signed.signatures().last().is_some_and(|last| last.key() >= signature.key()) {

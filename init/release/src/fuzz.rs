@@ -3,7 +3,7 @@
 use muster_fuzz::{Verdict, refused, target};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, sign};
-use crate::{ArchiveReader, Manifest, MinisignKey, Signature};
+use crate::{ArchiveReader, Manifest, MinisignKey, MinisignSignature};
 
 #[test]
 fn release_manifest() {
@@ -32,7 +32,7 @@ fn release_signature() {
             assert_eq!(key.as_str(), text);
             return Verdict::Accepted;
         }
-        match Signature::parse(bytes) {
+        match MinisignSignature::parse(bytes) {
             Ok(signature) => {
                 // Any bytes of a signature can be tried.
                 assert!(!key.public().verifies(b"y", &signature));

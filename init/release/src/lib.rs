@@ -27,5 +27,7 @@ pub use manifest::{
     NameError,
 };
 pub use semver::Version;
-pub use signature::{KeyId, MAX_KEYS, MinisignKey, PublicKeyError, Signature, SignatureError};
+pub use signature::{
+    KeyId, MAX_KEYS, MinisignKey, MinisignSignature, PublicKeyError, SignatureError,
+};
 pub use signed::{SignedManifest, TrustedKeys, TrustedKeysError, VerifyError};

@@ -44,7 +44,7 @@ pub struct PublicKeyError;
 
 /// A signature of a manifest, as the file of minisign.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Signature {
+pub struct MinisignSignature {
     text: String,
     key: KeyId,
 }
@@ -92,7 +92,7 @@ impl MinisignKey {
     }
 
     /// Returns true if the signature is this key's, for this message.
-    pub(crate) fn verifies(&self, message: &[u8], signature: &Signature) -> bool {
+    pub(crate) fn verifies(&self, message: &[u8], signature: &MinisignSignature) -> bool {
         let key = minisign_verify::PublicKey::from_base64(&self.text);
         let signature = minisign_verify::Signature::decode(&signature.text);
         let (Ok(key), Ok(signature)) = (key, signature) else { return false };
@@ -132,7 +132,7 @@ impl fmt::Display for MinisignKey {
     }
 }
 
-impl Signature {
+impl MinisignSignature {
     /// Parses a signature. Only [`crate::SignedManifest::verify`] says if it is right.
     pub fn parse(text: &[u8]) -> Result<Self, SignatureError> {
         if text.len() > MAX_SIGNATURE {
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn only_a_whole_signature_of_the_present_form_is_parsed() {
         let good = sign(&key(1), b"message");
-        assert_eq!(Signature::parse(good.as_str().as_bytes()).unwrap(), good);
+        assert_eq!(MinisignSignature::parse(good.as_str().as_bytes()).unwrap(), good);
         let lines: Vec<_> = good.as_str().lines().collect();
         let mut legacy = BASE64.decode(lines[1].as_bytes()).unwrap();
         legacy[1] = b'd';
@@ -200,7 +200,7 @@ mod tests {
             (legacy, SignatureError::Legacy),
             (long, SignatureError::TooLarge),
         ] {
-            assert_eq!(Signature::parse(text.as_bytes()), Err(error), "{text}");
+            assert_eq!(MinisignSignature::parse(text.as_bytes()), Err(error), "{text}");
         }
     }
 }

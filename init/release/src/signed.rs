@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::manifest::{Manifest, ManifestError};
-use crate::signature::{KeyId, MAX_KEYS, MinisignKey, Signature};
+use crate::signature::{KeyId, MAX_KEYS, MinisignKey, MinisignSignature};
 use crate::{Digest, SignatureError};
 
 /// A manifest as it was signed, with at most one signature for each key. Nothing says yet that they are
@@ -12,7 +12,7 @@ use crate::{Digest, SignatureError};
 pub struct SignedManifest {
     bytes: Vec<u8>,
     manifest: Manifest,
-    signatures: Vec<Signature>,
+    signatures: Vec<MinisignSignature>,
 }
 
 /// The keys whose signatures are trusted, and the number of them that a release needs.
@@ -89,8 +89,8 @@ impl SignedManifest {
     ///
     /// # Errors
     /// If there are too many.
-    pub fn add(&mut self, signature: Signature) -> Result<(), SignatureError> {
-        match self.signatures.binary_search_by_key(&signature.key(), Signature::key) {
+    pub fn add(&mut self, signature: MinisignSignature) -> Result<(), SignatureError> {
+        match self.signatures.binary_search_by_key(&signature.key(), MinisignSignature::key) {
             Ok(at) => self.signatures[at] = signature,
             Err(_) if self.signatures.len() == MAX_KEYS => return Err(SignatureError::TooMany),
             Err(at) => self.signatures.insert(at, signature),
@@ -117,7 +117,7 @@ impl SignedManifest {
         if valid >= trusted.threshold {
             return Ok(());
         }
-        let signed = self.signatures.iter().map(Signature::key).collect();
+        let signed = self.signatures.iter().map(MinisignSignature::key).collect();
         let trusted_ids = trusted.keys.iter().map(MinisignKey::id).collect();
         let threshold = trusted.threshold;
         Err(VerifyError::TooFew { valid, threshold, signed, trusted: trusted_ids })
@@ -133,7 +133,7 @@ impl SignedManifest {
     }
 
     /// Returns the signatures, by the ids of their keys.
-    pub fn signatures(&self) -> &[Signature] {
+    pub fn signatures(&self) -> &[MinisignSignature] {
         &self.signatures
     }
 

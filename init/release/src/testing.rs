@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use muster_types::FeatureLevel;
 
 use crate::{
-    Architecture, Chunk, ChunkHasher, Component, Manifest, MinisignKey, Signature, SignedManifest,
-    Version, write_archive,
+    Architecture, Chunk, ChunkHasher, Component, Manifest, MinisignKey, MinisignSignature,
+    SignedManifest, Version, write_archive,
 };
 
 /// Small programs, the first without a full block.
@@ -52,9 +52,9 @@ impl Key {
     }
 }
 
-pub(crate) fn sign(key: &Key, message: &[u8]) -> Signature {
+pub(crate) fn sign(key: &Key, message: &[u8]) -> MinisignSignature {
     let signature = minisign::sign(None, &key.0, message, Some("a test"), None).unwrap();
-    Signature::parse(signature.into_string().as_bytes()).unwrap()
+    MinisignSignature::parse(signature.into_string().as_bytes()).unwrap()
 }
 
 /// The file of a release with these programs, signed with these keys.

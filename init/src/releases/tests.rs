@@ -2,7 +2,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, Manifest, Signature, TrustedKeys, Version,
+    Architecture, CHUNK, ChunkHasher, Component, Manifest, MinisignSignature, TrustedKeys, Version,
 };
 use muster_types::FeatureLevel;
 
@@ -27,7 +27,7 @@ fn build() -> Built {
     let mut signed = SignedManifest::unsigned(manifest).unwrap();
     let key = minisign::KeyPair::generate_unencrypted_keypair().unwrap();
     let signature = minisign::sign(None, &key.sk, signed.as_bytes(), None, None).unwrap();
-    signed.add(Signature::parse(signature.into_string().as_bytes()).unwrap()).unwrap();
+    signed.add(MinisignSignature::parse(signature.into_string().as_bytes()).unwrap()).unwrap();
     let chunks = programs.iter().flat_map(|(_, bytes)| bytes.chunks(CHUNK)).map(<[u8]>::to_vec);
     let trusted = TrustedKeys::new(vec![key.pk.to_base64().parse().unwrap()], 1).unwrap();
     Built { chunks: chunks.collect(), signed, trusted }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use data_encoding::BASE64;
 use minisign::{SecretKey, SecretKeyBox};
-use muster_release::{Signature, SignedManifest};
+use muster_release::{MinisignSignature, SignedManifest};
 use zeroize::Zeroizing;
 
 use super::error::ReleaseError;
@@ -54,7 +54,7 @@ impl Sign {
             }
         };
         let failed = |source| ReleaseError::Signature { path: path.clone(), source };
-        signed.add(Signature::parse(text.as_bytes()).map_err(failed)?).map_err(failed)?;
+        signed.add(MinisignSignature::parse(text.as_bytes()).map_err(failed)?).map_err(failed)?;
         file::replace(&file, &signed)?;
         Ok(out.show(&ReleaseView::new(&file, &signed))?)
     }
