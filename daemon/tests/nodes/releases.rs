@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 
 use muster_kit::{TestNode, form_cluster, until};
 use muster_messages::node::ClusterView;
-use muster_release::{Architecture, ChunkHasher, Component, Manifest, SignedManifest, Version};
+use muster_release::{
+    Architecture, ChunkHasher, Component, ReleaseManifest, SignedManifest, Version,
+};
 use muster_types::FeatureLevel;
 use musterd::controllers::releases::ReleaseController;
 use musterd::releases::Releases;
@@ -20,7 +22,8 @@ fn manifest() -> SignedManifest {
     hasher.update(b"right");
     let component = Component::new("musterd".parse().unwrap(), hasher);
     let of = (Version::new(0, 2, 0), Architecture::X86_64);
-    let manifest = Manifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), vec![component]);
+    let manifest =
+        ReleaseManifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), vec![component]);
     SignedManifest::unsigned(manifest).unwrap()
 }
 

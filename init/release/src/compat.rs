@@ -3,15 +3,15 @@
 use muster_compat::{BLESS, check, sample, with_new_fields_json, write_once};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, read};
-use crate::{ArchiveReader, Manifest, MinisignKey, TrustedKeys, Version, write_archive};
+use crate::{ArchiveReader, MinisignKey, ReleaseManifest, TrustedKeys, Version, write_archive};
 
 #[test]
 fn a_manifest_is_read_as_it_was_written() {
     let mut manifest = manifest(&PROGRAMS);
     manifest.blocked = vec![Version::new(0, 1, 3)];
     let stored = check("release/manifest.json", &manifest.to_bytes().unwrap());
-    assert_eq!(Manifest::parse(&stored).unwrap(), manifest);
-    assert_eq!(Manifest::parse(&with_new_fields_json(&stored, &[])).unwrap(), manifest);
+    assert_eq!(ReleaseManifest::parse(&stored).unwrap(), manifest);
+    assert_eq!(ReleaseManifest::parse(&with_new_fields_json(&stored, &[])).unwrap(), manifest);
 }
 
 #[test]
@@ -26,8 +26,8 @@ fn a_manifest_with_kubernetes_is_read_as_it_was_written_and_has_all_programs() {
     let (all, version) = (muster_types::kubernetes::PROGRAMS, Some(Version::new(1, 34, 3)));
     let manifest = with(&all, version.clone());
     let stored = check("release/manifest-with-kubernetes.json", &manifest.to_bytes().unwrap());
-    assert_eq!(Manifest::parse(&stored).unwrap(), manifest);
-    let refusal = |manifest: Manifest| manifest.to_bytes().unwrap_err().to_string();
+    assert_eq!(ReleaseManifest::parse(&stored).unwrap(), manifest);
+    let refusal = |manifest: ReleaseManifest| manifest.to_bytes().unwrap_err().to_string();
     assert!(refusal(with(&all[1..], version)).contains("Kubernetes without kube-apiserver"));
     assert!(refusal(with(&all, None)).contains("without a version of Kubernetes"));
 }

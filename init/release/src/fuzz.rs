@@ -3,14 +3,14 @@
 use muster_fuzz::{Verdict, refused, target};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, sign};
-use crate::{ArchiveReader, Manifest, MinisignKey, MinisignSignature};
+use crate::{ArchiveReader, MinisignKey, MinisignSignature, ReleaseManifest};
 
 #[test]
 fn release_manifest() {
     let seed = manifest(&PROGRAMS).to_bytes().unwrap();
-    target("release_manifest").seed(seed).run(|bytes| match Manifest::parse(bytes) {
+    target("release_manifest").seed(seed).run(|bytes| match ReleaseManifest::parse(bytes) {
         Ok(manifest) => {
-            let again = Manifest::parse(&manifest.to_bytes().expect("it was accepted"));
+            let again = ReleaseManifest::parse(&manifest.to_bytes().expect("it was accepted"));
             assert_eq!(again.expect("just encoded"), manifest);
             let sizes: u64 = manifest.chunks().map(|chunk| chunk.size as u64).sum();
             assert_eq!(sizes, manifest.size());

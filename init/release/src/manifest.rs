@@ -32,7 +32,7 @@ pub const IMAGES: &str = "images";
 /// The contents of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Manifest {
+pub struct ReleaseManifest {
     format: u32,
     pub version: Version,
     pub architecture: Architecture,
@@ -133,7 +133,7 @@ impl Component {
     }
 }
 
-impl Manifest {
+impl ReleaseManifest {
     /// Creates a manifest. The rest of its fields allow every upgrade.
     pub fn new(
         (version, architecture): (Version, Architecture),
@@ -345,8 +345,8 @@ mod tests {
     fn only_an_archive_of_images_may_lack_musterd() {
         let mut hasher = ChunkHasher::default();
         hasher.update(b"layer");
-        let mut images = Manifest::of_images(hasher);
-        assert!(Manifest::parse(&images.to_bytes().unwrap()).unwrap().is_of_images());
+        let mut images = ReleaseManifest::of_images(hasher);
+        assert!(ReleaseManifest::parse(&images.to_bytes().unwrap()).unwrap().is_of_images());
         assert!(!manifest(&PROGRAMS).is_of_images());
         images.version = Version::new(0, 2, 0);
         assert!(images.to_bytes().unwrap_err().to_string().contains("no musterd"));
@@ -377,12 +377,12 @@ mod tests {
                 Some(field) => *field = value,
                 None => changed[field.trim_start_matches('/')] = value,
             }
-            let error = Manifest::parse(&serde_json::to_vec(&changed).unwrap()).unwrap_err();
+            let error = ReleaseManifest::parse(&serde_json::to_vec(&changed).unwrap()).unwrap_err();
             let text = muster_types::error::chain(&error);
             assert!(text.contains(reason), "{field}: {text}");
         }
         let large = vec![b' '; MAX_MANIFEST + 1];
-        assert!(matches!(Manifest::parse(&large), Err(ManifestError::TooLarge)));
+        assert!(matches!(ReleaseManifest::parse(&large), Err(ManifestError::TooLarge)));
     }
 
     #[test]

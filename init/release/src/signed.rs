@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::manifest::{Manifest, ManifestError};
+use crate::manifest::{ManifestError, ReleaseManifest};
 use crate::signature::{KeyId, MAX_KEYS, MinisignKey, MinisignSignature};
 use crate::{Digest, SignatureError};
 
@@ -11,7 +11,7 @@ use crate::{Digest, SignatureError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedManifest {
     bytes: Vec<u8>,
-    manifest: Manifest,
+    manifest: ReleaseManifest,
     signatures: Vec<MinisignSignature>,
 }
 
@@ -76,13 +76,13 @@ impl TrustedKeys {
 
 impl SignedManifest {
     /// Encodes a new manifest, without a signature.
-    pub fn unsigned(manifest: Manifest) -> Result<Self, ManifestError> {
+    pub fn unsigned(manifest: ReleaseManifest) -> Result<Self, ManifestError> {
         Ok(Self { bytes: manifest.to_bytes()?, manifest, signatures: Vec::new() })
     }
 
     /// Parses a manifest. [`Self::add`] adds its signatures.
     pub fn parse(bytes: Vec<u8>) -> Result<Self, ManifestError> {
-        Ok(Self { manifest: Manifest::parse(&bytes)?, bytes, signatures: Vec::new() })
+        Ok(Self { manifest: ReleaseManifest::parse(&bytes)?, bytes, signatures: Vec::new() })
     }
 
     /// Adds a signature, in place of an earlier one of the same key.
@@ -123,7 +123,7 @@ impl SignedManifest {
         Err(VerifyError::TooFew { valid, threshold, signed, trusted: trusted_ids })
     }
 
-    pub fn manifest(&self) -> &Manifest {
+    pub fn manifest(&self) -> &ReleaseManifest {
         &self.manifest
     }
 

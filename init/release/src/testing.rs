@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use muster_types::FeatureLevel;
 
 use crate::{
-    Architecture, Chunk, ChunkHasher, Component, Manifest, MinisignKey, MinisignSignature,
+    Architecture, Chunk, ChunkHasher, Component, MinisignKey, MinisignSignature, ReleaseManifest,
     SignedManifest, Version, write_archive,
 };
 
@@ -14,14 +14,14 @@ use crate::{
 pub(crate) const PROGRAMS: [(&str, &[u8]); 2] =
     [("musterd", b"#!/bin/sh\n"), ("musterctl", &[7; 512])];
 
-pub(crate) fn manifest(programs: &[(&str, &[u8])]) -> Manifest {
+pub(crate) fn manifest(programs: &[(&str, &[u8])]) -> ReleaseManifest {
     let components = programs.iter().map(|(name, bytes)| {
         let mut hasher = ChunkHasher::default();
         hasher.update(bytes);
         Component::new(name.parse().unwrap(), hasher)
     });
     let version = (Version::new(0, 2, 0), Architecture::X86_64);
-    Manifest::new(version, FeatureLevel(2), Version::new(0, 1, 0), components.collect())
+    ReleaseManifest::new(version, FeatureLevel(2), Version::new(0, 1, 0), components.collect())
 }
 
 /// A key pair of minisign.

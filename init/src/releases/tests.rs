@@ -2,7 +2,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, Manifest, MinisignSignature, TrustedKeys, Version,
+    Architecture, CHUNK, ChunkHasher, Component, MinisignSignature, ReleaseManifest, TrustedKeys,
+    Version,
 };
 use muster_types::FeatureLevel;
 
@@ -23,7 +24,8 @@ fn build() -> Built {
         Component::new(name.parse().unwrap(), hasher)
     });
     let of = (Version::new(0, 2, 0), Architecture::X86_64);
-    let manifest = Manifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), components.collect());
+    let manifest =
+        ReleaseManifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), components.collect());
     let mut signed = SignedManifest::unsigned(manifest).unwrap();
     let key = minisign::KeyPair::generate_unencrypted_keypair().unwrap();
     let signature = minisign::sign(None, &key.sk, signed.as_bytes(), None, None).unwrap();
@@ -107,7 +109,7 @@ fn an_archive_of_images_is_copied_from_its_upload_and_stays_imported() {
     let (path, bytes) = (directory.path().join("upload"), vec![3; CHUNK + 5]);
     let mut hasher = ChunkHasher::default();
     hasher.update(&bytes);
-    let signed = SignedManifest::unsigned(Manifest::of_images(hasher)).unwrap();
+    let signed = SignedManifest::unsigned(ReleaseManifest::of_images(hasher)).unwrap();
     let archive = store(directory.path()).create(&signed).unwrap();
     let copy = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();

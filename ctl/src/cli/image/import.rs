@@ -10,7 +10,7 @@ use clap::Args;
 use muster_messages::operator::{
     AddImageArchiveRequest, ImagesReply, ImportImagesRequest, UploadImageChunkRequest,
 };
-use muster_release::{ChunkHasher, MAX_SIZE, Manifest};
+use muster_release::{ChunkHasher, MAX_SIZE, ReleaseManifest};
 use muster_types::kubernetes::IMPORT_TIMEOUT;
 use muster_types::limits::{MAX_IMAGE_ARCHIVE, MAX_IMAGE_CHUNK};
 use ring::digest::{Context, SHA256};
@@ -108,7 +108,7 @@ impl Archive {
         }
         archive.file.rewind().map_err(unreadable)?;
         archive.digest = hash.finish().as_ref().to_vec();
-        archive.manifest = Manifest::of_images(chunks).to_bytes().unwrap_or_default();
+        archive.manifest = ReleaseManifest::of_images(chunks).to_bytes().unwrap_or_default();
         Ok(archive)
     }
 
@@ -257,6 +257,9 @@ mod tests {
         assert!(matches!(open(b"\x1f\x8b", 512), Err(ArchiveError::Compressed(_))));
         assert!(matches!(Archive::open(directory.path()), Err(ArchiveError::NoFile(_))));
         let archive = open(b"layer.tar", 512).unwrap();
-        assert_eq!((archive.size, Manifest::parse(&archive.manifest).unwrap().size()), (512, 512));
+        assert_eq!(
+            (archive.size, ReleaseManifest::parse(&archive.manifest).unwrap().size()),
+            (512, 512)
+        );
     }
 }

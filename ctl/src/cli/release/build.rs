@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, IMAGES, Manifest, SignedManifest, Version,
+    Architecture, CHUNK, ChunkHasher, Component, IMAGES, ReleaseManifest, SignedManifest, Version,
     write_archive,
 };
 use muster_types::{FeatureLevel, kubernetes};
@@ -86,7 +86,7 @@ impl Build {
         };
         let components = present.iter().map(|path| describe(path)).collect::<Result<_, _>>()?;
         let of = (version, architecture);
-        let mut manifest = Manifest::new(of, feature_level, upgrade_from, components);
+        let mut manifest = ReleaseManifest::new(of, feature_level, upgrade_from, components);
         manifest.blocked.clone_from(block);
         manifest.kubernetes = kubernetes;
         let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
