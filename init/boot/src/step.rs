@@ -54,7 +54,7 @@ impl fmt::Display for Event {
 
 /// Answer to an event. The record must be durable before it is followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum BootAction {
     /// Start the program in this slot.
     Run {
         slot: Slot,
@@ -66,7 +66,7 @@ pub enum Action {
 }
 
 /// Decides what follows an event, and changes the record accordingly.
-pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> Action {
+pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> BootAction {
     match event {
         Event::Start => start(record, facts),
         Event::Ended { slot, ran, reason, is_final } => match &mut record.trial {
@@ -79,7 +79,7 @@ pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> Action {
                 }
                 start(record, facts)
             }
-            _ => Action::Exit,
+            _ => BootAction::Exit,
         },
         Event::Unusable { slot, reason } if record.is_on_trial(slot) => {
             let ran = Duration::ZERO;
@@ -89,11 +89,11 @@ pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> Action {
             replace_good(record, reason, facts);
             start(record, facts)
         }
-        Event::Unusable { .. } => Action::Exit,
+        Event::Unusable { .. } => BootAction::Exit,
     }
 }
 
-fn start(record: &mut BootRecord, facts: &Facts) -> Action {
+fn start(record: &mut BootRecord, facts: &Facts) -> BootAction {
     let known = record.content.get(&Slot::Installed).map(|known| known.release.digest);
     if known.zip(facts.installed).is_some_and(|(known, found)| known != found) {
         // An administrator has installed another program, and expects it to run.
@@ -105,11 +105,11 @@ fn start(record: &mut BootRecord, facts: &Facts) -> Action {
         let left = trial.left.as_duration();
         if trial.attempts_left > 0 && !left.is_zero() {
             trial.attempts_left -= 1;
-            return Action::Run { slot: trial.slot, limit: Some(left) };
+            return BootAction::Run { slot: trial.slot, limit: Some(left) };
         }
         fall_back(record, facts);
     }
-    Action::Run { slot: record.good, limit: None }
+    BootAction::Run { slot: record.good, limit: None }
 }
 
 /// Ends the trial without success.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    Action, Digest, Environment, Event, Facts, InstalledRelease, MUSTERD, Program, Slot,
+    BootAction, Digest, Environment, Event, Facts, InstalledRelease, MUSTERD, Program, Slot,
     SlotDirectory, Slots, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
@@ -49,7 +49,7 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
     let mut event = Event::Start;
     for attempt in 1.. {
         let action = directory.update(|record| step(record, event, &facts))?;
-        let Action::Run { slot, limit } = action else { anyhow::bail!("nothing to start") };
+        let BootAction::Run { slot, limit } = action else { anyhow::bail!("nothing to start") };
         if limit.is_none() {
             ensure!(fails, "a good release was given up");
             return say(&format!("gave-up {digest}"));

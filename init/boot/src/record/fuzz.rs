@@ -6,7 +6,7 @@ use muster_fuzz::{Verdict, refused, target};
 use muster_types::{FeatureLevel, UnixMillis};
 
 use crate::record_file::{encode, parse, seal, unseal};
-use crate::step::{Action, Event, Facts, step};
+use crate::step::{BootAction, Event, Facts, step};
 
 /// For any record there is a program to start, and the record stays consistent.
 #[test]
@@ -24,7 +24,7 @@ fn boot_record() {
         let facts = Facts { now, data_level: FeatureLevel(2), installed: None };
         let mut event = Event::Start;
         for _ in 0..4 {
-            let Action::Run { slot, .. } = step(&mut record, event, &facts) else { break };
+            let BootAction::Run { slot, .. } = step(&mut record, event, &facts) else { break };
             assert!(record.is_consistent(), "{record:?}");
             let (ran, reason) = (Duration::from_secs(1), "it ended".to_owned());
             event = Event::Ended { slot, ran, reason, is_final: false };

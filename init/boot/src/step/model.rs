@@ -39,8 +39,8 @@ impl Node {
     fn after(&self, event: Event) -> Self {
         let mut next = self.clone();
         next.running = match step(&mut next.record, event, &self.facts()) {
-            Action::Run { slot, .. } => Some(slot),
-            Action::Exit => None,
+            BootAction::Run { slot, .. } => Some(slot),
+            BootAction::Exit => None,
         };
         next
     }

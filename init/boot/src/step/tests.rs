@@ -35,19 +35,19 @@ fn ended(slot: Slot, ran: Duration) -> Event {
     Event::Ended { slot, ran, reason: format!("it ended after {ran:?}"), is_final: false }
 }
 
-const fn run(slot: Slot) -> Action {
-    Action::Run { slot, limit: None }
+const fn run(slot: Slot) -> BootAction {
+    BootAction::Run { slot, limit: None }
 }
 
-const fn on_trial(slot: Slot, seconds: u64) -> Action {
-    Action::Run { slot, limit: Some(Duration::from_secs(seconds)) }
+const fn on_trial(slot: Slot, seconds: u64) -> BootAction {
+    BootAction::Run { slot, limit: Some(Duration::from_secs(seconds)) }
 }
 
 #[test]
 fn a_node_without_releases_runs_the_installed_program() {
     let mut record = BootRecord::default();
     assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::Installed));
-    assert_eq!(step(&mut record, ended(Slot::Installed, SECOND), &facts()), Action::Exit);
+    assert_eq!(step(&mut record, ended(Slot::Installed, SECOND), &facts()), BootAction::Exit);
     assert_eq!(record, BootRecord::default());
 }
 
@@ -61,7 +61,7 @@ fn a_confirmed_release_is_the_good_one_from_then_on() {
     assert_eq!(record.idle(), Some(Slot::B));
     record.confirm(Slot::A);
     assert_eq!((record.good(), record.idle()), (Slot::A, Some(Slot::B)));
-    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), Action::Exit);
+    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), BootAction::Exit);
     assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::A));
     assert_eq!(switch(&mut record, "2", Slot::A), Err(SwitchRefusal::Current("2".to_owned())));
     // Back to the program before it.
@@ -135,7 +135,7 @@ fn a_damaged_good_release_is_replaced_by_the_one_before_or_the_installed_program
     assert_eq!(step(&mut record, unusable(Slot::A), &facts()), run(Slot::B));
     assert!(!record.fallback.as_ref().unwrap().is_denied, "installing it again repairs it");
     assert_eq!(step(&mut record, unusable(Slot::B), &facts()), run(Slot::Installed));
-    assert_eq!(step(&mut record, unusable(Slot::Installed), &facts()), Action::Exit);
+    assert_eq!(step(&mut record, unusable(Slot::Installed), &facts()), BootAction::Exit);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    Action, Digest, Environment, Event, Facts, MUSTERD, Slot, SlotDirectory, kill_with_parent,
+    BootAction, Digest, Environment, Event, Facts, MUSTERD, Slot, SlotDirectory, kill_with_parent,
     state_format, step,
 };
 use muster_types::FeatureLevel;
@@ -38,7 +38,7 @@ impl Guard {
     pub(crate) fn run(mut self) -> io::Result<u8> {
         let mut action = self.decide(Event::Start, true);
         let mut code = 0;
-        while let Action::Run { slot, limit } = action {
+        while let BootAction::Run { slot, limit } = action {
             action = match self.run_slot(slot, limit)? {
                 End::Requested { code } => return Ok(code),
                 End::Restart => self.decide(Event::Start, true),
@@ -47,7 +47,7 @@ impl Guard {
                     let failure = format!("musterd in slot {slot}: {event}");
                     let is_unusable = matches!(event, Event::Unusable { .. });
                     let next = self.decide(event, limit.is_some());
-                    if let Action::Run { slot, .. } = next {
+                    if let BootAction::Run { slot, .. } = next {
                         report(&format!("{failure}; next is slot {slot}"));
                         if self.signals.wait(Some(PAUSE))?.is_some() {
                             return Ok(0);
@@ -64,14 +64,14 @@ impl Guard {
 
     /// Decides by the boot record. If that cannot be read or written, the last good program runs
     /// (`must_run`), because an attempt that is not on disk could be repeated indefinitely.
-    fn decide(&self, event: Event, must_run: bool) -> Action {
+    fn decide(&self, event: Event, must_run: bool) -> BootAction {
         let facts = self.facts();
         match self.slots.update(|record| step(record, event, &facts)) {
             Ok(action) => action,
             Err(error) => {
                 report(&chain(&error));
                 let slot = self.slots.read().map(|record| record.good()).unwrap_or_default();
-                if must_run { Action::Run { slot, limit: None } } else { Action::Exit }
+                if must_run { BootAction::Run { slot, limit: None } } else { BootAction::Exit }
             }
         }
     }
