@@ -21,7 +21,7 @@ pub use directory::{ProgramError, SlotDirectory, SlotError};
 pub use environment::Environment;
 pub use record::{BootRecord, FailedRelease, InstalledRelease, Slot, SwitchRefusal, TrialLimits};
 pub use slots::{BootPhase, InstallError, NoSlots, Program, Slots, Status, SwitchError};
-pub use step::{BootAction, Event, Facts, step};
+pub use step::{BootAction, BootEvent, Facts, step};
 
 /// Exit code with which `musterd` asks for a planned restart: `muster-init` starts it again at once, and
 /// another release if one was switched to.

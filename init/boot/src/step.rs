@@ -27,7 +27,7 @@ pub struct Facts {
 
 /// Events that `muster-init` reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum BootEvent {
     /// A program is to be started: `muster-init` was started, or `musterd` asked for a restart.
     Start,
     /// The program in this slot has ended, or was killed, without a request.
@@ -43,7 +43,7 @@ pub enum Event {
     Unusable { slot: Slot, reason: String },
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for BootEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Start => f.write_str("it is to be started"),
@@ -66,10 +66,10 @@ pub enum BootAction {
 }
 
 /// Decides what follows an event, and changes the record accordingly.
-pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> BootAction {
+pub fn step(record: &mut BootRecord, event: BootEvent, facts: &Facts) -> BootAction {
     match event {
-        Event::Start => start(record, facts),
-        Event::Ended { slot, ran, reason, is_final } => match &mut record.trial {
+        BootEvent::Start => start(record, facts),
+        BootEvent::Ended { slot, ran, reason, is_final } => match &mut record.trial {
             Some(trial) if trial.slot == slot => {
                 let left = trial.left.as_duration().saturating_sub(ran);
                 trial.left = DurationMillis::from_millis(whole_millis(left));
@@ -81,15 +81,15 @@ pub fn step(record: &mut BootRecord, event: Event, facts: &Facts) -> BootAction 
             }
             _ => BootAction::Exit,
         },
-        Event::Unusable { slot, reason } if record.is_on_trial(slot) => {
+        BootEvent::Unusable { slot, reason } if record.is_on_trial(slot) => {
             let ran = Duration::ZERO;
-            step(record, Event::Ended { slot, ran, reason, is_final: true }, facts)
+            step(record, BootEvent::Ended { slot, ran, reason, is_final: true }, facts)
         }
-        Event::Unusable { slot, reason } if slot == record.good && slot != Slot::Installed => {
+        BootEvent::Unusable { slot, reason } if slot == record.good && slot != Slot::Installed => {
             replace_good(record, reason, facts);
             start(record, facts)
         }
-        Event::Unusable { .. } => BootAction::Exit,
+        BootEvent::Unusable { .. } => BootAction::Exit,
     }
 }
 

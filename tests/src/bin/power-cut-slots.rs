@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootAction, Digest, Environment, Event, Facts, InstalledRelease, MUSTERD, Program, Slot,
+    BootAction, BootEvent, Digest, Environment, Facts, InstalledRelease, MUSTERD, Program, Slot,
     SlotDirectory, Slots, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
@@ -46,7 +46,7 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
     let (now, data_level) = (UnixMillis::default(), FeatureLevel::FIRST);
     let facts = Facts { now, data_level, installed: None };
     let directory = SlotDirectory::of(&dir.join("state"));
-    let mut event = Event::Start;
+    let mut event = BootEvent::Start;
     for attempt in 1.. {
         let action = directory.update(|record| step(record, event, &facts))?;
         let BootAction::Run { slot, limit } = action else { anyhow::bail!("nothing to start") };
@@ -61,7 +61,7 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
             return say(&format!("confirmed {digest}"));
         }
         let (ran, reason) = (Duration::from_secs(1), "it ended".to_owned());
-        event = Event::Ended { slot, ran, reason, is_final: false };
+        event = BootEvent::Ended { slot, ran, reason, is_final: false };
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use muster_fuzz::{Verdict, refused, target};
 use muster_types::{FeatureLevel, UnixMillis};
 
 use crate::record_file::{encode, parse, seal, unseal};
-use crate::step::{BootAction, Event, Facts, step};
+use crate::step::{BootAction, BootEvent, Facts, step};
 
 /// For any record there is a program to start, and the record stays consistent.
 #[test]
@@ -22,12 +22,12 @@ fn boot_record() {
         assert_eq!(parse(&encode(&record)).expect("just encoded"), record);
         let now = UnixMillis::default();
         let facts = Facts { now, data_level: FeatureLevel(2), installed: None };
-        let mut event = Event::Start;
+        let mut event = BootEvent::Start;
         for _ in 0..4 {
             let BootAction::Run { slot, .. } = step(&mut record, event, &facts) else { break };
             assert!(record.is_consistent(), "{record:?}");
             let (ran, reason) = (Duration::from_secs(1), "it ended".to_owned());
-            event = Event::Ended { slot, ran, reason, is_final: false };
+            event = BootEvent::Ended { slot, ran, reason, is_final: false };
         }
         Verdict::Accepted
     });

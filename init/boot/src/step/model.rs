@@ -36,7 +36,7 @@ impl Node {
         Facts { now: UnixMillis::default(), data_level: FeatureLevel::FIRST, installed }
     }
 
-    fn after(&self, event: Event) -> Self {
+    fn after(&self, event: BootEvent) -> Self {
         let mut next = self.clone();
         next.running = match step(&mut next.record, event, &self.facts()) {
             BootAction::Run { slot, .. } => Some(slot),
@@ -59,13 +59,13 @@ impl Node {
             all.push(Self { replaced: 1, ..self.clone() });
         }
         let Some(slot) = self.running else {
-            all.push(self.after(Event::Start));
+            all.push(self.after(BootEvent::Start));
             return all;
         };
-        all.push(self.after(Event::Start));
+        all.push(self.after(BootEvent::Start));
         for (millis, is_final) in [(1, false), (2, false), (1, true)] {
             let (ran, reason) = (Duration::from_millis(millis), "it ended".to_owned());
-            all.push(self.after(Event::Ended { slot, ran, reason, is_final }));
+            all.push(self.after(BootEvent::Ended { slot, ran, reason, is_final }));
         }
         let works =
             self.record.content.get(&slot).is_none_or(|it| it.release.digest != digest(BAD));
@@ -112,7 +112,7 @@ impl Node {
         // If no release ever works from now on, the last good one runs after as many starts as allowed.
         let mut node = self.clone();
         for _ in 0..=LIMITS.attempts {
-            node = node.after(Event::Start);
+            node = node.after(BootEvent::Start);
         }
         assert_eq!(node.running, Some(node.record.good), "never returns: {self:?}");
     }

@@ -31,8 +31,8 @@ fn switch(record: &mut BootRecord, version: &str, running: Slot) -> Result<(), S
     record.switch(&digest, TrialLimits::default(), (running, FeatureLevel::FIRST))
 }
 
-fn ended(slot: Slot, ran: Duration) -> Event {
-    Event::Ended { slot, ran, reason: format!("it ended after {ran:?}"), is_final: false }
+fn ended(slot: Slot, ran: Duration) -> BootEvent {
+    BootEvent::Ended { slot, ran, reason: format!("it ended after {ran:?}"), is_final: false }
 }
 
 const fn run(slot: Slot) -> BootAction {
@@ -46,7 +46,7 @@ const fn on_trial(slot: Slot, seconds: u64) -> BootAction {
 #[test]
 fn a_node_without_releases_runs_the_installed_program() {
     let mut record = BootRecord::default();
-    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::Installed));
     assert_eq!(step(&mut record, ended(Slot::Installed, SECOND), &facts()), BootAction::Exit);
     assert_eq!(record, BootRecord::default());
 }
@@ -57,26 +57,26 @@ fn a_confirmed_release_is_the_good_one_from_then_on() {
     switch(&mut record, "2", Slot::Installed).unwrap();
     record.confirm(Slot::Installed);
     assert!(record.is_on_trial(Slot::A), "the old program cannot confirm the new one");
-    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
     assert_eq!(record.idle(), Some(Slot::B));
     record.confirm(Slot::A);
     assert_eq!((record.good(), record.idle()), (Slot::A, Some(Slot::B)));
     assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), BootAction::Exit);
-    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::A));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::A));
     assert_eq!(switch(&mut record, "2", Slot::A), Err(SwitchRefusal::Current("2".to_owned())));
     // Back to the program before it.
     switch(&mut record, "installed", Slot::A).unwrap();
-    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::Installed, 300));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::Installed, 300));
 }
 
 #[test]
 fn three_failed_starts_end_a_trial_and_the_reason_is_kept() {
     let mut record = one_release();
     switch(&mut record, "2", Slot::Installed).unwrap();
-    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
     assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), on_trial(Slot::A, 299));
     // The power fails here: only the attempt counts.
-    assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 299));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 299));
     assert_eq!(step(&mut record, ended(Slot::A, 2 * SECOND), &facts()), run(Slot::Installed));
     let fallback = record.fallback.clone().unwrap();
     assert_eq!((fallback.release.version.as_str(), fallback.at), ("2", facts().now));
@@ -94,9 +94,9 @@ fn power_cuts_alone_end_a_trial_too() {
     let mut record = one_release();
     switch(&mut record, "2", Slot::Installed).unwrap();
     for _ in 0..3 {
-        assert_eq!(step(&mut record, Event::Start, &facts()), on_trial(Slot::A, 300));
+        assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
     }
-    assert_eq!(step(&mut record, Event::Start, &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::Installed));
     assert!(record.fallback.unwrap().reason.contains("as often as allowed"));
 }
 
@@ -105,8 +105,9 @@ fn a_program_that_nothing_can_help_or_whose_time_is_up_is_not_started_again() {
     for (ran, is_final) in [(SECOND, true), (300 * SECOND, false)] {
         let mut record = one_release();
         switch(&mut record, "2", Slot::Installed).unwrap();
-        step(&mut record, Event::Start, &facts());
-        let event = Event::Ended { slot: Slot::A, ran, reason: "it ended".to_owned(), is_final };
+        step(&mut record, BootEvent::Start, &facts());
+        let event =
+            BootEvent::Ended { slot: Slot::A, ran, reason: "it ended".to_owned(), is_final };
         assert_eq!(step(&mut record, event, &facts()), run(Slot::Installed));
     }
 }
@@ -116,13 +117,13 @@ fn a_program_that_nothing_can_help_or_whose_time_is_up_is_not_started_again() {
 fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
     let mut record = one_release();
     switch(&mut record, "2", Slot::Installed).unwrap();
-    step(&mut record, Event::Start, &facts());
+    step(&mut record, BootEvent::Start, &facts());
     record.confirm(Slot::A);
     let unreadable = Facts { installed: None, ..facts() };
-    assert_eq!(step(&mut record, Event::Start, &unreadable), run(Slot::A));
+    assert_eq!(step(&mut record, BootEvent::Start, &unreadable), run(Slot::A));
     let replaced = Facts { installed: Some(Digest::of(b"another")), ..facts() };
-    assert_eq!(step(&mut record, Event::Start, &replaced), run(Slot::Installed));
-    assert_eq!(step(&mut record, Event::Start, &replaced), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(Slot::Installed));
     switch(&mut record, "2", Slot::Installed).unwrap();
 }
 
@@ -131,7 +132,7 @@ fn a_damaged_good_release_is_replaced_by_the_one_before_or_the_installed_program
     let mut record = one_release();
     record.content.insert(Slot::B, content("3", 2, true));
     record.good = Slot::A;
-    let unusable = |slot| Event::Unusable { slot, reason: "no such file".to_owned() };
+    let unusable = |slot| BootEvent::Unusable { slot, reason: "no such file".to_owned() };
     assert_eq!(step(&mut record, unusable(Slot::A), &facts()), run(Slot::B));
     assert!(!record.fallback.as_ref().unwrap().is_denied, "installing it again repairs it");
     assert_eq!(step(&mut record, unusable(Slot::B), &facts()), run(Slot::Installed));
@@ -152,10 +153,14 @@ fn a_release_older_than_the_data_is_no_target() {
 fn a_node_never_returns_to_a_release_that_cannot_read_its_data() {
     let mut record = one_release();
     switch(&mut record, "2", Slot::Installed).unwrap();
-    step(&mut record, Event::Start, &facts());
+    step(&mut record, BootEvent::Start, &facts());
     let raised = Facts { data_level: FeatureLevel(2), ..facts() };
-    let event =
-        Event::Ended { slot: Slot::A, ran: SECOND, reason: "it ended".to_owned(), is_final: true };
+    let event = BootEvent::Ended {
+        slot: Slot::A,
+        ran: SECOND,
+        reason: "it ended".to_owned(),
+        is_final: true,
+    };
     assert_eq!(step(&mut record, event, &raised), run(Slot::A));
     assert_eq!((record.good(), record.fallback), (Slot::A, None));
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use muster_boot::{Event, PLANNED_RESTART, Slot};
+use muster_boot::{BootEvent, PLANNED_RESTART, Slot};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -32,13 +32,13 @@ pub(crate) enum End {
     /// The program wants to be started again.
     Restart,
     /// The program has ended without a request, did not start, or was stopped because its time was up.
-    Failed { code: u8, event: Event },
+    Failed { code: u8, event: BootEvent },
 }
 
 impl End {
     /// The system cannot execute the program in the slot.
     pub(crate) fn unusable(slot: Slot, reason: String) -> Self {
-        Self::Failed { code: NOT_STARTED, event: Event::Unusable { slot, reason } }
+        Self::Failed { code: NOT_STARTED, event: BootEvent::Unusable { slot, reason } }
     }
 }
 
@@ -105,7 +105,7 @@ fn send(child: &Child, signal: Signal) {
 
 fn timed_out(slot: Slot, ran: Duration) -> End {
     let reason = "the cluster did not confirm it in time".to_owned();
-    End::Failed { code: 0, event: Event::Ended { slot, ran, reason, is_final: true } }
+    End::Failed { code: 0, event: BootEvent::Ended { slot, ran, reason, is_final: true } }
 }
 
 fn not_started(slot: Slot, command: &Command, error: &io::Error) -> End {
@@ -117,7 +117,7 @@ fn not_started(slot: Slot, command: &Command, error: &io::Error) -> End {
     if is_unusable {
         return End::unusable(slot, reason);
     }
-    let event = Event::Ended { slot, ran: Duration::ZERO, reason, is_final: false };
+    let event = BootEvent::Ended { slot, ran: Duration::ZERO, reason, is_final: false };
     End::Failed { code: NOT_STARTED, event }
 }
 
@@ -138,5 +138,5 @@ fn end_of(slot: Slot, status: ExitStatus, is_requested: bool, ran: Duration) -> 
         None => format!("exit code {code}"),
     };
     let reason = format!("it ended with {how} after {} s", ran.as_secs());
-    End::Failed { code, event: Event::Ended { slot, ran, reason, is_final } }
+    End::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final } }
 }

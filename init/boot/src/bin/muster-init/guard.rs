@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    BootAction, Digest, Environment, Event, Facts, MUSTERD, Slot, SlotDirectory, kill_with_parent,
-    state_format, step,
+    BootAction, BootEvent, Digest, Environment, Facts, MUSTERD, Slot, SlotDirectory,
+    kill_with_parent, state_format, step,
 };
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
@@ -36,16 +36,16 @@ impl Guard {
     /// Runs programs until one ends that is not on trial, or until a signal asks to stop. Returns the exit
     /// code.
     pub(crate) fn run(mut self) -> io::Result<u8> {
-        let mut action = self.decide(Event::Start, true);
+        let mut action = self.decide(BootEvent::Start, true);
         let mut code = 0;
         while let BootAction::Run { slot, limit } = action {
             action = match self.run_slot(slot, limit)? {
                 End::Requested { code } => return Ok(code),
-                End::Restart => self.decide(Event::Start, true),
+                End::Restart => self.decide(BootEvent::Start, true),
                 End::Failed { code: its_code, event } => {
                     code = its_code;
                     let failure = format!("musterd in slot {slot}: {event}");
-                    let is_unusable = matches!(event, Event::Unusable { .. });
+                    let is_unusable = matches!(event, BootEvent::Unusable { .. });
                     let next = self.decide(event, limit.is_some());
                     if let BootAction::Run { slot, .. } = next {
                         report(&format!("{failure}; next is slot {slot}"));
@@ -64,7 +64,7 @@ impl Guard {
 
     /// Decides by the boot record. If that cannot be read or written, the last good program runs
     /// (`must_run`), because an attempt that is not on disk could be repeated indefinitely.
-    fn decide(&self, event: Event, must_run: bool) -> BootAction {
+    fn decide(&self, event: BootEvent, must_run: bool) -> BootAction {
         let facts = self.facts();
         match self.slots.update(|record| step(record, event, &facts)) {
             Ok(action) => action,
