@@ -80,7 +80,7 @@ pub struct InstalledRelease {
 /// Content of a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Content {
+pub(crate) struct SlotContent {
     pub(crate) release: InstalledRelease,
     /// Digest of each program.
     pub(crate) programs: BTreeMap<String, Digest>,
@@ -155,7 +155,7 @@ pub struct BootRecord {
     /// The last good slot. It runs unless another is on trial, and is never written.
     pub(crate) good: Slot,
     /// Of the installed program: as it was when a release was switched to.
-    pub(crate) content: BTreeMap<Slot, Content>,
+    pub(crate) content: BTreeMap<Slot, SlotContent>,
     pub(crate) trial: Option<BootTrial>,
     pub(crate) fallback: Option<FailedRelease>,
     /// The release that was good before the last good one.

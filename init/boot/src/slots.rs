@@ -14,7 +14,7 @@ use crate::digest::Digest;
 use crate::directory::{ProgramError, SlotDirectory, SlotError, check_program};
 use crate::environment::Environment;
 use crate::record::{
-    BootRecord, Content, FailedRelease, InstalledRelease, Slot, SwitchRefusal, TrialLimits,
+    BootRecord, FailedRelease, InstalledRelease, Slot, SlotContent, SwitchRefusal, TrialLimits,
 };
 use crate::state_format::{self, read_feature_level};
 
@@ -210,7 +210,7 @@ impl Slots {
         let (version, feature_level) = (self.version.clone(), self.feature_level);
         let release = InstalledRelease { version, digest, feature_level };
         let programs = [(MUSTERD.to_owned(), digest)].into();
-        record.content.insert(Slot::Installed, Content { release, programs, is_proven: true });
+        record.content.insert(Slot::Installed, SlotContent { release, programs, is_proven: true });
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_compat::{check, with_new_fields_json};
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
-use super::{BootRecord, BootTrial, Content, FailedRelease, InstalledRelease, Slot};
+use super::{BootRecord, BootTrial, FailedRelease, InstalledRelease, Slot, SlotContent};
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::record_file::{ParseError, encode, parse, seal, unseal};
@@ -16,7 +16,7 @@ pub(super) fn record() -> BootRecord {
         digest: Digest::of(version.as_bytes()),
         feature_level: FeatureLevel(2),
     };
-    let content = |version: &str, is_proven| Content {
+    let content = |version: &str, is_proven| SlotContent {
         release: release(version),
         programs: [(MUSTERD.to_owned(), Digest::of(b"program"))].into(),
         is_proven,

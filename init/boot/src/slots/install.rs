@@ -14,7 +14,7 @@ use super::Slots;
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{SlotError, check_program};
-use crate::record::{Content, InstalledRelease, Slot};
+use crate::record::{InstalledRelease, Slot, SlotContent};
 
 /// Mode of an installed program.
 const PROGRAM_MODE: u32 = 0o700;
@@ -94,7 +94,8 @@ impl Slots {
         for program in programs {
             copy(program, &directory.join(&program.name))?;
         }
-        let content = Content { release: release.clone(), programs: expected, is_proven: false };
+        let content =
+            SlotContent { release: release.clone(), programs: expected, is_proven: false };
         record.content.insert(slot, content);
         Ok(self.directory.write(&record, &lock)?)
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::*;
-use crate::record::{Content, InstalledRelease, TrialLimits};
+use crate::record::{InstalledRelease, SlotContent, TrialLimits};
 
 /// The release that the cluster never confirms.
 const BAD: u8 = 2;
@@ -24,10 +24,10 @@ fn digest(release: u8) -> Digest {
     Digest::from_bytes([release; 32])
 }
 
-fn content(release: u8) -> Content {
+fn content(release: u8) -> SlotContent {
     let (version, feature_level) = (release.to_string(), FeatureLevel::FIRST);
     let release = InstalledRelease { version, digest: digest(release), feature_level };
-    Content { release, programs: BTreeMap::new(), is_proven: false }
+    SlotContent { release, programs: BTreeMap::new(), is_proven: false }
 }
 
 impl Node {
@@ -88,7 +88,7 @@ impl Node {
             let caller = (slot, FeatureLevel::FIRST);
             if switched.record.switch(&digest(release), LIMITS, caller).is_ok() {
                 if slot == Slot::Installed {
-                    let installed = Content { is_proven: true, ..content(100 + self.replaced) };
+                    let installed = SlotContent { is_proven: true, ..content(100 + self.replaced) };
                     switched.record.content.insert(slot, installed);
                 }
                 all.push(switched);

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::record::{Content, InstalledRelease, SwitchRefusal, TrialLimits};
+use crate::record::{InstalledRelease, SlotContent, SwitchRefusal, TrialLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -15,8 +15,8 @@ fn release(version: &str, level: u8) -> InstalledRelease {
     InstalledRelease { version, digest, feature_level: FeatureLevel(level) }
 }
 
-fn content(version: &str, level: u8, is_proven: bool) -> Content {
-    Content { release: release(version, level), programs: BTreeMap::new(), is_proven }
+fn content(version: &str, level: u8, is_proven: bool) -> SlotContent {
+    SlotContent { release: release(version, level), programs: BTreeMap::new(), is_proven }
 }
 
 /// The installed program runs, and a release is in slot A.
