@@ -20,7 +20,7 @@ Options:
 
 /// Request of the command line.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Command {
+pub(crate) enum Invocation {
     Help,
     Version,
     Run(Args),
@@ -49,7 +49,7 @@ pub(crate) enum ArgsError {
     Path { path: PathBuf, source: io::Error },
 }
 
-impl Command {
+impl Invocation {
     /// Parses the arguments after the name of this program.
     pub(crate) fn parse(mut arguments: impl Iterator<Item = OsString>) -> Result<Self, ArgsError> {
         let mut state_dir = PathBuf::from(STATE_DIR);
@@ -79,20 +79,21 @@ fn absolute(path: &Path) -> Result<PathBuf, ArgsError> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Command, String> {
+    fn parse(line: &str) -> Result<Invocation, String> {
         let words = line.split_whitespace().map(OsString::from);
-        Command::parse(words).map_err(|error| error.to_string())
+        Invocation::parse(words).map_err(|error| error.to_string())
     }
 
     #[test]
     fn options_of_musterd_come_after_the_dashes() {
-        let Ok(Command::Run(args)) = parse("--state-dir /s -- /bin/musterd --state-dir /s --help")
+        let Ok(Invocation::Run(args)) =
+            parse("--state-dir /s -- /bin/musterd --state-dir /s --help")
         else {
             panic!("a valid line was rejected");
         };
         assert_eq!((args.state_dir, args.program), ("/s".into(), "/bin/musterd".into()));
         assert_eq!(args.arguments, ["--state-dir", "/s", "--help"]);
-        assert_eq!(parse("--version"), Ok(Command::Version));
+        assert_eq!(parse("--version"), Ok(Invocation::Version));
         assert!(parse("/bin/musterd").unwrap_err().contains("comes after `--`"));
         for line in ["", "--state-dir", "--state-dir /s --"] {
             assert!(parse(line).is_err(), "{line}");

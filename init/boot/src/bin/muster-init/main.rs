@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use muster_types::error::chain;
 
-use crate::args::{Command, HELP};
+use crate::args::{HELP, Invocation};
 use crate::guard::Guard;
 use crate::report::report;
 
@@ -23,10 +23,10 @@ const USAGE: u8 = 2;
 const SYSTEM: u8 = 71;
 
 fn main() -> ExitCode {
-    let args = match Command::parse(std::env::args_os().skip(1)) {
-        Ok(Command::Run(args)) => args,
-        Ok(Command::Help) => return print(HELP),
-        Ok(Command::Version) => return print(&format!("muster-init {}", muster_types::VERSION)),
+    let args = match Invocation::parse(std::env::args_os().skip(1)) {
+        Ok(Invocation::Run(args)) => args,
+        Ok(Invocation::Help) => return print(HELP),
+        Ok(Invocation::Version) => return print(&format!("muster-init {}", muster_types::VERSION)),
         Err(error) => {
             report(&chain(&error));
             return ExitCode::from(USAGE);
