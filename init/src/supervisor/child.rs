@@ -37,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The command to run. The environment is exactly this one; nothing is inherited.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Command {
+pub struct CommandSpec {
     /// Absolute path of the executable.
     pub program: PathBuf,
     /// Visible to every user of the machine: never put a secret here.
@@ -51,10 +51,10 @@ pub struct Command {
     pub writable: Option<Vec<PathBuf>>,
 }
 
-impl fmt::Debug for Command {
+impl fmt::Debug for CommandSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { program, arguments, .. } = self;
-        f.debug_struct("Command")
+        f.debug_struct("CommandSpec")
             .field("program", program)
             .field("arguments", arguments)
             .finish_non_exhaustive()
@@ -77,7 +77,7 @@ pub enum StartRefusal {
 
 /// Check that runs before every start, restarts included. May read and write files, and adapt the
 /// command to the program that it finds.
-pub type StartCheck = Arc<dyn Fn(&mut Command) -> Result<(), StartRefusal> + Send + Sync>;
+pub type StartCheck = Arc<dyn Fn(&mut CommandSpec) -> Result<(), StartRefusal> + Send + Sync>;
 
 /// Events from the child's thread, in this order: one of the first three, then `Exited` after
 /// `Spawned`.
@@ -116,7 +116,7 @@ impl fmt::Debug for Child {
 /// Runs the start check, starts the command in its own process group and waits for its exit, all
 /// on a new thread.
 pub(super) fn launch(
-    mut command: Command,
+    mut command: CommandSpec,
     start_check: Option<StartCheck>,
     log: Log,
     events: mpsc::Sender<ChildEvent>,
@@ -150,7 +150,7 @@ struct Started {
     log: std::sync::mpsc::Receiver<Vec<String>>,
 }
 
-fn spawn(command: Command, log: &Log) -> io::Result<Started> {
+fn spawn(command: CommandSpec, log: &Log) -> io::Result<Started> {
     let log = log.writer().map_err(|e| {
         io::Error::new(e.kind(), format!("cannot open its log {}: {e}", log.path().display()))
     })?;

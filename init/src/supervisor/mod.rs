@@ -8,7 +8,7 @@ mod run;
 mod seccomp;
 pub mod step;
 
-pub use child::{Command, StartCheck, StartRefusal};
+pub use child::{CommandSpec, StartCheck, StartRefusal};
 pub use privileges::Privileges;
 pub use run::{
     ProcessPhase, ProcessSpec, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::child::{Child, ChildEvent, Command, StartCheck, StartRefusal, launch};
+use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
 use super::step::{CommandRevision, Effect, Event, Exit, Policy, ProcessState, StateMachine};
 use crate::logs::Log;
 
@@ -19,7 +19,7 @@ const MAX_KILLS: u32 = 3;
 /// The desired process.
 #[derive(Clone)]
 pub struct ProcessSpec {
-    pub command: Command,
+    pub command: CommandSpec,
     /// Runs before every start; `None` allows every start.
     pub start_check: Option<StartCheck>,
 }

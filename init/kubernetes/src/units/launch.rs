@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
-use muster_init::supervisor::{Command, Privileges, ProcessSpec, StartRefusal};
+use muster_init::supervisor::{CommandSpec, Privileges, ProcessSpec, StartRefusal};
 use muster_init::units::Version;
 use muster_types::kubernetes::{API_SERVER, Flags, KUBELET, PROXY};
 use tokio::sync::watch;
@@ -53,7 +53,7 @@ impl Launcher {
 
     /// Returns the process for the supervisor.
     pub(super) fn process(self: &Arc<Self>) -> ProcessSpec {
-        let mut command = Command {
+        let mut command = CommandSpec {
             program: self.host.program(self.unit.name.as_str()),
             arguments: Vec::new(),
             environment: [
@@ -70,13 +70,13 @@ impl Launcher {
             command.environment.extend(proxy_variables());
         }
         let this = Arc::clone(self);
-        let prepare = move |command: &mut Command| {
+        let prepare = move |command: &mut CommandSpec| {
             this.prepare(command).map_err(|error| StartRefusal::NotYet(error.to_string()))
         };
         ProcessSpec { command, start_check: Some(Arc::new(prepare)) }
     }
 
-    fn prepare(&self, command: &mut Command) -> io::Result<()> {
+    fn prepare(&self, command: &mut CommandSpec) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let host = self.host.for_unit(self.unit.name.as_str());
         let version = runtime.block_on(self.unit.version(&host))?;

@@ -16,7 +16,7 @@ use crate::logs::{LogConfig, Selection};
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 fn shell(script: &str, directory: &Path) -> ProcessSpec {
-    let command = Command {
+    let command = CommandSpec {
         program: PathBuf::from("/bin/sh"),
         arguments: ["-c", script].map(OsString::from).to_vec(),
         environment: BTreeMap::from([("PATH".into(), "/usr/bin:/bin".into())]),
@@ -146,7 +146,7 @@ async fn a_guard_is_asked_before_every_start_and_can_forbid_it() {
     fs::write(&allowed, "").unwrap();
     let mut spec = shell("rm allowed; exit 1", fixture.directory.path());
     let seen = allowed.clone();
-    spec.start_check = Some(Arc::new(move |_: &mut Command| {
+    spec.start_check = Some(Arc::new(move |_: &mut CommandSpec| {
         if seen.exists() {
             Ok(())
         } else {

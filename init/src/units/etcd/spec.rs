@@ -14,7 +14,7 @@ use super::credentials::{CredentialPaths, EtcdCredentials};
 use super::dir::EtcdDir;
 use super::peer_relay::PeerRelay;
 use super::start_record::InitialCluster;
-use crate::supervisor::{Command, Privileges};
+use crate::supervisor::{CommandSpec, Privileges};
 use crate::units::Version;
 
 /// Settings that may differ from etcd's defaults.
@@ -83,8 +83,8 @@ const PRE_VOTE_BY_DEFAULT: Version = Version { major: 3, minor: 5, patch: 0 };
 
 impl EtcdSpec {
     /// Command that runs this member with its data in `dir`.
-    pub(super) fn command(&self, dir: &EtcdDir, peers: &PeerRelay) -> Command {
-        Command {
+    pub(super) fn command(&self, dir: &EtcdDir, peers: &PeerRelay) -> CommandSpec {
+        CommandSpec {
             program: self.binary.path.clone(),
             arguments: self.arguments(dir).into_iter().map(OsString::from).collect(),
             // etcd reads settings from ETCD_… variables: pass none.

@@ -12,7 +12,7 @@ use super::spec::EtcdSpec;
 use super::start_record::{RecoveryRecord, StartRecord};
 use super::upgrade::{VersionError, check_version};
 use super::wal::{WalEnd, WalError};
-use crate::supervisor::{Command, StartCheck, StartRefusal};
+use crate::supervisor::{CommandSpec, StartCheck, StartRefusal};
 use crate::units::Version;
 
 /// Reason why a member must not start.
@@ -123,10 +123,10 @@ impl EtcdDir {
 pub(super) fn start_check(
     dir: EtcdDir,
     spec: EtcdSpec,
-    command: impl Fn(Binary) -> Command + Send + Sync + 'static,
+    command: impl Fn(Binary) -> CommandSpec + Send + Sync + 'static,
     started: watch::Sender<Option<Version>>,
 ) -> StartCheck {
-    Arc::new(move |next: &mut Command| {
+    Arc::new(move |next: &mut CommandSpec| {
         let binary = locate_blocking(Tool::Etcd, Some(&spec.binary.path))
             .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
         let version = binary.version;
