@@ -10,7 +10,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
-use super::step::{CommandRevision, Effect, Event, Exit, Policy, ProcessState, StateMachine};
+use super::step::{
+    CommandRevision, Effect, Exit, Policy, ProcessEvent, ProcessState, StateMachine,
+};
 use crate::logs::Log;
 
 /// Number of ineffective SIGKILLs after which a process counts as stuck in the kernel.
@@ -205,7 +207,7 @@ impl SupervisorTask {
         match input {
             Input::End | Input::Request(Request::Stop) => {
                 self.desired = None;
-                self.step(Event::SetDesired(None));
+                self.step(ProcessEvent::SetDesired(None));
             }
             Input::Request(Request::Set(spec)) => self.set_desired(spec),
             Input::Request(Request::Restart) => {
@@ -214,10 +216,10 @@ impl SupervisorTask {
                 }
             }
             Input::Request(Request::ProbeResult { answered }) => {
-                self.step(Event::Probed { answered });
+                self.step(ProcessEvent::Probed { answered });
             }
             Input::Child(event) => self.on_child_event(event),
-            Input::Tick => self.step(Event::Tick),
+            Input::Tick => self.step(ProcessEvent::Tick),
         }
         self.publish_status();
     }
@@ -228,7 +230,7 @@ impl SupervisorTask {
             self.revision.0 += 1;
         }
         self.desired = Some(spec);
-        self.step(Event::SetDesired(Some(self.revision)));
+        self.step(ProcessEvent::SetDesired(Some(self.revision)));
     }
 
     fn on_child_event(&mut self, event: ChildEvent) {
@@ -239,19 +241,19 @@ impl SupervisorTask {
                 self.child = Some(child);
                 self.kills = 0;
                 self.publish.send_modify(|status| status.problem = None);
-                self.step(Event::Spawned { pid });
+                self.step(ProcessEvent::Spawned { pid });
             }
             ChildEvent::NotSpawned(error) => self.on_spawn_failed(&error),
             ChildEvent::Refused(refusal) => {
                 warn!(unit = self.name, error = %refusal, "unit not started");
                 self.publish.send_modify(|status| status.refusal = Some(refusal));
-                self.step(Event::Refused);
+                self.step(ProcessEvent::Refused);
             }
             ChildEvent::Exited { exit, last_lines } => {
                 self.child = None;
                 let expected = matches!(self.machine.state(), ProcessState::Stopping { .. });
                 self.publish.send_modify(|status| status.last_lines = last_lines);
-                self.step(Event::Exited { exit, jitter: rand::random() });
+                self.step(ProcessEvent::Exited { exit, jitter: rand::random() });
                 let pause = self.machine.deadline().map(|until| until - now());
                 if expected {
                     info!(unit = self.name, %exit, "unit stopped");
@@ -267,10 +269,10 @@ impl SupervisorTask {
         let program = self.desired.as_ref().map(|spec| spec.command.program.display().to_string());
         let problem = format!("cannot start {}: {error}", program.unwrap_or_default());
         self.publish.send_modify(|status| status.problem = Some(problem));
-        self.step(Event::NotSpawned { jitter: rand::random() });
+        self.step(ProcessEvent::NotSpawned { jitter: rand::random() });
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: ProcessEvent) {
         for effect in self.machine.step(now(), event) {
             match effect {
                 Effect::Spawn(_) => self.spawn(),

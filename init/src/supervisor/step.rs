@@ -102,7 +102,7 @@ pub enum StopReason {
 
 /// Input of the state machine.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Event {
+pub enum ProcessEvent {
     /// The desired revision; `None` to stop.
     SetDesired(Option<CommandRevision>),
     Spawned {
@@ -187,7 +187,7 @@ impl StateMachine {
         self.is_exit_planned
     }
 
-    /// Time at which an [`Event::Tick`] is due.
+    /// Time at which an [`ProcessEvent::Tick`] is due.
     pub fn deadline(&self) -> Option<Instant> {
         match self.state {
             ProcessState::BackingOff { until, .. } | ProcessState::Stopping { until, .. } => {
@@ -201,16 +201,16 @@ impl StateMachine {
     }
 
     /// Handles one event and returns the actions to perform, in order.
-    pub fn step(&mut self, now: Instant, event: Event) -> Vec<Effect> {
+    pub fn step(&mut self, now: Instant, event: ProcessEvent) -> Vec<Effect> {
         let mut effects = Vec::new();
         match (self.state, event) {
-            (_, Event::SetDesired(desired)) => {
+            (_, ProcessEvent::SetDesired(desired)) => {
                 if desired != self.desired {
                     self.failures = 0;
                 }
                 self.desired = desired;
             }
-            (ProcessState::Starting(revision), Event::Spawned { pid }) => {
+            (ProcessState::Starting(revision), ProcessEvent::Spawned { pid }) => {
                 self.state = ProcessState::Running {
                     revision,
                     pid,
@@ -219,13 +219,16 @@ impl StateMachine {
                     missed: None,
                 };
             }
-            (ProcessState::Starting(revision), Event::NotSpawned { jitter }) => {
+            (ProcessState::Starting(revision), ProcessEvent::NotSpawned { jitter }) => {
                 self.back_off(revision, now, jitter);
             }
-            (ProcessState::Starting(revision), Event::Refused) => {
+            (ProcessState::Starting(revision), ProcessEvent::Refused) => {
                 self.state = ProcessState::Refused(revision);
             }
-            (ProcessState::Running { revision, since, .. }, Event::Exited { exit, jitter }) => {
+            (
+                ProcessState::Running { revision, since, .. },
+                ProcessEvent::Exited { exit, jitter },
+            ) => {
                 self.last_exit = Some(exit);
                 self.is_exit_planned = false;
                 if now.saturating_duration_since(since) >= self.policy.stable_after {
@@ -233,7 +236,7 @@ impl StateMachine {
                 }
                 self.back_off(revision, now, jitter);
             }
-            (ProcessState::Stopping { reason, .. }, Event::Exited { exit, jitter }) => {
+            (ProcessState::Stopping { reason, .. }, ProcessEvent::Exited { exit, jitter }) => {
                 self.last_exit = Some(exit);
                 self.is_exit_planned = matches!(reason, StopReason::Requested);
                 self.state = ProcessState::Stopped;
@@ -241,15 +244,15 @@ impl StateMachine {
                     self.back_off(revision, now, jitter);
                 }
             }
-            (ProcessState::Running { .. }, Event::Probed { answered }) => {
+            (ProcessState::Running { .. }, ProcessEvent::Probed { answered }) => {
                 effects.extend(self.on_probe(now, answered));
             }
-            (ProcessState::Stopping { pid, until, reason }, Event::Tick) if now >= until => {
+            (ProcessState::Stopping { pid, until, reason }, ProcessEvent::Tick) if now >= until => {
                 self.state =
                     ProcessState::Stopping { pid, until: now + self.policy.stop_timeout, reason };
                 effects.push(Effect::Kill);
             }
-            (ProcessState::BackingOff { revision, until }, Event::Tick) if now >= until => {
+            (ProcessState::BackingOff { revision, until }, ProcessEvent::Tick) if now >= until => {
                 self.restarts += 1;
                 self.unplanned_restarts += 1;
                 self.state = ProcessState::Starting(revision);
@@ -263,12 +266,12 @@ impl StateMachine {
                 | ProcessState::Running { .. }
                 | ProcessState::BackingOff { .. }
                 | ProcessState::Stopping { .. },
-                Event::Spawned { .. }
-                | Event::NotSpawned { .. }
-                | Event::Refused
-                | Event::Exited { .. }
-                | Event::Probed { .. }
-                | Event::Tick,
+                ProcessEvent::Spawned { .. }
+                | ProcessEvent::NotSpawned { .. }
+                | ProcessEvent::Refused
+                | ProcessEvent::Exited { .. }
+                | ProcessEvent::Probed { .. }
+                | ProcessEvent::Tick,
             ) => {}
         }
         effects.extend(self.converge(now));

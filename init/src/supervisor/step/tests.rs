@@ -8,13 +8,13 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn running(policy: Policy, t0: Instant) -> StateMachine {
     let mut machine = StateMachine::new(policy);
-    assert_eq!(machine.step(t0, Event::SetDesired(Some(ONE))), [Effect::Spawn(ONE)]);
-    assert_eq!(machine.step(t0, Event::Spawned { pid: 7 }), []);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), [Effect::Spawn(ONE)]);
+    assert_eq!(machine.step(t0, ProcessEvent::Spawned { pid: 7 }), []);
     machine
 }
 
 fn crash(machine: &mut StateMachine, now: Instant) -> Duration {
-    assert_eq!(machine.step(now, Event::Exited { exit: Exit::Signal(9), jitter: 0.0 }), []);
+    assert_eq!(machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 }), []);
     machine.deadline().expect("backs off") - now
 }
 
@@ -28,8 +28,8 @@ fn pauses_between_crashes_double_up_to_the_cap_and_start_over_once_settled() {
         let pause = crash(&mut machine, now);
         pauses.push(pause.as_millis());
         now += pause;
-        assert_eq!(machine.step(now, Event::Tick), [Effect::Spawn(ONE)]);
-        machine.step(now, Event::Spawned { pid: 8 });
+        assert_eq!(machine.step(now, ProcessEvent::Tick), [Effect::Spawn(ONE)]);
+        machine.step(now, ProcessEvent::Spawned { pid: 8 });
     }
     assert_eq!(pauses, [250, 500, 1000, 2000, 4000, 8000, 16000, 30000, 30000]);
     assert_eq!(machine.restarts(), 9);
@@ -41,7 +41,7 @@ fn pauses_between_crashes_double_up_to_the_cap_and_start_over_once_settled() {
 fn jitter_shortens_a_pause_by_at_most_half() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);
-    machine.step(t0, Event::Exited { exit: Exit::Code(1), jitter: 1.0 });
+    machine.step(t0, ProcessEvent::Exited { exit: Exit::Code(1), jitter: 1.0 });
     assert_eq!(machine.deadline(), Some(t0 + Policy::default().initial_backoff / 2));
 }
 
@@ -50,11 +50,14 @@ fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
     let policy = Policy::default();
     let t0 = Instant::now();
     let mut machine = running(policy, t0);
-    assert_eq!(machine.step(t0, Event::SetDesired(None)), [Effect::Terminate]);
-    assert_eq!(machine.step(t0 + policy.stop_timeout / 2, Event::Tick), []);
-    assert_eq!(machine.step(t0 + policy.stop_timeout, Event::Tick), [Effect::Kill]);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(None)), [Effect::Terminate]);
+    assert_eq!(machine.step(t0 + policy.stop_timeout / 2, ProcessEvent::Tick), []);
+    assert_eq!(machine.step(t0 + policy.stop_timeout, ProcessEvent::Tick), [Effect::Kill]);
     let exit = Exit::Signal(9);
-    assert_eq!(machine.step(t0 + policy.stop_timeout, Event::Exited { exit, jitter: 0.0 }), []);
+    assert_eq!(
+        machine.step(t0 + policy.stop_timeout, ProcessEvent::Exited { exit, jitter: 0.0 }),
+        []
+    );
     assert_eq!(machine.state(), ProcessState::Stopped);
     assert_eq!(machine.last_exit(), Some(exit));
 }
@@ -63,12 +66,12 @@ fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
 fn a_requested_restart_is_told_from_a_crash() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);
-    machine.step(t0, Event::SetDesired(Some(TWO)));
-    machine.step(t0, Event::Exited { exit: Exit::Signal(15), jitter: 0.0 });
-    machine.step(t0, Event::Spawned { pid: 8 });
+    machine.step(t0, ProcessEvent::SetDesired(Some(TWO)));
+    machine.step(t0, ProcessEvent::Exited { exit: Exit::Signal(15), jitter: 0.0 });
+    machine.step(t0, ProcessEvent::Spawned { pid: 8 });
     assert_eq!((machine.unplanned_restarts(), machine.is_exit_planned()), (0, true));
     let pause = crash(&mut machine, t0);
-    machine.step(t0 + pause, Event::Tick);
+    machine.step(t0 + pause, ProcessEvent::Tick);
     assert_eq!((machine.unplanned_restarts(), machine.is_exit_planned()), (1, false));
 }
 
@@ -76,8 +79,8 @@ fn a_requested_restart_is_told_from_a_crash() {
 fn another_command_ends_the_old_process_before_it_starts() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);
-    assert_eq!(machine.step(t0, Event::SetDesired(Some(TWO))), [Effect::Terminate]);
-    let ended = Event::Exited { exit: Exit::Code(0), jitter: 0.0 };
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [Effect::Terminate]);
+    let ended = ProcessEvent::Exited { exit: Exit::Code(0), jitter: 0.0 };
     assert_eq!(machine.step(t0, ended), [Effect::Spawn(TWO)]);
 }
 
@@ -86,16 +89,16 @@ fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
     let policy = Policy::default();
     let mut now = Instant::now();
     let mut machine = running(policy, now);
-    machine.step(now, Event::Probed { answered: true });
+    machine.step(now, ProcessEvent::Probed { answered: true });
     let silent_since = now;
-    let mut effects = machine.step(now, Event::Probed { answered: false });
+    let mut effects = machine.step(now, ProcessEvent::Probed { answered: false });
     while effects.is_empty() {
         now += SECOND;
-        effects = machine.step(now, Event::Probed { answered: false });
+        effects = machine.step(now, ProcessEvent::Probed { answered: false });
     }
     assert_eq!(effects, [Effect::Kill]);
     assert_eq!(now - silent_since, policy.hang_timeout);
-    machine.step(now, Event::Exited { exit: Exit::Signal(9), jitter: 0.0 });
+    machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 });
     assert!(matches!(machine.state(), ProcessState::BackingOff { .. }));
 }
 
@@ -103,11 +106,11 @@ fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
 fn one_expired_question_after_a_long_gap_kills_nothing() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);
-    machine.step(t0, Event::Probed { answered: true });
-    machine.step(t0 + SECOND, Event::Probed { answered: false });
+    machine.step(t0, ProcessEvent::Probed { answered: true });
+    machine.step(t0 + SECOND, ProcessEvent::Probed { answered: false });
     let late = t0 + 1000 * SECOND;
-    assert_eq!(machine.step(late, Event::Probed { answered: false }), []);
-    assert_eq!(machine.step(late, Event::Probed { answered: true }), []);
+    assert_eq!(machine.step(late, ProcessEvent::Probed { answered: false }), []);
+    assert_eq!(machine.step(late, ProcessEvent::Probed { answered: true }), []);
 }
 
 #[test]
@@ -116,32 +119,36 @@ fn a_process_that_never_answered_has_the_longer_limit() {
     let t0 = Instant::now();
     let mut machine = running(policy, t0);
     for _ in 0..5 {
-        assert_eq!(machine.step(t0 + policy.hang_timeout, Event::Probed { answered: false }), []);
+        assert_eq!(
+            machine.step(t0 + policy.hang_timeout, ProcessEvent::Probed { answered: false }),
+            []
+        );
     }
     let late = t0 + policy.first_answer_timeout;
-    assert_eq!(machine.step(late, Event::Probed { answered: false }), [Effect::Kill]);
+    assert_eq!(machine.step(late, ProcessEvent::Probed { answered: false }), [Effect::Kill]);
 }
 
 #[test]
 fn a_refused_start_is_not_tried_again_until_something_else_is_wanted() {
     let t0 = Instant::now();
     let mut machine = StateMachine::new(Policy::default());
-    machine.step(t0, Event::SetDesired(Some(ONE)));
-    assert_eq!(machine.step(t0, Event::Refused), []);
-    assert_eq!(machine.step(t0 + 1000 * SECOND, Event::Tick), []);
-    assert_eq!(machine.step(t0, Event::SetDesired(Some(ONE))), []);
-    assert_eq!(machine.step(t0, Event::SetDesired(Some(TWO))), [Effect::Spawn(TWO)]);
+    machine.step(t0, ProcessEvent::SetDesired(Some(ONE)));
+    assert_eq!(machine.step(t0, ProcessEvent::Refused), []);
+    assert_eq!(machine.step(t0 + 1000 * SECOND, ProcessEvent::Tick), []);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), []);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [Effect::Spawn(TWO)]);
 }
 
-fn events() -> impl Strategy<Value = Event> {
+fn events() -> impl Strategy<Value = ProcessEvent> {
     prop_oneof![
-        proptest::option::of(1..4u64).prop_map(|n| Event::SetDesired(n.map(CommandRevision))),
-        (1..9u32).prop_map(|pid| Event::Spawned { pid }),
-        (0.0..1.0).prop_map(|jitter| Event::NotSpawned { jitter }),
-        Just(Event::Refused),
-        (0.0..1.0).prop_map(|jitter| Event::Exited { exit: Exit::Code(1), jitter }),
-        any::<bool>().prop_map(|answered| Event::Probed { answered }),
-        Just(Event::Tick),
+        proptest::option::of(1..4u64)
+            .prop_map(|n| ProcessEvent::SetDesired(n.map(CommandRevision))),
+        (1..9u32).prop_map(|pid| ProcessEvent::Spawned { pid }),
+        (0.0..1.0).prop_map(|jitter| ProcessEvent::NotSpawned { jitter }),
+        Just(ProcessEvent::Refused),
+        (0.0..1.0).prop_map(|jitter| ProcessEvent::Exited { exit: Exit::Code(1), jitter }),
+        any::<bool>().prop_map(|answered| ProcessEvent::Probed { answered }),
+        Just(ProcessEvent::Tick),
     ]
 }
 
@@ -158,18 +165,18 @@ proptest! {
             now += Duration::from_millis(later);
             // Only possible events: a spawn result after a request, an exit of a running process.
             let possible = match event {
-                Event::Spawned { .. } | Event::NotSpawned { .. } | Event::Refused => asked_for,
-                Event::Exited { .. } => alive,
-                Event::SetDesired(_) | Event::Probed { .. } | Event::Tick => true,
+                ProcessEvent::Spawned { .. } | ProcessEvent::NotSpawned { .. } | ProcessEvent::Refused => asked_for,
+                ProcessEvent::Exited { .. } => alive,
+                ProcessEvent::SetDesired(_) | ProcessEvent::Probed { .. } | ProcessEvent::Tick => true,
             };
             if !possible {
                 continue;
             }
             match event {
-                Event::Spawned { .. } => (alive, asked_for) = (true, false),
-                Event::NotSpawned { .. } | Event::Refused => asked_for = false,
-                Event::Exited { .. } => alive = false,
-                Event::SetDesired(_) | Event::Probed { .. } | Event::Tick => {}
+                ProcessEvent::Spawned { .. } => (alive, asked_for) = (true, false),
+                ProcessEvent::NotSpawned { .. } | ProcessEvent::Refused => asked_for = false,
+                ProcessEvent::Exited { .. } => alive = false,
+                ProcessEvent::SetDesired(_) | ProcessEvent::Probed { .. } | ProcessEvent::Tick => {}
             }
             for effect in machine.step(now, event) {
                 match effect {
