@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
 use super::step::{
-    CommandRevision, Effect, Exit, Policy, ProcessEvent, ProcessState, StateMachine,
+    CommandRevision, Exit, Policy, ProcessEffect, ProcessEvent, ProcessState, StateMachine,
 };
 use crate::logs::Log;
 
@@ -275,9 +275,9 @@ impl SupervisorTask {
     fn step(&mut self, event: ProcessEvent) {
         for effect in self.machine.step(now(), event) {
             match effect {
-                Effect::Spawn(_) => self.spawn(),
-                Effect::Terminate => self.signal(Signal::TERM),
-                Effect::Kill => {
+                ProcessEffect::Spawn(_) => self.spawn(),
+                ProcessEffect::Terminate => self.signal(Signal::TERM),
+                ProcessEffect::Kill => {
                     self.kills += 1;
                     warn!(unit = self.name, "unit killed: it neither answers nor exits");
                     self.signal(Signal::KILL);

@@ -129,7 +129,7 @@ pub enum ProcessEvent {
 
 /// Action for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub enum ProcessEffect {
     Spawn(CommandRevision),
     /// SIGTERM.
     Terminate,
@@ -201,7 +201,7 @@ impl StateMachine {
     }
 
     /// Handles one event and returns the actions to perform, in order.
-    pub fn step(&mut self, now: Instant, event: ProcessEvent) -> Vec<Effect> {
+    pub fn step(&mut self, now: Instant, event: ProcessEvent) -> Vec<ProcessEffect> {
         let mut effects = Vec::new();
         match (self.state, event) {
             (_, ProcessEvent::SetDesired(desired)) => {
@@ -250,13 +250,13 @@ impl StateMachine {
             (ProcessState::Stopping { pid, until, reason }, ProcessEvent::Tick) if now >= until => {
                 self.state =
                     ProcessState::Stopping { pid, until: now + self.policy.stop_timeout, reason };
-                effects.push(Effect::Kill);
+                effects.push(ProcessEffect::Kill);
             }
             (ProcessState::BackingOff { revision, until }, ProcessEvent::Tick) if now >= until => {
                 self.restarts += 1;
                 self.unplanned_restarts += 1;
                 self.state = ProcessState::Starting(revision);
-                effects.push(Effect::Spawn(revision));
+                effects.push(ProcessEffect::Spawn(revision));
             }
             // Stale or early: the process is already in another state.
             (
@@ -280,12 +280,12 @@ impl StateMachine {
 
     /// Takes one step from the current to the desired state. Does nothing if they agree or an event
     /// is pending.
-    fn converge(&mut self, now: Instant) -> Option<Effect> {
+    fn converge(&mut self, now: Instant) -> Option<ProcessEffect> {
         match (self.state, self.desired) {
             (ProcessState::Running { revision, pid, .. }, desired) if desired != Some(revision) => {
                 let until = now + self.policy.stop_timeout;
                 self.state = ProcessState::Stopping { pid, until, reason: StopReason::Requested };
-                Some(Effect::Terminate)
+                Some(ProcessEffect::Terminate)
             }
             (ProcessState::Refused(_) | ProcessState::BackingOff { .. }, None) => {
                 self.state = ProcessState::Stopped;
@@ -309,12 +309,12 @@ impl StateMachine {
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "reads as one arm of `converge`")]
-    fn start(&mut self, revision: CommandRevision) -> Option<Effect> {
+    fn start(&mut self, revision: CommandRevision) -> Option<ProcessEffect> {
         if self.last_exit.is_some() {
             self.restarts += 1;
         }
         self.state = ProcessState::Starting(revision);
-        Some(Effect::Spawn(revision))
+        Some(ProcessEffect::Spawn(revision))
     }
 
     fn back_off(&mut self, revision: CommandRevision, now: Instant, jitter: f64) {
@@ -325,7 +325,7 @@ impl StateMachine {
         self.state = ProcessState::BackingOff { revision, until: now + pause };
     }
 
-    fn on_probe(&mut self, now: Instant, was_answered: bool) -> Option<Effect> {
+    fn on_probe(&mut self, now: Instant, was_answered: bool) -> Option<ProcessEffect> {
         let ProcessState::Running { pid, since, answered, missed, .. } = &mut self.state else {
             return None;
         };
@@ -348,7 +348,7 @@ impl StateMachine {
         // A hung process ignores SIGTERM. SIGKILL also works on a stopped one.
         let until = now + self.policy.stop_timeout;
         self.state = ProcessState::Stopping { pid: *pid, until, reason: StopReason::Hung };
-        Some(Effect::Kill)
+        Some(ProcessEffect::Kill)
     }
 }
 

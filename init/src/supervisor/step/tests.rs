@@ -8,7 +8,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn running(policy: Policy, t0: Instant) -> StateMachine {
     let mut machine = StateMachine::new(policy);
-    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), [Effect::Spawn(ONE)]);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), [ProcessEffect::Spawn(ONE)]);
     assert_eq!(machine.step(t0, ProcessEvent::Spawned { pid: 7 }), []);
     machine
 }
@@ -28,7 +28,7 @@ fn pauses_between_crashes_double_up_to_the_cap_and_start_over_once_settled() {
         let pause = crash(&mut machine, now);
         pauses.push(pause.as_millis());
         now += pause;
-        assert_eq!(machine.step(now, ProcessEvent::Tick), [Effect::Spawn(ONE)]);
+        assert_eq!(machine.step(now, ProcessEvent::Tick), [ProcessEffect::Spawn(ONE)]);
         machine.step(now, ProcessEvent::Spawned { pid: 8 });
     }
     assert_eq!(pauses, [250, 500, 1000, 2000, 4000, 8000, 16000, 30000, 30000]);
@@ -50,9 +50,9 @@ fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
     let policy = Policy::default();
     let t0 = Instant::now();
     let mut machine = running(policy, t0);
-    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(None)), [Effect::Terminate]);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(None)), [ProcessEffect::Terminate]);
     assert_eq!(machine.step(t0 + policy.stop_timeout / 2, ProcessEvent::Tick), []);
-    assert_eq!(machine.step(t0 + policy.stop_timeout, ProcessEvent::Tick), [Effect::Kill]);
+    assert_eq!(machine.step(t0 + policy.stop_timeout, ProcessEvent::Tick), [ProcessEffect::Kill]);
     let exit = Exit::Signal(9);
     assert_eq!(
         machine.step(t0 + policy.stop_timeout, ProcessEvent::Exited { exit, jitter: 0.0 }),
@@ -79,9 +79,9 @@ fn a_requested_restart_is_told_from_a_crash() {
 fn another_command_ends_the_old_process_before_it_starts() {
     let t0 = Instant::now();
     let mut machine = running(Policy::default(), t0);
-    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [Effect::Terminate]);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [ProcessEffect::Terminate]);
     let ended = ProcessEvent::Exited { exit: Exit::Code(0), jitter: 0.0 };
-    assert_eq!(machine.step(t0, ended), [Effect::Spawn(TWO)]);
+    assert_eq!(machine.step(t0, ended), [ProcessEffect::Spawn(TWO)]);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
         now += SECOND;
         effects = machine.step(now, ProcessEvent::Probed { answered: false });
     }
-    assert_eq!(effects, [Effect::Kill]);
+    assert_eq!(effects, [ProcessEffect::Kill]);
     assert_eq!(now - silent_since, policy.hang_timeout);
     machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 });
     assert!(matches!(machine.state(), ProcessState::BackingOff { .. }));
@@ -125,7 +125,7 @@ fn a_process_that_never_answered_has_the_longer_limit() {
         );
     }
     let late = t0 + policy.first_answer_timeout;
-    assert_eq!(machine.step(late, ProcessEvent::Probed { answered: false }), [Effect::Kill]);
+    assert_eq!(machine.step(late, ProcessEvent::Probed { answered: false }), [ProcessEffect::Kill]);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_refused_start_is_not_tried_again_until_something_else_is_wanted() {
     assert_eq!(machine.step(t0, ProcessEvent::Refused), []);
     assert_eq!(machine.step(t0 + 1000 * SECOND, ProcessEvent::Tick), []);
     assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), []);
-    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [Effect::Spawn(TWO)]);
+    assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [ProcessEffect::Spawn(TWO)]);
 }
 
 fn events() -> impl Strategy<Value = ProcessEvent> {
@@ -180,11 +180,11 @@ proptest! {
             }
             for effect in machine.step(now, event) {
                 match effect {
-                    Effect::Spawn(_) => {
+                    ProcessEffect::Spawn(_) => {
                         prop_assert!(!alive && !asked_for);
                         asked_for = true;
                     }
-                    Effect::Terminate | Effect::Kill => prop_assert!(alive),
+                    ProcessEffect::Terminate | ProcessEffect::Kill => prop_assert!(alive),
                 }
             }
             if matches!(machine.state(), ProcessState::BackingOff { .. } | ProcessState::Stopping { .. }) {
