@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
 use super::step::{
-    CommandRevision, Exit, Policy, ProcessEffect, ProcessEvent, ProcessState, StateMachine,
+    CommandRevision, Exit, Policy, ProcessEffect, ProcessEvent, ProcessState, ProcessStateMachine,
 };
 use crate::logs::Log;
 
@@ -82,7 +82,7 @@ impl Supervisor {
     pub fn new(name: &'static str, policy: Policy, log: Log) -> (Self, SupervisorTask) {
         let (requests, inbox) = mpsc::channel(16);
         let (events, children) = mpsc::channel(4);
-        let machine = StateMachine::new(policy);
+        let machine = ProcessStateMachine::new(policy);
         let (publish, status) = watch::channel(ProcessStatus {
             phase: ProcessPhase::Stopped,
             pid: None,
@@ -150,7 +150,7 @@ impl Supervisor {
 pub struct SupervisorTask {
     name: &'static str,
     log: Log,
-    machine: StateMachine,
+    machine: ProcessStateMachine,
     desired: Option<ProcessSpec>,
     revision: CommandRevision,
     child: Option<Child>,

@@ -139,7 +139,7 @@ pub enum ProcessEffect {
 
 /// State machine of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StateMachine {
+pub struct ProcessStateMachine {
     policy: Policy,
     desired: Option<CommandRevision>,
     state: ProcessState,
@@ -150,7 +150,7 @@ pub struct StateMachine {
     is_exit_planned: bool,
 }
 
-impl StateMachine {
+impl ProcessStateMachine {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,

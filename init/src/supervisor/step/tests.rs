@@ -6,14 +6,14 @@ const ONE: CommandRevision = CommandRevision(1);
 const TWO: CommandRevision = CommandRevision(2);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn running(policy: Policy, t0: Instant) -> StateMachine {
-    let mut machine = StateMachine::new(policy);
+fn running(policy: Policy, t0: Instant) -> ProcessStateMachine {
+    let mut machine = ProcessStateMachine::new(policy);
     assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), [ProcessEffect::Spawn(ONE)]);
     assert_eq!(machine.step(t0, ProcessEvent::Spawned { pid: 7 }), []);
     machine
 }
 
-fn crash(machine: &mut StateMachine, now: Instant) -> Duration {
+fn crash(machine: &mut ProcessStateMachine, now: Instant) -> Duration {
     assert_eq!(machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 }), []);
     machine.deadline().expect("backs off") - now
 }
@@ -131,7 +131,7 @@ fn a_process_that_never_answered_has_the_longer_limit() {
 #[test]
 fn a_refused_start_is_not_tried_again_until_something_else_is_wanted() {
     let t0 = Instant::now();
-    let mut machine = StateMachine::new(Policy::default());
+    let mut machine = ProcessStateMachine::new(Policy::default());
     machine.step(t0, ProcessEvent::SetDesired(Some(ONE)));
     assert_eq!(machine.step(t0, ProcessEvent::Refused), []);
     assert_eq!(machine.step(t0 + 1000 * SECOND, ProcessEvent::Tick), []);
@@ -157,7 +157,7 @@ proptest! {
     /// waits for time has a deadline.
     #[test]
     fn never_two_processes(steps in proptest::collection::vec((events(), 0..40_000u64), 1..80)) {
-        let mut machine = StateMachine::new(Policy::default());
+        let mut machine = ProcessStateMachine::new(Policy::default());
         let mut now = Instant::now();
         let mut alive = false;
         let mut asked_for = false;
