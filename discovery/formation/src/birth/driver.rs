@@ -11,7 +11,7 @@ use super::config::BirthConfig;
 use super::failpoint::FailPointHook;
 use super::message::Message;
 use super::record::{BirthRecord, Commitment, Decision};
-use super::step::{Effect, Event, State};
+use super::step::{BirthEvent, Effect, State};
 use super::store::{BirthStore, BirthStoreError};
 
 /// A message with its receiver.
@@ -56,7 +56,7 @@ impl BirthDriver {
     /// # Errors
     /// When a write failed. The content of the disk is then unknown: drop the driver and stop the
     /// node.
-    pub async fn handle(&mut self, event: Event) -> Result<Vec<Outgoing>, BirthStoreError> {
+    pub async fn handle(&mut self, event: BirthEvent) -> Result<Vec<Outgoing>, BirthStoreError> {
         let effects = self.state.step(&self.config, &*self.identity, event);
         let mut outgoing = Vec::new();
         for effect in effects {
@@ -146,7 +146,7 @@ mod tests {
         let passed = Arc::clone(&hits);
         let hook = FailPointHook::new(move |name| passed.lock().unwrap().push(name.to_owned()));
         let (mut driver, proposal) = driver(disk.path(), hook);
-        let outgoing = driver.handle(Event::Propose(proposal)).await.unwrap();
+        let outgoing = driver.handle(BirthEvent::Propose(proposal)).await.unwrap();
         assert_eq!(outgoing.len(), 2);
         assert_eq!(driver.store.read().unwrap(), *driver.record());
         assert!(driver.record().promise().is_some());
@@ -161,7 +161,7 @@ mod tests {
         let disk = tempfile::tempdir().unwrap();
         let (mut driver, proposal) = driver(disk.path(), FailPointHook::noop());
         disk.close().unwrap();
-        let error = driver.handle(Event::Propose(proposal)).await.unwrap_err();
+        let error = driver.handle(BirthEvent::Propose(proposal)).await.unwrap_err();
         assert!(matches!(error, BirthStoreError::Io { what: "write", .. }), "{error}");
     }
 }

@@ -31,7 +31,7 @@ use super::record::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
 
 /// Inputs of the protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum BirthEvent {
     /// The driver wants to send this proposal to its founders.
     Propose(Arc<Proposal>),
     /// A message from a peer that has proved its key and the token.
@@ -94,13 +94,18 @@ impl State {
     }
 
     /// Handles one event. Events that are invalid or outdated have no effects.
-    pub fn step(&mut self, config: &BirthConfig, signer: &dyn Signer, event: Event) -> Vec<Effect> {
+    pub fn step(
+        &mut self,
+        config: &BirthConfig,
+        signer: &dyn Signer,
+        event: BirthEvent,
+    ) -> Vec<Effect> {
         let mut step = Transition { state: self, config, signer, effects: Vec::new() };
         match event {
-            Event::Propose(proposal) => step.propose(&proposal),
-            Event::Received { from, message } => step.on_message(from, message),
-            Event::SettleTimeout => step.inquire(),
-            Event::Admitted(cluster) => step.on_admitted(cluster),
+            BirthEvent::Propose(proposal) => step.propose(&proposal),
+            BirthEvent::Received { from, message } => step.on_message(from, message),
+            BirthEvent::SettleTimeout => step.inquire(),
+            BirthEvent::Admitted(cluster) => step.on_admitted(cluster),
         }
         step.effects
     }

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::FormationTask;
 use super::timing::{RESTART_SETTLE_TIMEOUT, clock, random_up_to, settle_timeout};
 use crate::birth::driver::Outgoing;
-use crate::birth::step::Event;
+use crate::birth::step::BirthEvent;
 use crate::birth::wire::from_wire;
 use crate::birth::{BirthRecord, Commitment, Draft, Founder, Message, Proposal};
 use crate::network::Network;
@@ -49,7 +49,7 @@ impl<N: Network> FormationTask<N> {
             *self.settle_deadline.get_or_insert(now + settle_timeout(self.abandoned_births));
         if now >= deadline {
             self.settle_deadline = Some(now + settle_timeout(self.abandoned_births));
-            self.handle(Event::SettleTimeout).await?;
+            self.handle(BirthEvent::SettleTimeout).await?;
         }
         Ok(())
     }
@@ -72,10 +72,13 @@ impl<N: Network> FormationTask<N> {
 
     /// Handles one protocol event and sends the messages. Replies to the sender of `Received` are
     /// returned instead of sent.
-    pub(super) async fn handle(&mut self, event: Event) -> Result<Vec<Message>, FormationError> {
+    pub(super) async fn handle(
+        &mut self,
+        event: BirthEvent,
+    ) -> Result<Vec<Message>, FormationError> {
         let asker = match &event {
-            Event::Received { from, .. } => Some(*from),
-            Event::Propose(_) | Event::SettleTimeout | Event::Admitted(_) => None,
+            BirthEvent::Received { from, .. } => Some(*from),
+            BirthEvent::Propose(_) | BirthEvent::SettleTimeout | BirthEvent::Admitted(_) => None,
         };
         let before = self.birth.record().clone();
         let outgoing = self.birth.handle(event).await?;
@@ -161,7 +164,7 @@ impl<N: Network> FormationTask<N> {
         from: NodeId,
         message: Message,
     ) -> Result<(), FormationError> {
-        let answers = self.handle(Event::Received { from, message }).await?;
+        let answers = self.handle(BirthEvent::Received { from, message }).await?;
         for message in answers {
             self.send(from, message);
         }

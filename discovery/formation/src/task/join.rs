@@ -13,7 +13,7 @@ use tracing::info;
 use super::FormationTask;
 use super::join_retry::JoinResult;
 use crate::birth::Commitment;
-use crate::birth::step::Event;
+use crate::birth::step::BirthEvent;
 use crate::candidate::CandidateCommitment;
 use crate::network::Network;
 use crate::{FormationError, Formed, candidate, jobs};
@@ -89,7 +89,7 @@ impl<N: Network> FormationTask<N> {
             self.joining.last_failure = Some("the admission names no cluster".to_owned());
             return Ok(());
         };
-        self.handle(Event::Admitted(cluster)).await?;
+        self.handle(BirthEvent::Admitted(cluster)).await?;
         if self.birth.record().commitment == Commitment::Joined(cluster) {
             info!(%cluster, "joined");
             self.formed.send_replace(Some(Formed::Joined(Box::new(admitted))));

@@ -31,7 +31,7 @@ use super::planner::{Action, FormationPlanner};
 use super::{Discovery, FormationError, Formed, Request, jobs};
 use crate::birth::Commitment;
 use crate::birth::driver::BirthDriver;
-use crate::birth::step::Event;
+use crate::birth::step::BirthEvent;
 use jobs::{JobOutcome, JobResult};
 use join_retry::JoinRetry;
 pub use join_retry::REFUSED_RETRY_MAX;
@@ -209,7 +209,7 @@ impl<N: Network> FormationTask<N> {
             Action::Propose(founders) => {
                 self.waiting_for = String::from("the founders to sign the birth certificate");
                 if let Some(proposal) = self.draft(founders) {
-                    self.handle(Event::Propose(Arc::new(proposal))).await?;
+                    self.handle(BirthEvent::Propose(Arc::new(proposal))).await?;
                     // The only founder gets no message that would wake it.
                     self.announce_birth();
                 }

@@ -10,7 +10,7 @@ use super::FormationTask;
 use super::requests::{BirthRequest, PeerRequests};
 use super::timing::clock;
 use crate::FormationError;
-use crate::birth::step::Event;
+use crate::birth::step::BirthEvent;
 use crate::birth::{Message, Proposal};
 use crate::network::Network;
 
@@ -41,7 +41,7 @@ impl<N: Network> FormationTask<N> {
             Verdict::Handle => {
                 let BirthRequest { from, message, .. } = request;
                 let before = self.birth.record().clone();
-                let replies = self.handle(Event::Received { from, message }).await?;
+                let replies = self.handle(BirthEvent::Received { from, message }).await?;
                 if before.is_uncommitted() {
                     self.peer_requests.count(from, &before, self.birth.record(), now);
                 }

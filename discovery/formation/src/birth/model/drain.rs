@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::{BirthModel, Envelope, Hashed, Plan, World, fingerprint_of};
 use crate::birth::record::BirthRecord;
-use crate::birth::step::{Event, State};
+use crate::birth::step::{BirthEvent, State};
 
 /// Upper bound on the rounds of a birth from the worst state.
 const ROUNDS: usize = 24;
@@ -58,19 +58,19 @@ impl BirthModel {
             if let Some(blocked) = blocked {
                 let own = records[*blocked].promise().map(|own| own.proposal.cluster_id());
                 let Some(other) = living.filter(|living| Some(*living) != own) else { return true };
-                self.perform(&mut world, *blocked, Event::Admitted(other), None);
+                self.perform(&mut world, *blocked, BirthEvent::Admitted(other), None);
                 continue;
             }
             let (machine, event) = match (promised, living) {
-                (Some(promised), _) => (*promised, Event::SettleTimeout),
-                (None, Some(cluster)) => (*waiting, Event::Admitted(cluster)),
+                (Some(promised), _) => (*promised, BirthEvent::SettleTimeout),
+                (None, Some(cluster)) => (*waiting, BirthEvent::Admitted(cluster)),
                 (None, None) if alive.len() < self.expect => {
                     return clusters.is_empty() || self.is_lost(&world, &alive);
                 }
                 (None, None) => {
                     let founders = alive[..self.expect].to_vec();
                     let plan = Plan { proposer: founders[0], founders };
-                    (plan.proposer, Event::Propose(self.proposal(&plan, &records)))
+                    (plan.proposer, BirthEvent::Propose(self.proposal(&plan, &records)))
                 }
             };
             self.perform(&mut world, machine, event, None);
@@ -110,7 +110,7 @@ impl BirthModel {
             if Some(to) == gone || !world.is_present(to) {
                 continue;
             }
-            self.perform(world, to, Event::Received { from: self.ids[from], message }, None);
+            self.perform(world, to, BirthEvent::Received { from: self.ids[from], message }, None);
             mail.extend(take_mail(world));
         }
     }

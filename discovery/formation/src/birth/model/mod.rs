@@ -29,7 +29,7 @@ use super::draft::{Draft, Founder};
 use super::message::Message;
 use super::proposal::{Proposal, ProposalId};
 use super::record::{BirthRecord, Commitment};
-use super::step::{Effect, Event, State};
+use super::step::{BirthEvent, Effect, State};
 
 /// Signs with a constant: the protocol does not depend on the cost of signatures.
 struct ConstantSigner;
@@ -239,29 +239,29 @@ impl BirthModel {
     }
 
     /// The machine concerned and its event; `None` for a restart or a wipe.
-    fn event(&self, world: &World, cause: Cause) -> (usize, Option<Event>) {
+    fn event(&self, world: &World, cause: Cause) -> (usize, Option<BirthEvent>) {
         match cause {
             Cause::Restart(machine) | Cause::Wipe(machine) => (machine, None),
-            Cause::SettleTimeout(machine) => (machine, Some(Event::SettleTimeout)),
+            Cause::SettleTimeout(machine) => (machine, Some(BirthEvent::SettleTimeout)),
             Cause::Deliver(at) => {
                 let Envelope { from, to, message } = &*world.sent[at].value;
                 let message = message.clone();
-                (*to, Some(Event::Received { from: self.ids[*from], message }))
+                (*to, Some(BirthEvent::Received { from: self.ids[*from], message }))
             }
             Cause::Propose(plan) => {
                 let plan = &self.plans[plan];
                 let proposal = self.proposal(plan, &world.records());
-                (plan.proposer, Some(Event::Propose(proposal)))
+                (plan.proposer, Some(BirthEvent::Propose(proposal)))
             }
             Cause::Join(machine) => {
                 let cluster = world.clusters().next().expect("offered only if a cluster exists");
-                (machine, Some(Event::Admitted(cluster)))
+                (machine, Some(BirthEvent::Admitted(cluster)))
             }
         }
     }
 
     /// Applies the event to one machine and adds its messages to the network.
-    fn perform(&self, world: &mut World, machine: usize, event: Event, cut: Option<usize>) {
+    fn perform(&self, world: &mut World, machine: usize, event: BirthEvent, cut: Option<usize>) {
         let mut state = State::clone(&world.machines[machine].value);
         let mut durable = state.record().clone();
         let effects = self.effects(&mut state, machine, event);
@@ -290,7 +290,7 @@ impl BirthModel {
         writes.filter(|(_, effect)| matches!(effect, Effect::Persist(_))).map(|(n, _)| n).collect()
     }
 
-    fn effects(&self, state: &mut State, machine: usize, event: Event) -> Vec<Effect> {
+    fn effects(&self, state: &mut State, machine: usize, event: BirthEvent) -> Vec<Effect> {
         let mut effects = state.step(&self.config(machine), &ConstantSigner, event);
         if self.defect == Defect::SendsBeforeDurable {
             effects.sort_by_key(|effect| matches!(effect, Effect::Persist(_)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_pki::identity::Identity;
 use muster_types::{ClusterId, NodeId};
 
-use super::{Effect, Event, State};
+use super::{BirthEvent, Effect, State};
 use crate::birth::config::{BirthConfig, Quorums};
 use crate::birth::draft::Draft;
 use crate::birth::message::Message;
@@ -45,12 +45,12 @@ impl Founder {
         self.config.me
     }
 
-    fn step(&mut self, event: Event) -> Vec<Effect> {
+    fn step(&mut self, event: BirthEvent) -> Vec<Effect> {
         self.state.step(&self.config, &self.identity, event)
     }
 
     fn receive(&mut self, from: NodeId, message: Message) -> Vec<Effect> {
-        self.step(Event::Received { from, message })
+        self.step(BirthEvent::Received { from, message })
     }
 }
 
@@ -157,11 +157,11 @@ fn a_founder_that_has_not_signed_ends_the_proposal_with_its_epoch() {
 fn a_promise_is_settled_by_its_own_founders_even_if_the_config_changes_later() {
     for expect in [1, 5] {
         let ([mut a, mut b, c], proposal) = three();
-        a.step(Event::Propose(Arc::clone(&proposal)));
+        a.step(BirthEvent::Propose(Arc::clone(&proposal)));
         b.receive(a.id(), Message::Propose(Arc::clone(&proposal)));
         b.config.expect = expect;
         b.state = State::restored(b.state.record().clone());
-        let effects = b.step(Event::SettleTimeout);
+        let effects = b.step(BirthEvent::SettleTimeout);
         assert!(b.state.record().promise().is_some(), "released by its own vote");
         let Some(Message::Inquire { ballot, .. }) = sent(&effects).first().copied().cloned() else {
             panic!("{effects:?}")
@@ -180,7 +180,7 @@ fn no_lower_ballot_is_answered_after_a_higher_one() {
     b.receive(a.id(), Message::Propose(Arc::clone(&proposal)));
     let ballot = Ballot { round: 1, by: c.id() };
     b.receive(c.id(), Message::Inquire { proposal: Arc::clone(&proposal), ballot });
-    a.step(Event::Propose(Arc::clone(&proposal)));
+    a.step(BirthEvent::Propose(Arc::clone(&proposal)));
     let certificate = certificate(&[a.identity, b.clone_identity(), c.identity]);
     let ballot = Ballot { round: 0, by: proposal.proposer() };
     let decision = Decision::Born(Arc::new(certificate));
@@ -198,8 +198,8 @@ impl Founder {
 fn a_founder_admitted_to_its_own_cluster_stays_a_founder() {
     let ([a, mut b, _], proposal) = three();
     b.receive(a.id(), Message::Propose(Arc::clone(&proposal)));
-    assert_eq!(b.step(Event::Admitted(proposal.cluster_id())), []);
-    let effects = b.step(Event::Admitted(ClusterId::from_bytes([3; 32])));
+    assert_eq!(b.step(BirthEvent::Admitted(proposal.cluster_id())), []);
+    let effects = b.step(BirthEvent::Admitted(ClusterId::from_bytes([3; 32])));
     let joined = Commitment::Joined(ClusterId::from_bytes([3; 32]));
     assert_eq!(effects, [Effect::Persist(BirthRecord { epoch: 2, commitment: joined })]);
 }
@@ -218,7 +218,7 @@ fn an_only_founder_is_born_in_one_step() {
     };
     let mut state = State::restored(BirthRecord::NEW);
     let proposal = Arc::new(Proposal::new(draft).unwrap());
-    let effects = state.step(&config, &identity, Event::Propose(proposal));
+    let effects = state.step(&config, &identity, BirthEvent::Propose(proposal));
     assert!(sent(&effects).is_empty());
     state.record().born().expect("born").verify().unwrap();
 }
