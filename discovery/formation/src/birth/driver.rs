@@ -11,7 +11,7 @@ use super::config::BirthConfig;
 use super::failpoint::FailPointHook;
 use super::message::Message;
 use super::record::{BirthRecord, Commitment, Decision};
-use super::step::{BirthEvent, Effect, State};
+use super::step::{BirthEffect, BirthEvent, State};
 use super::store::{BirthStore, BirthStoreError};
 
 /// A message with its receiver.
@@ -61,8 +61,8 @@ impl BirthDriver {
         let mut outgoing = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Persist(record) => self.persist(record).await?,
-                Effect::Send { to, message } => outgoing.push(Outgoing { to, message }),
+                BirthEffect::Persist(record) => self.persist(record).await?,
+                BirthEffect::Send { to, message } => outgoing.push(Outgoing { to, message }),
             }
         }
         Ok(outgoing)

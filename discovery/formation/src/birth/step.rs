@@ -44,7 +44,7 @@ pub enum BirthEvent {
 
 /// Outputs of the protocol; the driver performs them in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum BirthEffect {
     /// Make the record durable before the next effect.
     Persist(BirthRecord),
     Send {
@@ -99,7 +99,7 @@ impl State {
         config: &BirthConfig,
         signer: &dyn Signer,
         event: BirthEvent,
-    ) -> Vec<Effect> {
+    ) -> Vec<BirthEffect> {
         let mut step = Transition { state: self, config, signer, effects: Vec::new() };
         match event {
             BirthEvent::Propose(proposal) => step.propose(&proposal),
@@ -140,7 +140,7 @@ struct Transition<'a> {
     state: &'a mut State,
     config: &'a BirthConfig,
     signer: &'a dyn Signer,
-    effects: Vec<Effect>,
+    effects: Vec<BirthEffect>,
 }
 
 impl Transition<'_> {
@@ -150,11 +150,11 @@ impl Transition<'_> {
 
     fn persist(&mut self, commitment: Commitment) {
         self.state.record.commitment = commitment;
-        self.effects.push(Effect::Persist(self.state.record.clone()));
+        self.effects.push(BirthEffect::Persist(self.state.record.clone()));
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
-        self.effects.push(Effect::Send { to, message });
+        self.effects.push(BirthEffect::Send { to, message });
     }
 
     fn send_others(&mut self, proposal: &Proposal, message: &Message) {

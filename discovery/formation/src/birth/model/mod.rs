@@ -29,7 +29,7 @@ use super::draft::{Draft, Founder};
 use super::message::Message;
 use super::proposal::{Proposal, ProposalId};
 use super::record::{BirthRecord, Commitment};
-use super::step::{BirthEvent, Effect, State};
+use super::step::{BirthEffect, BirthEvent, State};
 
 /// Signs with a constant: the protocol does not depend on the cost of signatures.
 struct ConstantSigner;
@@ -267,8 +267,8 @@ impl BirthModel {
         let effects = self.effects(&mut state, machine, event);
         for effect in effects.into_iter().take(cut.unwrap_or(usize::MAX)) {
             match effect {
-                Effect::Persist(record) => durable = record,
-                Effect::Send { to, message } => {
+                BirthEffect::Persist(record) => durable = record,
+                BirthEffect::Send { to, message } => {
                     world.send(Envelope { from: machine, to: self.machine(&to), message });
                 }
             }
@@ -287,13 +287,16 @@ impl BirthModel {
         let mut state = State::clone(&world.machines[machine].value);
         let effects = self.effects(&mut state, machine, event);
         let writes = effects.iter().enumerate().skip(1);
-        writes.filter(|(_, effect)| matches!(effect, Effect::Persist(_))).map(|(n, _)| n).collect()
+        writes
+            .filter(|(_, effect)| matches!(effect, BirthEffect::Persist(_)))
+            .map(|(n, _)| n)
+            .collect()
     }
 
-    fn effects(&self, state: &mut State, machine: usize, event: BirthEvent) -> Vec<Effect> {
+    fn effects(&self, state: &mut State, machine: usize, event: BirthEvent) -> Vec<BirthEffect> {
         let mut effects = state.step(&self.config(machine), &ConstantSigner, event);
         if self.defect == Defect::SendsBeforeDurable {
-            effects.sort_by_key(|effect| matches!(effect, Effect::Persist(_)));
+            effects.sort_by_key(|effect| matches!(effect, BirthEffect::Persist(_)));
         }
         effects
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_pki::identity::Identity;
 use muster_types::{ClusterId, NodeId};
 
-use super::{BirthEvent, Effect, State};
+use super::{BirthEffect, BirthEvent, State};
 use crate::birth::config::{BirthConfig, Quorums};
 use crate::birth::draft::Draft;
 use crate::birth::message::Message;
@@ -45,19 +45,19 @@ impl Founder {
         self.config.me
     }
 
-    fn step(&mut self, event: BirthEvent) -> Vec<Effect> {
+    fn step(&mut self, event: BirthEvent) -> Vec<BirthEffect> {
         self.state.step(&self.config, &self.identity, event)
     }
 
-    fn receive(&mut self, from: NodeId, message: Message) -> Vec<Effect> {
+    fn receive(&mut self, from: NodeId, message: Message) -> Vec<BirthEffect> {
         self.step(BirthEvent::Received { from, message })
     }
 }
 
-fn sent(effects: &[Effect]) -> Vec<&Message> {
+fn sent(effects: &[BirthEffect]) -> Vec<&Message> {
     let mut messages = Vec::new();
     for effect in effects {
-        if let Effect::Send { message, .. } = effect {
+        if let BirthEffect::Send { message, .. } = effect {
             messages.push(message);
         }
     }
@@ -70,9 +70,9 @@ fn a_promise_is_durable_before_it_is_answered() {
     let effects = b.receive(a.id(), Message::Propose(proposal));
     assert!(matches!(
         effects.as_slice(),
-        [Effect::Persist(_), Effect::Send { message: Message::Promise { .. }, .. }]
+        [BirthEffect::Persist(_), BirthEffect::Send { message: Message::Promise { .. }, .. }]
     ));
-    assert_eq!(effects[0], Effect::Persist(b.state.record().clone()));
+    assert_eq!(effects[0], BirthEffect::Persist(b.state.record().clone()));
 }
 
 #[test]
@@ -104,7 +104,10 @@ fn a_proposal_that_does_not_fit_is_refused_and_binds_no_founder() {
         let proposal = Arc::new(Proposal::new(draft).unwrap());
         let effects = b.receive(a.id(), Message::Propose(proposal));
         assert!(
-            matches!(effects.as_slice(), [Effect::Send { message: Message::Refuse { .. }, .. }]),
+            matches!(
+                effects.as_slice(),
+                [BirthEffect::Send { message: Message::Refuse { .. }, .. }]
+            ),
             "{effects:?}"
         );
         assert!(b.state.record().is_uncommitted());
@@ -144,7 +147,7 @@ fn a_founder_that_has_not_signed_ends_the_proposal_with_its_epoch() {
     let ballot = Ballot { round: 1, by: c.id() };
     let effects = b.receive(c.id(), Message::Inquire { proposal: Arc::clone(&proposal), ballot });
     let over = BirthRecord { epoch: 2, commitment: Commitment::None };
-    assert_eq!(effects[0], Effect::Persist(over));
+    assert_eq!(effects[0], BirthEffect::Persist(over));
     assert_eq!(sent(&effects), [&Message::Abandoned(proposal.id())]);
     let effects = b.receive(proposal.proposer(), Message::Propose(Arc::clone(&proposal)));
     assert_eq!(sent(&effects), [&Message::Abandoned(proposal.id())]);
@@ -201,7 +204,7 @@ fn a_founder_admitted_to_its_own_cluster_stays_a_founder() {
     assert_eq!(b.step(BirthEvent::Admitted(proposal.cluster_id())), []);
     let effects = b.step(BirthEvent::Admitted(ClusterId::from_bytes([3; 32])));
     let joined = Commitment::Joined(ClusterId::from_bytes([3; 32]));
-    assert_eq!(effects, [Effect::Persist(BirthRecord { epoch: 2, commitment: joined })]);
+    assert_eq!(effects, [BirthEffect::Persist(BirthRecord { epoch: 2, commitment: joined })]);
 }
 
 #[test]
