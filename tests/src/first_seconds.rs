@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use muster_formation::birth::{
-    Ballot, BirthRecord, Certificate, Commitment, Decision, Draft, Founder, Promise, Proposal,
-    Signer as _, Vote,
+    Ballot, BirthRecord, Certificate, Commitment, Decision, Draft, Founder, Promise,
+    PromiseSigner as _, Proposal, Vote,
 };
 use muster_init::units::Version;
 use muster_init::units::etcd::client::snapshot::SnapshotDigest;

@@ -69,11 +69,11 @@ impl Visitor<'_> for SignatureVisitor {
 }
 
 /// Signs promises with a founder's key.
-pub trait Signer {
+pub trait PromiseSigner {
     fn sign_promise(&self, proposal: &ProposalId) -> Signature;
 }
 
-impl Signer for Identity {
+impl PromiseSigner for Identity {
     fn sign_promise(&self, proposal: &ProposalId) -> Signature {
         Signature(self.sign(&promise(proposal)))
     }

@@ -10,7 +10,7 @@ use muster_pki::identity::Identity;
 use muster_types::ClusterId;
 use prost::Message as _;
 
-use super::certificate::{Certificate, Signer as _};
+use super::certificate::{Certificate, PromiseSigner as _};
 use super::draft::Draft;
 use super::message::Message;
 use super::proposal::{Proposal, config_digest};

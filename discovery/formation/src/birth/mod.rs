@@ -25,7 +25,7 @@ pub mod store;
 pub(crate) mod testing;
 pub mod wire;
 
-pub use certificate::{Certificate, Signature, Signer};
+pub use certificate::{Certificate, PromiseSigner, Signature};
 pub use draft::{Draft, Founder, ProposalError};
 pub use message::Message;
 pub use proposal::{Proposal, ProposalId, config_digest};

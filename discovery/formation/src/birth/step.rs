@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use muster_types::{ClusterId, NodeId};
 
-use super::certificate::{Certificate, Signature, Signer};
+use super::certificate::{Certificate, PromiseSigner, Signature};
 use super::config::{BirthConfig, Quorums};
 use super::message::Message;
 use super::proposal::{Proposal, ProposalId};
@@ -97,7 +97,7 @@ impl State {
     pub fn step(
         &mut self,
         config: &BirthConfig,
-        signer: &dyn Signer,
+        signer: &dyn PromiseSigner,
         event: BirthEvent,
     ) -> Vec<BirthEffect> {
         let mut step = Transition { state: self, config, signer, effects: Vec::new() };
@@ -139,7 +139,7 @@ impl State {
 struct Transition<'a> {
     state: &'a mut State,
     config: &'a BirthConfig,
-    signer: &'a dyn Signer,
+    signer: &'a dyn PromiseSigner,
     effects: Vec<BirthEffect>,
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_pki::identity::Identity;
 use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS, MAX_NAME, MAX_TOKEN_ID};
 
-use super::certificate::{Certificate, Signer as _};
+use super::certificate::{Certificate, PromiseSigner as _};
 use super::draft::{Draft, Founder};
 use super::proposal::Proposal;
 

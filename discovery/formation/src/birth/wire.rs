@@ -229,7 +229,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::birth::certificate::Signer as _;
+    use crate::birth::certificate::PromiseSigner as _;
     use crate::birth::draft::Draft;
     use crate::birth::testing::{certificate, draft, founders, proposal};
 

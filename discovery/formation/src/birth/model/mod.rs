@@ -23,7 +23,7 @@ use std::time::Instant;
 use muster_types::{ClusterId, NodeId, PublicKey};
 use stateright::{Model, Property};
 
-use super::certificate::{Signature, Signer};
+use super::certificate::{PromiseSigner, Signature};
 use super::config::{BirthConfig, Quorums};
 use super::draft::{Draft, Founder};
 use super::message::Message;
@@ -34,7 +34,7 @@ use super::step::{BirthEffect, BirthEvent, State};
 /// Signs with a constant: the protocol does not depend on the cost of signatures.
 struct ConstantSigner;
 
-impl Signer for ConstantSigner {
+impl PromiseSigner for ConstantSigner {
     fn sign_promise(&self, _: &ProposalId) -> Signature {
         Signature::from_bytes([0; 64])
     }

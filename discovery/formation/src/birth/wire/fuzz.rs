@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use super::{from_wire, to_wire};
 use crate::birth::testing::{certificate, fixed_founders, proposal};
-use crate::birth::{Ballot, Certificate, Decision, Message, Proposal, Signer as _, Vote};
+use crate::birth::{Ballot, Certificate, Decision, Message, PromiseSigner as _, Proposal, Vote};
 
 #[test]
 fn birth_message() {
