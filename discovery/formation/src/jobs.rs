@@ -10,7 +10,7 @@ use muster_pki::identity;
 use muster_types::{NodeId, PublicKey};
 use tokio::time::{sleep, timeout};
 
-use super::network::{Network, Session, Unreachable};
+use super::network::{Network, PeerSession, Unreachable};
 use crate::birth::Message;
 use crate::birth::wire::to_wire;
 
@@ -118,7 +118,7 @@ pub(super) async fn greet<N: Network>(
     }
 }
 
-impl<S: Session> Route<S> {
+impl<S: PeerSession> Route<S> {
     /// Returns the open session, or dials the addresses until this peer answers at one.
     async fn session<N: Network<Session = S>>(&self, network: &N) -> Result<Arc<S>, Unreachable> {
         if let Some(session) = self.session.as_ref().filter(|session| !session.is_closed()) {

@@ -25,7 +25,7 @@ pub enum Unreachable {
 
 /// Opens sessions with other nodes. Every call ends within a bounded time.
 pub trait Network: Send + Sync + 'static {
-    type Session: Session;
+    type Session: PeerSession;
 
     /// Dials an address; both sides prove the token.
     fn open(
@@ -35,7 +35,7 @@ pub trait Network: Send + Sync + 'static {
 }
 
 /// A session with a peer that holds the token. Closed when dropped.
-pub trait Session: Send + Sync + 'static {
+pub trait PeerSession: Send + Sync + 'static {
     /// The peer's key, authenticated in the handshake.
     fn peer(&self) -> PublicKey;
 

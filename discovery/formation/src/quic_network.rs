@@ -9,7 +9,7 @@ use muster_pki::token::Token;
 use muster_types::PublicKey;
 use tonic::Status;
 
-use super::network::{Network, Session, Unreachable};
+use super::network::{Network, PeerSession, Unreachable};
 use muster_transport::endpoint::Endpoint;
 use muster_transport::hello::{HelloSession, ProveError};
 use muster_types::text::sanitize;
@@ -49,7 +49,7 @@ impl Network for QuicNetwork {
     }
 }
 
-impl Session for HelloSession {
+impl PeerSession for HelloSession {
     fn peer(&self) -> PublicKey {
         self.peer()
     }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::candidate::{self, Candidate, CandidateCommitment};
-use super::network::{Network, Session as _, Unreachable};
+use super::network::{Network, PeerSession as _, Unreachable};
 use super::planner::{Action, FormationPlanner};
 use super::{Discovery, FormationError, Formed, Request, jobs};
 use crate::birth::Commitment;

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use muster_formation::birth::BirthStore;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_formation::network::{Network, Session, Unreachable};
+use muster_formation::network::{Network, PeerSession, Unreachable};
 use muster_formation::{Discovery, Formation, FormationError, Formed, Settings, prepare};
 
 /// A clock of this program's time. It stands still: machines are compared within seconds.
@@ -138,7 +138,7 @@ impl SimSession {
     }
 }
 
-impl Session for SimSession {
+impl PeerSession for SimSession {
     fn peer(&self) -> PublicKey {
         self.peer
     }
