@@ -267,7 +267,7 @@ fn formation(
     let config = &prepared.config;
     let hook = FailPointHook::from_environment()
         .map_err(|error| Fatal::start("arm a fail point", error))?;
-    let settings = muster_formation::Settings {
+    let settings = muster_formation::FormationSettings {
         identity: Arc::clone(&prepared.identity),
         name: config.name.clone(),
         role: config.role,

@@ -42,7 +42,7 @@ const INBOX: usize = 64;
 
 /// This node's parameters for formation.
 #[derive(Debug)]
-pub struct Settings {
+pub struct FormationSettings {
     pub identity: Arc<Identity>,
     pub name: NodeName,
     pub role: Role,
@@ -133,13 +133,16 @@ enum Request {
 /// # Errors
 /// When the promise store cannot be read.
 pub fn prepare<N: Network>(
-    settings: Settings,
+    settings: FormationSettings,
     store: BirthStore,
     network: N,
     discovery: Discovery,
 ) -> Result<(Formation, FormationTask<N>), FormationError> {
-    let Settings { identity, name, role, mut addresses, token_id, is_join_only, .. } = settings;
-    let Settings { expect, founders, birth_fields, feature_level, wall_clock, hook, .. } = settings;
+    let FormationSettings { identity, name, role, mut addresses, token_id, is_join_only, .. } =
+        settings;
+    let FormationSettings {
+        expect, founders, birth_fields, feature_level, wall_clock, hook, ..
+    } = settings;
     let config = BirthConfig {
         me: identity.node_id(),
         token_id,

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use muster_formation::birth::BirthStore;
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_formation::network::{Network, PeerSession, Unreachable};
-use muster_formation::{Discovery, Formation, FormationError, Formed, Settings, prepare};
+use muster_formation::{Discovery, Formation, FormationError, FormationSettings, Formed, prepare};
 
 /// A clock of this program's time. It stands still: machines are compared within seconds.
 pub(super) const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
@@ -363,7 +363,7 @@ impl Machine {
         let Config { expect, founders, role, fields, wall_clock, hook, .. } = config.clone();
         let discovery = self.discover(config);
         let (store, _) = BirthStore::open(self.disk.path(), self.identity.node_id()).unwrap();
-        let settings = Settings {
+        let settings = FormationSettings {
             identity: Arc::clone(&self.identity),
             name: name(self.number).parse().unwrap(),
             role,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use muster_formation::birth::BirthStore;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_formation::{self, Discovery, Formation, Formed, QuicNetwork, Settings};
+use muster_formation::{self, Discovery, Formation, FormationSettings, Formed, QuicNetwork};
 use muster_messages::hello::{
     AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
 };
@@ -93,7 +93,7 @@ impl Node {
         let (hints, seen) = watch::channel(Arc::default());
         let (searches, answered) = (watch::Sender::new(1), watch::channel(u64::MAX).1);
         let discovery = Discovery { hints: seen, searches, answered };
-        let settings = Settings {
+        let settings = FormationSettings {
             identity,
             name: format!("cp-{number}").parse().unwrap(),
             role: Role::ControlPlane,
