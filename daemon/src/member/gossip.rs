@@ -26,7 +26,7 @@ impl MemberRuntime {
         let params = muster_gossip::GossipParams {
             me: self.me(),
             generation,
-            settings: muster_gossip::Settings::default(),
+            settings: muster_gossip::GossipSettings::default(),
             datagrams: self.endpoint.clone(),
             inbox: self.endpoint.datagrams(),
             round_trips: self.endpoint.handshake_round_trips(),

@@ -34,7 +34,7 @@ use super::identity::{
 };
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
 use super::roster::{MemberIndex, Roster, ShortId};
-use super::settings::Settings;
+use super::settings::GossipSettings;
 use super::wire::{self, Body, ControlMessage, Preamble, WireError};
 use super::{Liveness, LivenessState};
 
@@ -79,7 +79,7 @@ pub struct EngineParams {
     /// Higher than at any earlier start of this node, such as its start time in seconds. If a wrong
     /// clock makes it lower, the other members correct it from memory.
     pub generation: Generation,
-    pub settings: Settings,
+    pub settings: GossipSettings,
     pub roster: Arc<Roster>,
     pub rng: StdRng,
 }
@@ -92,7 +92,7 @@ pub struct Engine {
     foca: FocaEngine,
     /// foca's own incarnation, read from its packets.
     incarnation: u16,
-    settings: Settings,
+    settings: GossipSettings,
     roster: Arc<Roster>,
     /// Member on whose behalf another asks, while its request is answered; see [`wire::Swim`].
     unknown_origin: Option<ShortId>,

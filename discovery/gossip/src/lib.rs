@@ -20,7 +20,7 @@ use std::time::Instant;
 pub use identity::Generation;
 pub use roster::Roster;
 pub use run::{DatagramTransport, Gossip, GossipParams, GossipTask, LivenessView};
-pub use settings::Settings;
+pub use settings::GossipSettings;
 pub use wire::{MAX_DATAGRAM, NodeMeta, WireError};
 
 /// Liveness of a member, as this node sees it.

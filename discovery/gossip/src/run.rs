@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::engine::{Effect, Engine, EngineParams, RejectedDatagrams};
-use super::{Generation, Liveness, NodeMeta, Roster, Settings};
+use super::{Generation, GossipSettings, Liveness, NodeMeta, Roster};
 use muster_transport::endpoint::{Endpoint, Trust};
 
 /// Interval at which the view is refreshed when only `last_heard` has changed.
@@ -49,7 +49,7 @@ pub struct GossipParams<D> {
     pub me: NodeId,
     /// See [`EngineParams::generation`].
     pub generation: Generation,
-    pub settings: Settings,
+    pub settings: GossipSettings,
     pub datagrams: D,
     /// Datagrams, each with the node that the session has authenticated.
     pub inbox: mpsc::Receiver<(NodeId, Bytes)>,

@@ -11,7 +11,7 @@ use super::wire::MAX_DATAGRAM;
 /// second in five datagrams (395 with headers), regardless of the number of members. Other
 /// measurements are in docs/proof/discovery.md (`gossip-scale` simulates them).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct GossipSettings {
     /// Interval at which each member probes one other.
     pub probe_period: Duration,
     /// Timeout of a direct probe, after which others are asked to probe; less than the period.
@@ -40,7 +40,7 @@ pub struct Settings {
     pub meta_push_max_members: usize,
 }
 
-impl Default for Settings {
+impl Default for GossipSettings {
     fn default() -> Self {
         let ms = Duration::from_millis;
         Self {
@@ -64,7 +64,7 @@ impl Default for Settings {
 /// Maximum of the local health score; each point adds one base suspicion time.
 pub(crate) const MAX_HEALTH_SCORE: u8 = 4;
 
-impl Settings {
+impl GossipSettings {
     /// Returns the time in which a suspect may refute at health score `score`.
     pub(crate) fn suspicion_timeout(&self, score: u8) -> Duration {
         self.suspicion * (1 + u32::from(score.min(MAX_HEALTH_SCORE)))

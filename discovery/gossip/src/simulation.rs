@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::engine::{Effect, Engine, EngineParams};
-use super::{Generation, LivenessState, NodeMeta, Roster, Settings};
+use super::{Generation, GossipSettings, LivenessState, NodeMeta, Roster};
 use sessions::Sessions;
 
 /// Overhead per datagram in bytes: IPv4 and UDP headers (28), a QUIC short header with an
@@ -79,7 +79,7 @@ struct Member {
 /// Cluster of engines.
 #[derive(Debug)]
 pub struct Simulation {
-    settings: Settings,
+    settings: GossipSettings,
     pub network: Network,
     ids: Vec<NodeId>,
     numbers: HashMap<NodeId, usize>,
@@ -97,7 +97,7 @@ pub struct Simulation {
 impl Simulation {
     /// Creates `members` members that are all in the directory; none runs yet. `began` is an
     /// arbitrary moment: the simulation only adds to it.
-    pub fn new(members: usize, seed: u64, settings: Settings, began: Instant) -> Self {
+    pub fn new(members: usize, seed: u64, settings: GossipSettings, began: Instant) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let ids: Vec<_> = (0..members).map(|_| NodeId::from_bytes(rng.random())).collect();
         let roster = Arc::new(Roster::default().with_members(&ids.iter().copied().collect()));

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 
 use super::{Effect, Engine, EngineParams};
 use crate::wire::compat::as_later_version;
-use crate::{LivenessState, MAX_DATAGRAM, NodeMeta, Roster, Settings};
+use crate::{GossipSettings, LivenessState, MAX_DATAGRAM, NodeMeta, Roster};
 
 fn member(number: u8) -> NodeId {
     NodeId::from_bytes([number; 32])
@@ -22,7 +22,7 @@ fn engine(number: u8, now: Instant) -> Engine {
     let start = EngineParams {
         me: member(number),
         generation: 5,
-        settings: Settings::default(),
+        settings: GossipSettings::default(),
         roster: Arc::new(Roster::default().with_members(&members)),
         rng: StdRng::seed_from_u64(u64::from(number)),
     };

@@ -15,7 +15,7 @@ use super::probe::first_targets;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
 use crate::roster::{MemberIndex, Roster};
-use crate::settings::Settings;
+use crate::settings::GossipSettings;
 
 /// Number of members that search at the full rate. In a larger group each searches less often.
 const SEARCHERS: usize = 32;
@@ -41,7 +41,7 @@ impl Reconnect {
     pub(super) fn new(
         roster: &Roster,
         me: MemberIndex,
-        settings: &Settings,
+        settings: &GossipSettings,
         rng: &mut StdRng,
     ) -> Self {
         let missing: BTreeSet<_> =
@@ -67,7 +67,7 @@ impl Reconnect {
         self.missing.insert(index);
     }
 
-    pub(super) fn reset_backoff(&mut self, settings: &Settings) {
+    pub(super) fn reset_backoff(&mut self, settings: &GossipSettings) {
         self.pause = settings.reconnect_min_interval;
     }
 

@@ -21,7 +21,7 @@ fn engine(n: u8, members: &[u8], now: Instant) -> Engine {
     let start = EngineParams {
         me: id(n),
         generation: 1,
-        settings: Settings::default(),
+        settings: GossipSettings::default(),
         roster: roster(members),
         rng: StdRng::seed_from_u64(u64::from(n)),
     };
@@ -69,7 +69,7 @@ fn a_node_outside_the_directory_is_ignored() {
     let start = EngineParams {
         me: id(9),
         generation: 1,
-        settings: Settings::default(),
+        settings: GossipSettings::default(),
         roster: roster(&[1, 2]),
         rng: StdRng::seed_from_u64(0),
     };

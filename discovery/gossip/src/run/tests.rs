@@ -78,7 +78,7 @@ fn cluster(members: u8) -> Vec<Node> {
         let params = GossipParams {
             me: id(peer),
             generation: 1,
-            settings: Settings::default(),
+            settings: GossipSettings::default(),
             datagrams: Wires {
                 me: id(peer),
                 inboxes: inboxes.clone(),

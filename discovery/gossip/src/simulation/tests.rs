@@ -4,14 +4,14 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn cluster(members: usize, seed: u64, settings: Settings) -> Simulation {
+fn cluster(members: usize, seed: u64, settings: GossipSettings) -> Simulation {
     let mut simulation = Simulation::new(members, seed, settings, Instant::now());
     simulation.start_all();
     simulation
 }
 
 fn settled(members: usize, seed: u64) -> Simulation {
-    let mut simulation = cluster(members, seed, Settings::default());
+    let mut simulation = cluster(members, seed, GossipSettings::default());
     simulation.until(10 * SECOND, Simulation::converged).expect("all see all");
     simulation.run_for(2 * SECOND);
     simulation.take_tally();
@@ -47,7 +47,7 @@ fn informed(simulation: &Simulation, target: usize, meta: &NodeMeta) -> usize {
 #[test]
 fn forty_members_that_start_together_all_see_each_other_within_800_ms() {
     for seed in 0..10 {
-        let mut s = cluster(40, seed, Settings::default());
+        let mut s = cluster(40, seed, GossipSettings::default());
         let took = s.until(10 * SECOND, Simulation::converged).expect("all see all");
         assert!(took <= Duration::from_millis(800), "seed {seed}: {took:?}");
         assert_eq!(downs(&mut s), 0);
@@ -73,7 +73,7 @@ fn a_killed_member_is_noticed_by_all_forty_within_4_s() {
 #[test]
 fn a_fifth_of_all_datagrams_lost_raises_no_false_alarm() {
     for seed in 0..2 {
-        let mut s = cluster(40, seed, Settings::default());
+        let mut s = cluster(40, seed, GossipSettings::default());
         s.network.loss = 0.2;
         s.until(10 * SECOND, Simulation::converged).expect("all see all");
         s.run_for(180 * SECOND);
@@ -88,7 +88,8 @@ fn a_fifth_of_all_datagrams_lost_raises_no_false_alarm() {
 
 #[test]
 fn too_short_timeouts_raise_false_alarms_in_the_same_loss() {
-    let hasty = Settings { suspicion: Duration::from_millis(150), ..Settings::default() };
+    let hasty =
+        GossipSettings { suspicion: Duration::from_millis(150), ..GossipSettings::default() };
     let mut s = cluster(40, 0, hasty);
     s.network.loss = 0.2;
     s.run_for(60 * SECOND);
@@ -234,7 +235,7 @@ fn an_idle_member_sends_little_and_sleeps_much() {
 
 #[test]
 fn a_large_group_that_has_met_before_notices_a_death() {
-    let mut s = Simulation::new(300, 9, Settings::default(), Instant::now());
+    let mut s = Simulation::new(300, 9, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     assert!(s.converged());
@@ -249,7 +250,7 @@ fn a_large_group_that_has_met_before_notices_a_death() {
 #[test]
 fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
     let members = std::env::var("MUSTER_GOSSIP_MEMBERS").map_or(1000, |text| text.parse().unwrap());
-    let mut s = Simulation::new(members, 12, Settings::default(), Instant::now());
+    let mut s = Simulation::new(members, 12, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(10 * SECOND);
     assert_eq!(downs(&mut s), 0);
@@ -267,7 +268,7 @@ fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
 /// had as many handshakes on its return.
 #[test]
 fn members_of_a_large_group_share_the_search_for_one_that_is_down() {
-    let mut s = Simulation::new(500, 13, Settings::default(), Instant::now());
+    let mut s = Simulation::new(500, 13, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     s.kill(7);
@@ -283,7 +284,7 @@ fn members_of_a_large_group_share_the_search_for_one_that_is_down() {
 
 #[test]
 fn both_halves_of_a_large_group_merge_again() {
-    let mut s = Simulation::new(150, 14, Settings::default(), Instant::now());
+    let mut s = Simulation::new(150, 14, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     (0..75).for_each(|index| s.set_group(index, 1));
@@ -299,7 +300,7 @@ fn both_halves_of_a_large_group_merge_again() {
 /// took 9.5 s to see the last one.
 #[test]
 fn one_that_comes_back_to_a_large_group_soon_sees_all() {
-    let mut s = Simulation::new(300, 11, Settings::default(), Instant::now());
+    let mut s = Simulation::new(300, 11, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(SECOND);
     s.kill(7);
@@ -310,7 +311,7 @@ fn one_that_comes_back_to_a_large_group_soon_sees_all() {
 
 #[test]
 fn two_hundred_members_that_start_together_all_see_each_other_soon_and_cheaply() {
-    let mut s = cluster(200, 10, Settings::default());
+    let mut s = cluster(200, 10, GossipSettings::default());
     let took = s.until(10 * SECOND, Simulation::converged).expect("all see all");
     assert!(took <= 3 * SECOND, "{took:?}");
     let tally = s.take_tally();
@@ -336,7 +337,7 @@ fn run_congested(s: &mut Simulation, seconds: u64) {
 /// The bug: 200 workers on two cores dialled faster than handshakes ended, and never saw each other.
 #[test]
 fn members_with_slow_handshakes_see_each_other_with_few_sessions() {
-    let mut s = cluster(200, 15, Settings::default());
+    let mut s = cluster(200, 15, GossipSettings::default());
     s.take_tally();
     run_congested(&mut s, 20);
     assert!(s.converged());
@@ -350,7 +351,7 @@ fn members_with_slow_handshakes_see_each_other_with_few_sessions() {
 /// suspected again and again, and had few rounds of updates to refute.
 #[test]
 fn a_broken_link_raises_no_suspicion_while_handshakes_are_slow() {
-    let mut s = Simulation::new(100, 18, Settings::default(), Instant::now());
+    let mut s = Simulation::new(100, 18, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(7 * SECOND);
     // No member has more than one. Probes use about a quarter of them.
@@ -383,7 +384,7 @@ fn slow_handshakes_do_not_hide_a_death() {
 
 #[test]
 fn slow_handshakes_do_not_hide_the_death_of_a_member_that_was_never_met() {
-    let mut s = Simulation::new(100, 17, Settings::default(), Instant::now());
+    let mut s = Simulation::new(100, 17, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.kill(7);
     run_congested(&mut s, 60);
@@ -393,7 +394,7 @@ fn slow_handshakes_do_not_hide_the_death_of_a_member_that_was_never_met() {
 
 #[test]
 fn slow_handshakes_limit_nothing_in_a_small_cluster() {
-    let mut s = cluster(40, 0, Settings::default());
+    let mut s = cluster(40, 0, GossipSettings::default());
     run_congested(&mut s, 1);
     assert!(s.converged() && !s.engine(0).unwrap().is_congested());
 }

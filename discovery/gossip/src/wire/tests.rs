@@ -188,7 +188,7 @@ fn the_largest_metadata_fits_into_a_datagram() {
 fn the_largest_packet_fits_into_a_datagram_and_back() {
     let (a, _) = rosters();
     let (from, me) = (a.index(&id(1)).unwrap(), at(&a, 2, 22));
-    let limit = crate::Settings::default().foca(3).max_packet_size.get();
+    let limit = crate::GossipSettings::default().foca(3).max_packet_size.get();
     let third = Message::PingReq { target: at(&a, 3, 33), probe_number: 9 };
     for (message, length) in [(Message::Ping(9), HEADER), (third, HEADER_WITH_THIRD)] {
         let header = Header { src: at(&a, 1, 11), src_incarnation: 5, dst: me, message };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_gossip::{Gossip, GossipParams, LivenessState, NodeMeta, Settings};
+use muster_gossip::{Gossip, GossipParams, GossipSettings, LivenessState, NodeMeta};
 use muster_kit::{TIMEOUT, TestNode, form_cluster};
 use muster_types::{ConfigVersion, NodeId};
 use rand::SeedableRng;
@@ -24,7 +24,7 @@ impl Member {
         let params = GossipParams {
             me: node.id(),
             generation: 1,
-            settings: Settings::default(),
+            settings: GossipSettings::default(),
             datagrams: node.endpoint.clone(),
             inbox: node.endpoint.datagrams(),
             round_trips: node.endpoint.handshake_round_trips(),

@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use muster_gossip::Settings;
+use muster_gossip::GossipSettings;
 use muster_gossip::simulation::{OVERHEAD, Simulation};
 use serde_json::{Value, json};
 
@@ -118,7 +118,7 @@ fn seeds(members: usize) -> u64 {
 fn together(members: usize) -> (Value, Value) {
     let (mut times, mut traffic) = (Times::default(), Traffic::default());
     for seed in 0..seeds(members) {
-        let mut s = Simulation::new(members, seed, Settings::default(), Instant::now());
+        let mut s = Simulation::new(members, seed, GossipSettings::default(), Instant::now());
         s.start_all();
         times.add(&mut s, (0..members).collect(), members - 1);
         let span = s.elapsed();
@@ -134,8 +134,8 @@ fn measure(members: usize) -> Value {
     let mut memory = 0;
     let before = resident();
     for seed in 0..seeds(members) {
-        let mut s = Simulation::new(members, 100 + seed, Settings::default(), Instant::now());
-        s.start_with_contacts(Settings::default().probe_period);
+        let mut s = Simulation::new(members, 100 + seed, GossipSettings::default(), Instant::now());
+        s.start_with_contacts(GossipSettings::default().probe_period);
         s.run_for(2 * SECOND);
         s.take_tally();
         s.run_for(10 * SECOND);
