@@ -232,7 +232,7 @@ fn sources(
             interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
         }
     });
-    let settings = muster_sources::Settings {
+    let settings = muster_sources::SourceSettings {
         port: config.network.port,
         own: addresses.first.announced.iter().copied().collect(),
         static_peers: discovery.static_peers.clone(),

@@ -31,7 +31,7 @@ const ALL_SEARCHES: u64 = u64::MAX;
 
 /// Configuration of the sources.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct SourceSettings {
     /// This node's port, and the default for addresses without one.
     pub port: u16,
     /// Addresses that this node listens on: never offered as hints. See [`Sources::set_own_addresses`].
@@ -102,7 +102,7 @@ pub struct Sources {
 /// Task behind [`Sources`]: the caller spawns [`SourcesTask::run`].
 #[derive(Debug)]
 pub struct SourcesTask {
-    settings: Settings,
+    settings: SourceSettings,
     stop: CancellationToken,
     hints: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
     answered: watch::Sender<u64>,
@@ -114,7 +114,7 @@ pub struct SourcesTask {
 
 impl Sources {
     /// Prepares the sources. Nothing is read or sent before the task runs.
-    pub fn new(settings: Settings, stop: CancellationToken) -> (Self, SourcesTask) {
+    pub fn new(settings: SourceSettings, stop: CancellationToken) -> (Self, SourcesTask) {
         let (hints, hints_seen) = watch::channel(Arc::default());
         let (states, states_seen) = watch::channel(Arc::default());
         let (own, own_seen) = watch::channel(settings.own.clone());
@@ -221,7 +221,7 @@ impl SourcesTask {
 
 fn spawn_sources(
     tasks: &mut JoinSet<()>,
-    settings: &Settings,
+    settings: &SourceSettings,
     remember: mpsc::Receiver<Vec<RememberedPeer>>,
     reporter: impl Fn(Source) -> Reporter,
 ) {

@@ -61,7 +61,7 @@ struct Node {
 impl Node {
     fn start(n: u8, token_id: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = crate::Settings {
+        let settings = crate::SourceSettings {
             port: 4000 + u16::from(n),
             own: BTreeSet::new(),
             static_peers: Vec::new(),

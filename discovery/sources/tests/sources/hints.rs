@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use muster_kit::TIMEOUT;
-use muster_sources::{RememberedPeer, Settings, Source, SourceState, Sources, remembered};
+use muster_sources::{RememberedPeer, Source, SourceSettings, SourceState, Sources, remembered};
 use muster_types::{NodeId, Role};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -20,9 +20,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start(change: impl FnOnce(&mut Settings)) -> Self {
+    fn start(change: impl FnOnce(&mut SourceSettings)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut settings = Settings {
+        let mut settings = SourceSettings {
             port: 50_000,
             own: BTreeSet::new(),
             static_peers: Vec::new(),
