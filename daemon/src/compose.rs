@@ -225,7 +225,7 @@ fn sources(
     // mDNS on a loopback address would reach only other programs on this machine.
     let mdns = (discovery.mdns && !addresses.bind.ip().is_loopback()).then(|| {
         let addresses = addresses.clone();
-        mdns::Settings {
+        mdns::MdnsSettings {
             me: identity.node_id(),
             token_id: token.id.to_string(),
             main_address: Some(addresses.first.local),

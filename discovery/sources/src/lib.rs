@@ -43,7 +43,7 @@ pub struct SourceSettings {
     /// The domain that lists the nodes in DNS; `None` disables this source.
     pub domain: Option<String>,
     /// Settings of mDNS; `None` disables it.
-    pub mdns: Option<mdns::Settings>,
+    pub mdns: Option<mdns::MdnsSettings>,
     /// The file of remembered peers (`peers.json`).
     pub remembered: PathBuf,
 }

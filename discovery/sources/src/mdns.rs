@@ -63,7 +63,7 @@ pub type InterfaceFilter = dyn Fn(&str, IpAddr) -> bool + Send + Sync;
 
 /// Settings of the announcement.
 #[derive(Clone)]
-pub struct Settings {
+pub struct MdnsSettings {
     /// This node.
     pub me: NodeId,
     /// The public id of the token the cluster is founded with.
@@ -74,9 +74,9 @@ pub struct Settings {
     pub main_address: Option<IpAddr>,
 }
 
-impl fmt::Debug for Settings {
+impl fmt::Debug for MdnsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings").field("me", &self.me).finish_non_exhaustive()
+        f.debug_struct("MdnsSettings").field("me", &self.me).finish_non_exhaustive()
     }
 }
 
@@ -88,7 +88,7 @@ fn token_tag(token_id: &str) -> String {
 }
 
 /// Announces and browses until the task is aborted.
-pub(super) async fn run(settings: Settings, port: u16, mut reporter: Reporter) {
+pub(super) async fn run(settings: MdnsSettings, port: u16, mut reporter: Reporter) {
     loop {
         if let Err(error) = run_once(&settings, port, &mut reporter).await {
             warn!(%error, retry_in = ?RETRY, "mDNS failed");
@@ -101,7 +101,7 @@ pub(super) async fn run(settings: Settings, port: u16, mut reporter: Reporter) {
 
 /// Returns only when the library fails or drops the subscription.
 async fn run_once(
-    settings: &Settings,
+    settings: &MdnsSettings,
     port: u16,
     reporter: &mut Reporter,
 ) -> Result<(), mdns_sd::Error> {
@@ -171,7 +171,7 @@ async fn run_once(
 
 /// Describes the interfaces on which the kernel does not let one socket listen for multicast; `None` if
 /// there are none.
-fn omitted_interfaces(settings: &Settings) -> Option<String> {
+fn omitted_interfaces(settings: &MdnsSettings) -> Option<String> {
     let limit = std::fs::read_to_string(MEMBERSHIP_LIMIT).ok()?.trim().parse::<usize>().ok()?;
     let interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
     let selected = interfaces.filter(|one| (settings.interface_filter)(&one.name, one.ip()));
@@ -217,7 +217,7 @@ impl Drop for Library {
 
 impl Library {
     /// Starts the library. Nothing is sent before the first [`Library::browse`].
-    fn start(settings: &Settings, port: u16) -> Result<Self, mdns_sd::Error> {
+    fn start(settings: &MdnsSettings, port: u16) -> Result<Self, mdns_sd::Error> {
         let filter = Arc::clone(&settings.interface_filter);
         let here = IfKind::Predicate(IfPredicate::new(move |interface| {
             filter(&interface.name, interface.ip())

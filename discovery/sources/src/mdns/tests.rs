@@ -67,7 +67,7 @@ impl Node {
             static_peers: Vec::new(),
             servers: Vec::new(),
             domain: None,
-            mdns: Some(Settings {
+            mdns: Some(MdnsSettings {
                 me: NodeId::from_bytes([n; 32]),
                 token_id: token_id.to_owned(),
                 interface_filter: Arc::new(|_, address| on_first_link(address)),
