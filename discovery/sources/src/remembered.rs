@@ -59,7 +59,7 @@ pub enum ReadError {
 /// Failure to write the remembered peers.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write remembered peers {}", path.display())]
-pub struct WriteError {
+pub struct PeersWriteError {
     path: PathBuf,
     source: io::Error,
 }
@@ -91,11 +91,11 @@ pub fn read(path: &Path) -> Result<Vec<RememberedPeer>, ReadError> {
 }
 
 /// Replaces the file. Peers and addresses beyond the limits are omitted.
-pub fn write(path: &Path, peers: &[RememberedPeer]) -> Result<(), WriteError> {
+pub fn write(path: &Path, peers: &[RememberedPeer]) -> Result<(), PeersWriteError> {
     encode(peers)
         .map_err(io::Error::from)
         .and_then(|text| replace(path, &text, PRIVATE_MODE).map_err(io::Error::from))
-        .map_err(|source| WriteError { path: path.to_owned(), source })
+        .map_err(|source| PeersWriteError { path: path.to_owned(), source })
 }
 
 /// The path with a suffix behind it.
