@@ -27,14 +27,14 @@ const SOCKET_BUFFER: usize = 256;
 
 /// Network between the members.
 #[derive(Debug, Clone)]
-pub struct Network {
+pub struct SimulatedNetwork {
     /// One-way delay, evenly distributed.
     pub latency: Range<Duration>,
     /// Share of datagrams that are lost, 0 to 1.
     pub loss: f64,
 }
 
-impl Default for Network {
+impl Default for SimulatedNetwork {
     fn default() -> Self {
         Self { latency: Duration::from_micros(200)..Duration::from_millis(2), loss: 0.0 }
     }
@@ -80,7 +80,7 @@ struct Member {
 #[derive(Debug)]
 pub struct Simulation {
     settings: GossipSettings,
-    pub network: Network,
+    pub network: SimulatedNetwork,
     ids: Vec<NodeId>,
     numbers: HashMap<NodeId, usize>,
     members: Vec<Member>,
@@ -111,7 +111,7 @@ impl Simulation {
         };
         Self {
             settings,
-            network: Network::default(),
+            network: SimulatedNetwork::default(),
             members: ids.iter().map(|_| idle()).collect(),
             numbers: ids.iter().enumerate().map(|(n, id)| (*id, n)).collect(),
             ids,
