@@ -35,7 +35,7 @@ use super::identity::{
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
 use super::roster::{MemberIndex, Roster, ShortId};
 use super::settings::GossipSettings;
-use super::wire::{self, Body, ControlMessage, Preamble, WireError};
+use super::wire::{self, Body, ControlMessage, DatagramError, Preamble};
 use super::{Liveness, LivenessState};
 
 /// A timer this late means that the process was not running.
@@ -66,7 +66,7 @@ pub struct RejectedDatagrams {
 }
 
 impl RejectedDatagrams {
-    fn count(&mut self, error: WireError) {
+    fn count(&mut self, error: DatagramError) {
         let counter = if error.is_unknown() { &mut self.unknown } else { &mut self.malformed };
         *counter = counter.saturating_add(1);
     }
@@ -238,7 +238,7 @@ impl Engine {
         now: Instant,
         from: NodeId,
         datagram: &[u8],
-    ) -> Result<(), WireError> {
+    ) -> Result<(), DatagramError> {
         let me = *self.foca.identity();
         let Some(index) = self.roster.index(&from).filter(|index| *index != me.index) else {
             return Ok(());

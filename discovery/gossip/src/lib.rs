@@ -21,7 +21,7 @@ pub use identity::Generation;
 pub use roster::Roster;
 pub use run::{DatagramTransport, Gossip, GossipParams, GossipTask, LivenessView};
 pub use settings::GossipSettings;
-pub use wire::{MAX_DATAGRAM, NodeMeta, WireError};
+pub use wire::{DatagramError, MAX_DATAGRAM, NodeMeta};
 
 /// Liveness of a member, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -51,7 +51,7 @@ const ENTRY: u8 = MIN_ENTRY;
 
 /// Reasons for which a datagram is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum WireError {
+pub enum DatagramError {
     #[error("a gossip datagram of {0} bytes exceeds {MAX_DATAGRAM}")]
     TooLong(usize),
     #[error("a gossip datagram is malformed")]
@@ -62,14 +62,14 @@ pub enum WireError {
     UnknownMessage(u8),
 }
 
-impl WireError {
+impl DatagramError {
     /// Returns true for a datagram that a later version may send.
     pub fn is_unknown(self) -> bool {
         matches!(self, Self::UnknownKind(_) | Self::UnknownMessage(_))
     }
 }
 
-impl From<TryGetError> for WireError {
+impl From<TryGetError> for DatagramError {
     fn from(_: TryGetError) -> Self {
         Self::Malformed
     }
@@ -130,15 +130,15 @@ pub(crate) fn decode(
     roster: &Roster,
     from: MemberIndex,
     me: MemberIdentity,
-) -> Result<Option<(Preamble, Body)>, WireError> {
+) -> Result<Option<(Preamble, Body)>, DatagramError> {
     if datagram.len() > MAX_DATAGRAM {
-        return Err(WireError::TooLong(datagram.len()));
+        return Err(DatagramError::TooLong(datagram.len()));
     }
     let mut buf = datagram;
     let kind = buf.try_get_u8()?;
     let preamble = match kind {
         SWIM | SUSPECT | REFUTE | REQUEST_META | META => decode_preamble(&mut buf)?,
-        unknown => return Err(WireError::UnknownKind(unknown)),
+        unknown => return Err(DatagramError::UnknownKind(unknown)),
     };
     let control = match kind {
         SWIM => {
@@ -153,7 +153,7 @@ pub(crate) fn decode(
     Ok(Some((preamble, Body::Control(control))))
 }
 
-fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, WireError> {
+fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, DatagramError> {
     let length = buf.try_get_u8()?;
     let mut fields = take(buf, length.into())?;
     Ok(Preamble {
@@ -170,9 +170,9 @@ fn decode_swim(
     from: MemberIndex,
     me: MemberIdentity,
     preamble: &Preamble,
-) -> Result<Option<Swim>, WireError> {
+) -> Result<Option<Swim>, DatagramError> {
     let (tag, n) = (buf.try_get_u8()?, buf.try_get_u8()?);
-    let has_third = has_third(tag).ok_or(WireError::UnknownMessage(tag))?;
+    let has_third = has_third(tag).ok_or(DatagramError::UnknownMessage(tag))?;
     let mut packet = Vec::with_capacity(HEADER_WITH_THIRD + buf.len());
     put_identity(&mut packet, MemberIdentity { index: from, generation: preamble.generation });
     packet.put_u16(preamble.incarnation);
@@ -219,10 +219,10 @@ fn decode_members(
     roster: &Roster,
     me: MemberIdentity,
     packet: &mut Vec<u8>,
-) -> Result<Generation, WireError> {
+) -> Result<Generation, DatagramError> {
     let (count, length) = (buf.try_get_u16()?, buf.try_get_u8()?);
     if length < MIN_ENTRY {
-        return Err(WireError::Malformed);
+        return Err(DatagramError::Malformed);
     }
     let entries = take(&mut buf, usize::from(count) * usize::from(length))?;
     let at = packet.len();
@@ -253,13 +253,13 @@ fn decode_members(
 }
 
 /// Returns the next `length` bytes and advances past them.
-fn take<'a>(buf: &mut &'a [u8], length: usize) -> Result<&'a [u8], WireError> {
-    let (taken, rest) = buf.split_at_checked(length).ok_or(WireError::Malformed)?;
+fn take<'a>(buf: &mut &'a [u8], length: usize) -> Result<&'a [u8], DatagramError> {
+    let (taken, rest) = buf.split_at_checked(length).ok_or(DatagramError::Malformed)?;
     *buf = rest;
     Ok(taken)
 }
 
-fn take_short(buf: &mut &[u8]) -> Result<ShortId, WireError> {
+fn take_short(buf: &mut &[u8]) -> Result<ShortId, DatagramError> {
     let mut short = ShortId::default();
     buf.try_copy_to_slice(&mut short)?;
     Ok(short)

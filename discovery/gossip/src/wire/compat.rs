@@ -58,7 +58,7 @@ fn read_as(name: &str, encoded: &[u8], roster: &Roster, expected: &Body) {
     }
     let mut unknown = sample;
     unknown[0] = META + 1;
-    assert_eq!(decode(&unknown, roster, from, me), Err(WireError::UnknownKind(META + 1)));
+    assert_eq!(decode(&unknown, roster, from, me), Err(DatagramError::UnknownKind(META + 1)));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_swim_message_of_a_later_version_is_unknown_and_not_malformed() {
     datagram[0] = SWIM;
     datagram.extend([10, 0]);
     let me = at(&roster, 2, 22);
-    assert_eq!(decode(&datagram, &roster, 0, me), Err(WireError::UnknownMessage(10)));
+    assert_eq!(decode(&datagram, &roster, 0, me), Err(DatagramError::UnknownMessage(10)));
 }
 
 /// Lengths may grow, but none may be shorter than in this version or exceed the datagram.
@@ -140,10 +140,10 @@ fn lengths_that_do_not_fit_are_malformed() {
     for (place, value) in changes {
         let mut datagram = ping.clone();
         datagram[place] = value;
-        assert_eq!(decode(&datagram, &roster, from, me), Err(WireError::Malformed), "{place}");
+        assert_eq!(decode(&datagram, &roster, from, me), Err(DatagramError::Malformed), "{place}");
     }
     for length in 0..ping.len() {
         let cut = &ping[..length];
-        assert_eq!(decode(cut, &roster, from, me), Err(WireError::Malformed), "{length}");
+        assert_eq!(decode(cut, &roster, from, me), Err(DatagramError::Malformed), "{length}");
     }
 }

@@ -8,7 +8,7 @@ use muster_types::address::address_strings;
 use muster_types::limits::{MAX_GOSSIP_ADDRESSES, MAX_GOSSIP_VERSION};
 use prost::Message as _;
 
-use super::WireError;
+use super::DatagramError;
 
 /// Metadata that a member publishes about itself. Accepted only from the member itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -37,8 +37,8 @@ pub(super) fn encode(meta: &NodeMeta) -> Vec<u8> {
 }
 
 /// Reads metadata within the bounds. Unknown fields are ignored.
-pub(super) fn decode(bytes: &[u8]) -> Result<NodeMeta, WireError> {
-    let message = MetaMessage::decode(bytes).map_err(|_| WireError::Malformed)?;
+pub(super) fn decode(bytes: &[u8]) -> Result<NodeMeta, DatagramError> {
+    let message = MetaMessage::decode(bytes).map_err(|_| DatagramError::Malformed)?;
     let MetaMessage { addresses, version, config_version } = message;
     let config_version = ConfigVersion(config_version);
     let fits = addresses.len() <= MAX_GOSSIP_ADDRESSES
@@ -47,6 +47,6 @@ pub(super) fn decode(bytes: &[u8]) -> Result<NodeMeta, WireError> {
     let addresses = addresses.iter().map(|text| text.parse()).collect::<Result<_, _>>();
     match addresses {
         Ok(addresses) if fits => Ok(NodeMeta { addresses, version, config_version }),
-        _ => Err(WireError::Malformed),
+        _ => Err(DatagramError::Malformed),
     }
 }

@@ -161,11 +161,11 @@ fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
     for message in invalid {
         let mut uncut = datagram[..2 + usize::from(PREAMBLE)].to_vec();
         uncut.extend(message.encode_to_vec());
-        assert_eq!(decode(&uncut, &a, 0, me), Err(WireError::Malformed), "{message:?}");
+        assert_eq!(decode(&uncut, &a, 0, me), Err(DatagramError::Malformed), "{message:?}");
     }
     let mut longer = datagram.to_vec();
     longer.push(0);
-    assert_eq!(decode(&longer, &a, 0, me), Err(WireError::Malformed), "not protobuf");
+    assert_eq!(decode(&longer, &a, 0, me), Err(DatagramError::Malformed), "not protobuf");
 }
 
 #[test]
@@ -228,12 +228,12 @@ proptest! {
                 }
                 prop_assert!(rest.is_empty());
             }
-            Ok(_) | Err(WireError::Malformed) => {}
-            Err(WireError::TooLong(length)) => prop_assert!(length > MAX_DATAGRAM),
-            Err(WireError::UnknownKind(unknown)) => {
+            Ok(_) | Err(DatagramError::Malformed) => {}
+            Err(DatagramError::TooLong(length)) => prop_assert!(length > MAX_DATAGRAM),
+            Err(DatagramError::UnknownKind(unknown)) => {
                 prop_assert!(!(SWIM..=META).contains(&unknown));
             }
-            Err(WireError::UnknownMessage(unknown)) => prop_assert!(unknown > 9),
+            Err(DatagramError::UnknownMessage(unknown)) => prop_assert!(unknown > 9),
         }
     }
 
