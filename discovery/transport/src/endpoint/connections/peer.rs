@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tonic::Status;
 
 use crate::endpoint::close::{CloseCode, DisconnectReason};
-use crate::endpoint::rpc::http2::{Limits, StreamChannel, Tasks, connect, stream};
+use crate::endpoint::rpc::http2::{Http2Executor, Limits, StreamChannel, connect, stream};
 
 /// Stream of the connection that a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl PeerConnectionState {
 #[derive(Debug)]
 pub(crate) struct PeerConnection {
     connection: quinn::Connection,
-    tasks: Tasks,
+    tasks: Http2Executor,
     calls: OnceCell<StreamChannel>,
     bulk: OnceCell<StreamChannel>,
     operators: OnceCell<StreamChannel>,
@@ -51,7 +51,7 @@ pub(crate) struct PeerConnection {
 }
 
 impl PeerConnection {
-    pub(crate) fn new(connection: quinn::Connection, tasks: Tasks) -> Self {
+    pub(crate) fn new(connection: quinn::Connection, tasks: Http2Executor) -> Self {
         Self {
             connection,
             tasks,

@@ -33,18 +33,18 @@ pub(crate) fn stream(send: quinn::SendStream, receive: quinn::RecvStream) -> Str
 
 /// Runs the background tasks of HTTP/2 and ends them with the connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Tasks {
+pub(crate) struct Http2Executor {
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
-impl Tasks {
+impl Http2Executor {
     pub(crate) fn new(stop: CancellationToken) -> Self {
         Self { tracker: TaskTracker::new(), stop }
     }
 }
 
-impl<F> hyper::rt::Executor<F> for Tasks
+impl<F> hyper::rt::Executor<F> for Http2Executor
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
@@ -101,7 +101,7 @@ pub(crate) async fn serve<A: Authorize>(
     io: Stream,
     service: Guarded<A>,
     limits: Limits,
-    tasks: Tasks,
+    tasks: Http2Executor,
 ) -> Result<(), hyper::Error> {
     hyper::server::conn::http2::Builder::new(tasks)
         .timer(TokioTimer::new())
@@ -116,7 +116,11 @@ pub(crate) async fn serve<A: Authorize>(
 }
 
 /// Opens the client end. The connection runs in `tasks` and ends when the last sender is dropped.
-pub(crate) async fn connect(io: Stream, limits: Limits, tasks: Tasks) -> hyper::Result<Sender> {
+pub(crate) async fn connect(
+    io: Stream,
+    limits: Limits,
+    tasks: Http2Executor,
+) -> hyper::Result<Sender> {
     let (sender, connection) = hyper::client::conn::http2::Builder::new(tasks.clone())
         .timer(TokioTimer::new())
         .initial_stream_window_size(limits.window)
@@ -262,7 +266,7 @@ mod tests {
         let connection =
             quic.connect_with(config, node.address, "muster.internal").unwrap().await.unwrap();
         let (send, receive) = connection.open_bi().await.unwrap();
-        let tasks = Tasks::new(CancellationToken::new());
+        let tasks = Http2Executor::new(CancellationToken::new());
         let opened = hyper::client::conn::http2::handshake(tasks, stream(send, receive));
         let (sender, _never_polled) = opened.await.unwrap();
         connection.close(0u32.into(), b"");

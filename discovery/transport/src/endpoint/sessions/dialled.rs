@@ -13,7 +13,7 @@ use crate::endpoint::close::CloseCode;
 use crate::endpoint::connections::dead_peer::{
     CHECK_INTERVAL, Counters, DeadPeerDetector, max_silent_samples,
 };
-use crate::endpoint::rpc::http2::{Limits, StreamChannel, Tasks, connect, stream};
+use crate::endpoint::rpc::http2::{Http2Executor, Limits, StreamChannel, connect, stream};
 use crate::endpoint::tls::handshake::{Handshake, exporter};
 
 /// Session with a listener on `muster-hello/1`. It closes when dropped, and about three seconds
@@ -48,7 +48,7 @@ impl DialledSession {
         let Handshake { connection, peer, .. } = handshake;
         let exporter = exporter(&connection).ok_or("the session has no keying material")?;
         let stop = CancellationToken::new();
-        let tasks = Tasks::new(stop.clone());
+        let tasks = Http2Executor::new(stop.clone());
         let (send, receive) = connection.open_bi().await?;
         let sender = connect(stream(send, receive), Limits::HELLO, tasks.clone()).await?;
         hyper::rt::Executor::execute(&tasks, close_when_silent(connection.clone()));

@@ -11,7 +11,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::endpoint::auth::{PreAuthService, Rejection, SessionAuthorizer};
 use crate::endpoint::rpc::guard::{HelloGuard, NodeGuard};
-use crate::endpoint::rpc::http2::{Authorize, Guarded, Limits, Service, Tasks, serve, stream};
+use crate::endpoint::rpc::http2::{
+    Authorize, Guarded, Http2Executor, Limits, Service, serve, stream,
+};
 use crate::endpoint::tls::trust::Trust;
 
 /// Destination of members' datagrams: the sender of the latest receiver that was requested.
@@ -22,14 +24,14 @@ pub(crate) type DatagramSender = mpsc::Sender<(NodeId, Bytes)>;
 #[derive(Debug)]
 pub(crate) struct ServedConnection {
     pub(crate) connection: quinn::Connection,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: Http2Executor,
     _end: DropGuard,
 }
 
 impl ServedConnection {
     fn new(connection: quinn::Connection) -> Self {
         let stop = CancellationToken::new();
-        let tasks = Tasks::new(stop.clone());
+        let tasks = Http2Executor::new(stop.clone());
         Self { connection, tasks, _end: stop.drop_guard() }
     }
 
@@ -72,7 +74,7 @@ impl<A: SessionAuthorizer> Connected for HelloGuard<A> {
     }
 }
 
-async fn accept_streams<A: Connected>(service: Guarded<A>, limits: Limits, tasks: Tasks) {
+async fn accept_streams<A: Connected>(service: Guarded<A>, limits: Limits, tasks: Http2Executor) {
     let connection = service.guard.connection().clone();
     while let Ok((send, receive)) = connection.accept_bi().await {
         let (service, tasks) = (service.clone(), tasks.clone());
