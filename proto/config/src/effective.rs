@@ -28,7 +28,7 @@ pub struct Config {
     /// The shared bootstrap secret, `id.secret`.
     pub token: SecretText,
     pub cluster: Cluster,
-    pub network: Network,
+    pub network: NetworkConfig,
     pub discovery: Discovery,
     pub etcd: Etcd,
     /// `None` for a node without Kubernetes.
@@ -73,7 +73,7 @@ pub struct Operator {
 
 /// Port and addresses at which other nodes reach this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Network {
+pub struct NetworkConfig {
     /// UDP (QUIC) and TCP (operator API) port.
     pub port: u16,
     /// Restricts the machine's addresses that other nodes use. Empty: all except loopback.
@@ -123,7 +123,7 @@ impl Config {
             role: document.get(&machine::ROLE),
             token: document.get(&machine::TOKEN),
             cluster: Cluster::read(document),
-            network: Network {
+            network: NetworkConfig {
                 port,
                 subnets: document.get(&machine::SUBNETS),
                 addresses: document.get(&machine::ADDRESSES),
