@@ -29,7 +29,7 @@ pub struct Config {
     pub token: SecretText,
     pub cluster: Cluster,
     pub network: NetworkConfig,
-    pub discovery: Discovery,
+    pub discovery: DiscoveryConfig,
     pub etcd: Etcd,
     /// `None` for a node without Kubernetes.
     pub kubernetes: Option<KubernetesConfig>,
@@ -84,7 +84,7 @@ pub struct NetworkConfig {
 
 /// Sources of other nodes' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Discovery {
+pub struct DiscoveryConfig {
     pub mdns: bool,
     pub dns: Option<Dns>,
     /// Static peers as `host:port`, an IPv6 address in brackets.
@@ -128,7 +128,7 @@ impl Config {
                 subnets: document.get(&machine::SUBNETS),
                 addresses: document.get(&machine::ADDRESSES),
             },
-            discovery: Discovery::read(document, port),
+            discovery: DiscoveryConfig::read(document, port),
             etcd: Etcd { binary: document.get(&machine::ETCD_BINARY) },
             kubernetes: KubernetesConfig::read(document),
             audit: Audit { file: document.get(&machine::AUDIT_FILE) },
@@ -180,7 +180,7 @@ impl Cluster {
     }
 }
 
-impl Discovery {
+impl DiscoveryConfig {
     /// `port` is the port of peers that are written without one.
     fn read(document: CheckedDocument<'_>, port: u16) -> Self {
         let peer = |peer: HostPort| format!("{}:{}", peer.host, peer.port.unwrap_or(port));
