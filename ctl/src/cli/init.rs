@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{ConfigError, Document, Operator, SecretText, Template};
+use muster_config::{ConfigError, Document, OperatorConfig, SecretText, Template};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
@@ -97,7 +97,7 @@ impl NewCluster {
     /// Generates the secrets.
     pub(crate) fn new(cluster_name: &str, expect: u8, operator: &str) -> Self {
         let (identity, token) = (OperatorIdentity::generate(), Token::generate());
-        let first = Operator {
+        let first = OperatorConfig {
             name: operator.to_owned(),
             key: identity.public_key(),
             role: OperatorRole::Admin,

@@ -49,7 +49,7 @@ pub struct Cluster {
     /// The founders' names, exactly `expect` of them; empty when the document names none.
     pub founders: Vec<NodeName>,
     /// Never empty; at least one is an admin.
-    pub operators: Vec<Operator>,
+    pub operators: Vec<OperatorConfig>,
     /// Those for machines, etcd, Kubernetes and the front proxy; `None` for one that is generated.
     pub authorities: [Option<GivenAuthority>; 4],
 }
@@ -65,7 +65,7 @@ pub struct GivenAuthority {
 
 /// A person or program that may use the operator API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Operator {
+pub struct OperatorConfig {
     pub name: String,
     pub key: OperatorKey,
     pub role: OperatorRole,
@@ -150,7 +150,7 @@ impl Config {
             ("cluster.founders".to_owned(), named.join(",")),
             ("machine.token".to_owned(), token_id.to_owned()),
         ]);
-        for Operator { name, key, role } in operators {
+        for OperatorConfig { name, key, role } in operators {
             fields.insert(format!("cluster.operators.{name}"), format!("{role} {key}"));
         }
         fields
@@ -159,7 +159,7 @@ impl Config {
 
 impl Cluster {
     fn read(document: CheckedDocument<'_>) -> Self {
-        let operator = |item: CheckedDocument<'_>| Operator {
+        let operator = |item: CheckedDocument<'_>| OperatorConfig {
             name: item.get(&cluster::OPERATOR_NAME),
             key: item.get(&cluster::OPERATOR_KEY),
             role: item.get(&cluster::OPERATOR_ROLE),

@@ -51,7 +51,8 @@ pub use difference::as_patch;
 pub use document::Document;
 pub use edit::merge_patch;
 pub use effective::{
-    Audit, Cluster, Config, DiscoveryConfig, Dns, Etcd, GivenAuthority, NetworkConfig, Operator,
+    Audit, Cluster, Config, DiscoveryConfig, Dns, Etcd, GivenAuthority, NetworkConfig,
+    OperatorConfig,
 };
 pub use field::{Disturbs, Entry, Patchable, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};

@@ -13,7 +13,7 @@ use super::field::Entry;
 use super::fields::NODE_FILE;
 use super::fields::{cluster, kubernetes, machine, patches};
 use super::shape::{Map, Shape};
-use super::{Operator, SecretText};
+use super::{OperatorConfig, SecretText};
 
 /// Contents of a new document. [`render`](Self::render) returns text that `Document::parse`
 /// accepts if each part is valid.
@@ -25,7 +25,7 @@ pub struct Template {
     /// Names of the founders; if empty, an example is written as a comment.
     pub founders: Vec<NodeName>,
     pub token: SecretText,
-    pub operators: Vec<Operator>,
+    pub operators: Vec<OperatorConfig>,
     pub mdns: bool,
     /// Static peers as `host:port`; if empty, an example is written as a comment.
     pub static_peers: Vec<String>,
@@ -146,7 +146,7 @@ enum Given<'a> {
     Path(&'a Path),
     Texts(&'a [String]),
     Names(&'a [NodeName]),
-    Operators(&'a [Operator]),
+    Operators(&'a [OperatorConfig]),
     /// The patch that turns nodes called `worker-…` into workers.
     WorkersByName,
 }
@@ -169,7 +169,7 @@ impl Given<'_> {
             }
             Self::Operators(operators) => {
                 writeln!(out)?;
-                operators.iter().try_for_each(|Operator { name, key, role }| {
+                operators.iter().try_for_each(|OperatorConfig { name, key, role }| {
                     writeln!(
                         out,
                         "{indent}  - name: \"{name}\"\n\

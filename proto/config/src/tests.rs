@@ -35,7 +35,7 @@ pub(super) fn template() -> Template {
         expect: 3,
         founders: Vec::new(),
         token: SecretText::new(SECRET.to_owned()),
-        operators: vec![Operator {
+        operators: vec![OperatorConfig {
             name: "alice".to_owned(),
             key: key(1),
             role: OperatorRole::Admin,
