@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use muster_init::units::etcd::client::snapshot::{self, SaveError, VerifiedSnapshot};
-use muster_init::units::etcd::client::{CallError, MemberClient};
+use muster_init::units::etcd::client::{EtcdCallError, MemberClient};
 
 use crate::etcd_clients::EtcdClientError;
 
@@ -25,7 +25,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Client(#[from] EtcdClientError),
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] EtcdCallError),
     #[error("etcd has a CORRUPT alarm; see `musterctl etcd alarms`")]
     Corrupt,
     #[error("cannot inspect the disk of {}", path.display())]

@@ -1,5 +1,5 @@
 use anyhow::{Context, Result, ensure};
-use muster_init::units::etcd::client::{AlarmKind, CallError, CallErrorKind};
+use muster_init::units::etcd::client::{AlarmKind, CallErrorKind, EtcdCallError};
 use muster_types::etcd::{EtcdMemberId, InitialClusterState};
 
 use crate::support::{Node, TestCluster, end_all, start_all, until};
@@ -29,7 +29,7 @@ async fn a_learner_enters_is_promoted_and_every_refusal_has_its_kind() -> Result
     let learner = listed.iter().find(|member| member.learner).context("a learner")?.clone();
     assert_eq!((learner.name.as_str(), &learner.peer_urls), ("", &vec![url.clone()]));
 
-    let kind = |result: Result<_, CallError>| match result {
+    let kind = |result: Result<_, EtcdCallError>| match result {
         Ok(()) => None,
         Err(error) => Some(error.kind),
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use muster_init::units::etcd::client::{
-    CallError, CallErrorKind, EtcdClient, EtcdMember, MemberClient, snapshot,
+    CallErrorKind, EtcdCallError, EtcdClient, EtcdMember, MemberClient, snapshot,
 };
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, Profile};
@@ -322,7 +322,7 @@ fn names(listed: &[EtcdMember]) -> BTreeMap<EtcdMemberId, String> {
 }
 
 /// Converts an error of etcd to a gRPC error.
-fn call_status(error: &CallError) -> Status {
+fn call_status(error: &EtcdCallError) -> Status {
     if error.is_transient() {
         Status::unavailable(error.to_string())
     } else {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use muster_init::units::etcd::client::{CallError, CallErrorKind, EtcdClient};
+use muster_init::units::etcd::client::{CallErrorKind, EtcdCallError, EtcdClient};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -78,7 +78,7 @@ async fn reconcile(
     group: &Group,
     clients: &mut EtcdClients,
     learner: &mut LearnerWatch,
-) -> Result<Option<CallError>, String> {
+) -> Result<Option<EtcdCallError>, String> {
     let state = group.catch_up().await.map_err(|error| chain(&error))?;
     let client = clients.client(&state, clock::now()).map_err(|error| chain(&error))?;
     let members = observe(&client).await.map_err(|error| chain(&error))?;
@@ -126,7 +126,7 @@ fn describe(state: &ClusterState, step: &Step) -> String {
 }
 
 /// Reads etcd's member list from an up-to-date member, and probes which members answer.
-async fn observe(client: &EtcdClient) -> Result<Vec<ObservedMember>, CallError> {
+async fn observe(client: &EtcdClient) -> Result<Vec<ObservedMember>, EtcdCallError> {
     let listed = client.current_members().await?;
     let healths = client.member_clients().iter().map(async |member| {
         let answered = member.health().await.is_ok();
@@ -146,7 +146,7 @@ async fn observe(client: &EtcdClient) -> Result<Vec<ObservedMember>, CallError> 
 }
 
 /// Performs a step and returns the change to record. A step that etcd has already done succeeds.
-async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, CallError> {
+async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, EtcdCallError> {
     Ok(match step {
         Step::Record(change) => Some(change),
         Step::Update { member_id, peer_url } => {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use muster_types::etcd::EtcdMemberId;
 
 use super::connect::EtcdTls;
-use super::error::{CallError, CallErrorKind};
+use super::error::{CallErrorKind, EtcdCallError};
 use super::member::{Alarm, Deadlines, EtcdMember, MemberClient};
 
 /// Client that uses the first member that answers. A call may be executed twice. etcd reports a
@@ -46,23 +46,23 @@ impl EtcdClient {
     }
 
     /// [`MemberClient::get`] from the first member that answers.
-    pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
+    pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, EtcdCallError> {
         try_each!(self, member => member.get(key))
     }
 
     /// [`MemberClient::put`] through the first member that answers; may be applied twice.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<i64, CallError> {
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<i64, EtcdCallError> {
         try_each!(self, member => member.put(key, value))
     }
 
     /// [`MemberClient::members`] from the first member that answers.
-    pub async fn members(&self) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.members())
     }
 
     /// [`MemberClient::current_members`] from the first member that answers. The read and the list
     /// always come from the same member.
-    pub async fn current_members(&self) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn current_members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.current_members())
     }
 
@@ -70,17 +70,17 @@ impl EtcdClient {
     pub async fn add_learner(
         &self,
         peer_url: &str,
-    ) -> Result<(EtcdMember, Vec<EtcdMember>), CallError> {
+    ) -> Result<(EtcdMember, Vec<EtcdMember>), EtcdCallError> {
         try_each!(self, member => member.add_learner(peer_url))
     }
 
     /// [`MemberClient::promote`] through the first member that answers.
-    pub async fn promote(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn promote(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.promote(id))
     }
 
     /// [`MemberClient::remove`] through the first member that answers.
-    pub async fn remove(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn remove(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.remove(id))
     }
 
@@ -89,22 +89,22 @@ impl EtcdClient {
         &self,
         id: EtcdMemberId,
         peer_url: &str,
-    ) -> Result<Vec<EtcdMember>, CallError> {
+    ) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.update(id, peer_url))
     }
 
     /// [`MemberClient::alarms`] from the first member that answers.
-    pub async fn alarms(&self) -> Result<Vec<Alarm>, CallError> {
+    pub async fn alarms(&self) -> Result<Vec<Alarm>, EtcdCallError> {
         try_each!(self, member => member.alarms())
     }
 
     /// [`MemberClient::disarm`] through the first member that answers.
-    pub async fn disarm(&self, alarm: Alarm) -> Result<(), CallError> {
+    pub async fn disarm(&self, alarm: Alarm) -> Result<(), EtcdCallError> {
         try_each!(self, member => member.disarm(alarm))
     }
 
     /// Transfers leadership to `to`, through the current leader. Does nothing if it already leads.
-    pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), CallError> {
+    pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), EtcdCallError> {
         let mut last = None;
         for member in &self.members {
             let moved = match member.status().await {
@@ -121,7 +121,7 @@ impl EtcdClient {
         }
         Err(last.unwrap_or_else(|| {
             let endpoint = self.members[0].endpoint();
-            CallError::no_leader(endpoint, "MoveLeader")
+            EtcdCallError::no_leader(endpoint, "MoveLeader")
         }))
     }
 }

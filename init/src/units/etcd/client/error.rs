@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 /// A call that failed or was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("etcd at {endpoint}, {call}: {reason}")]
-pub struct CallError {
+pub struct EtcdCallError {
     pub endpoint: SocketAddr,
     /// The gRPC method, such as `MemberAdd`.
     pub call: &'static str,
@@ -58,7 +58,7 @@ pub enum CallErrorKind {
     Other,
 }
 
-impl CallError {
+impl EtcdCallError {
     pub(super) fn from_status(endpoint: SocketAddr, call: &'static str, status: &Status) -> Self {
         let kind = CallErrorKind::classify(status);
         // For a broken connection the status is only "transport error"; use the last cause.

@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::connect::{Connections, EtcdTls};
-use super::error::{CallError, CallErrorKind};
+use super::error::{CallErrorKind, EtcdCallError};
 use super::wire;
 use super::wire::cluster_client::ClusterClient;
 use super::wire::kv_client::KvClient;
@@ -141,7 +141,7 @@ impl MemberClient {
     }
 
     /// Checks the health with a linearizable read of an arbitrary key.
-    pub async fn health(&self) -> Result<MemberHealth, CallError> {
+    pub async fn health(&self) -> Result<MemberHealth, EtcdCallError> {
         // The key that etcdctl's health check reads; it need not exist.
         match self.get(b"health").await {
             Ok(_) => Ok(MemberHealth::Serving),
@@ -153,7 +153,7 @@ impl MemberClient {
     }
 
     /// Reads one key, linearizably.
-    pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
+    pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, EtcdCallError> {
         let request = wire::RangeRequest { key: key.to_vec(), ..Default::default() };
         let mut kv = self.kv();
         let reply = self.call("Range", self.deadlines.call, kv.range(request)).await?;
@@ -161,7 +161,7 @@ impl MemberClient {
     }
 
     /// Reads all keys with `prefix`, linearizably and at one revision.
-    pub async fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>, CallError> {
+    pub async fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>, EtcdCallError> {
         let mut range_end = prefix.to_vec();
         // The end of the prefix's range: the last byte below 255, incremented.
         while range_end.pop_if(|last| *last == u8::MAX).is_some() {}
@@ -176,7 +176,7 @@ impl MemberClient {
     }
 
     /// Writes one key; returns the revision.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<i64, CallError> {
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<i64, EtcdCallError> {
         let request = wire::PutRequest { key: key.to_vec(), value: value.to_vec() };
         let mut kv = self.kv();
         let reply = self.call("Put", self.deadlines.call, kv.put(request)).await?;
@@ -184,7 +184,7 @@ impl MemberClient {
     }
 
     /// Deletes one key; returns whether it existed.
-    pub async fn delete(&self, key: &[u8]) -> Result<bool, CallError> {
+    pub async fn delete(&self, key: &[u8]) -> Result<bool, EtcdCallError> {
         let request = wire::DeleteRangeRequest { key: key.to_vec(), range_end: Vec::new() };
         let mut kv = self.kv();
         let reply = self.call("DeleteRange", self.deadlines.call, kv.delete_range(request)).await?;
@@ -193,7 +193,7 @@ impl MemberClient {
 
     /// Lists all members, voters and learners. Linearizable since etcd 3.5; etcd 3.4 answers from
     /// its own, possibly stale, state: make no decision based on it.
-    pub async fn members(&self) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
         let request = wire::MemberListRequest { linearizable: true };
         let mut cluster = self.cluster();
         self.membership("MemberList", self.deadlines.call, cluster.member_list(request)).await
@@ -203,34 +203,34 @@ impl MemberClient {
     /// old. But a linearizable read waits until the member has applied everything committed before,
     /// membership changes included. So the read comes first, and the list must come over the same
     /// connection: a member that restarted in between may have applied less.
-    pub async fn current_members(&self) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn current_members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
         self.get(b"muster").await?;
         let connection = self.connections.count();
         let listed = self.members().await?;
         if self.connections.count() == connection {
             return Ok(listed);
         }
-        Err(CallError::reconnected(self.endpoint, "MemberList"))
+        Err(EtcdCallError::reconnected(self.endpoint, "MemberList"))
     }
 
     /// Adds a learner (etcd allows one at a time); returns it and all members, including it.
     pub async fn add_learner(
         &self,
         peer_url: &str,
-    ) -> Result<(EtcdMember, Vec<EtcdMember>), CallError> {
+    ) -> Result<(EtcdMember, Vec<EtcdMember>), EtcdCallError> {
         let request =
             wire::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
         let mut cluster = self.cluster();
         let reply =
             self.call("MemberAdd", self.deadlines.change, cluster.member_add(request)).await?;
         let added = reply.member.ok_or_else(|| {
-            CallError::malformed(self.endpoint, "MemberAdd", "the response holds no member")
+            EtcdCallError::malformed(self.endpoint, "MemberAdd", "the response holds no member")
         })?;
         Ok((added.into(), reply.members.into_iter().map(EtcdMember::from).collect()))
     }
 
     /// Promotes a learner to voter; [`CallErrorKind::LearnerNotReady`] until it has caught up.
-    pub async fn promote(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn promote(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, EtcdCallError> {
         let request = wire::MemberPromoteRequest { id: id.0 };
         let mut cluster = self.cluster();
         let call = cluster.member_promote(request);
@@ -238,7 +238,7 @@ impl MemberClient {
     }
 
     /// Removes a member; its etcd process exits when it applies the removal.
-    pub async fn remove(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, CallError> {
+    pub async fn remove(&self, id: EtcdMemberId) -> Result<Vec<EtcdMember>, EtcdCallError> {
         let request = wire::MemberRemoveRequest { id: id.0 };
         let mut cluster = self.cluster();
         let call = cluster.member_remove(request);
@@ -250,7 +250,7 @@ impl MemberClient {
         &self,
         id: EtcdMemberId,
         peer_url: &str,
-    ) -> Result<Vec<EtcdMember>, CallError> {
+    ) -> Result<Vec<EtcdMember>, EtcdCallError> {
         let request = wire::MemberUpdateRequest { id: id.0, peer_ur_ls: vec![peer_url.to_owned()] };
         let mut cluster = self.cluster();
         let call = cluster.member_update(request);
@@ -258,7 +258,7 @@ impl MemberClient {
     }
 
     /// Reads the member's status about itself; works without a leader.
-    pub async fn status(&self) -> Result<MemberStatus, CallError> {
+    pub async fn status(&self) -> Result<MemberStatus, EtcdCallError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.status(wire::StatusRequest {});
         let reply = self.call("Status", self.deadlines.call, call).await?;
@@ -279,12 +279,12 @@ impl MemberClient {
     }
 
     /// Lists the alarms of all members.
-    pub async fn alarms(&self) -> Result<Vec<Alarm>, CallError> {
+    pub async fn alarms(&self) -> Result<Vec<Alarm>, EtcdCallError> {
         self.alarm(wire::alarm_request::AlarmAction::Get, 0, wire::AlarmType::None as i32).await
     }
 
     /// Clears one alarm; an unknown one cannot be cleared. Fix its cause first.
-    pub async fn disarm(&self, alarm: Alarm) -> Result<(), CallError> {
+    pub async fn disarm(&self, alarm: Alarm) -> Result<(), EtcdCallError> {
         let kind = match alarm.kind {
             AlarmKind::NoSpace => wire::AlarmType::Nospace as i32,
             AlarmKind::Corrupt => wire::AlarmType::Corrupt as i32,
@@ -296,7 +296,7 @@ impl MemberClient {
 
     /// Returns free space in the database to the file system. The member does not answer meanwhile:
     /// defragment one member at a time.
-    pub async fn defragment(&self) -> Result<(), CallError> {
+    pub async fn defragment(&self) -> Result<(), EtcdCallError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.defragment(wire::DefragmentRequest {});
         self.call("Defragment", self.deadlines.heavy, call).await.map(drop)
@@ -304,7 +304,7 @@ impl MemberClient {
 
     /// Returns a hash of all data up to the newest revision, and that revision. Members at the same
     /// revision and compaction have the same hash.
-    pub async fn hash(&self) -> Result<(u32, i64), CallError> {
+    pub async fn hash(&self) -> Result<(u32, i64), EtcdCallError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.hash_kv(wire::HashKvRequest { revision: 0 });
         let reply = self.call("HashKV", self.deadlines.heavy, call).await?;
@@ -313,7 +313,7 @@ impl MemberClient {
 
     /// Transfers leadership to another voter. Only the leader can: others return
     /// [`CallErrorKind::NotLeader`].
-    pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), CallError> {
+    pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), EtcdCallError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.move_leader(wire::MoveLeaderRequest { target_id: to.0 });
         self.call("MoveLeader", self.deadlines.change, call).await.map(drop)
@@ -321,7 +321,7 @@ impl MemberClient {
 
     pub(super) async fn snapshot(
         &self,
-    ) -> Result<tonic::Streaming<wire::SnapshotResponse>, CallError> {
+    ) -> Result<tonic::Streaming<wire::SnapshotResponse>, EtcdCallError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.snapshot(wire::SnapshotRequest {});
         self.call("Snapshot", self.deadlines.change, call).await
@@ -332,7 +332,7 @@ impl MemberClient {
         action: wire::alarm_request::AlarmAction,
         member: u64,
         alarm: i32,
-    ) -> Result<Vec<Alarm>, CallError> {
+    ) -> Result<Vec<Alarm>, EtcdCallError> {
         let request = wire::AlarmRequest { action: action.into(), member_id: member, alarm };
         let mut maintenance = self.maintenance();
         let reply = self.call("Alarm", self.deadlines.call, maintenance.alarm(request)).await?;
@@ -352,7 +352,7 @@ impl MemberClient {
         name: &'static str,
         within: Duration,
         call: impl Future<Output = Result<Response<wire::MembersResponse>, Status>>,
-    ) -> Result<Vec<EtcdMember>, CallError> {
+    ) -> Result<Vec<EtcdMember>, EtcdCallError> {
         let reply = self.call(name, within, call).await?;
         Ok(reply.members.into_iter().map(EtcdMember::from).collect())
     }
@@ -362,11 +362,11 @@ impl MemberClient {
         name: &'static str,
         within: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, CallError> {
+    ) -> Result<T, EtcdCallError> {
         match timeout(within, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) => Err(CallError::from_status(self.endpoint, name, &status)),
-            Err(_) => Err(CallError::deadline(self.endpoint, name, within)),
+            Ok(Err(status)) => Err(EtcdCallError::from_status(self.endpoint, name, &status)),
+            Err(_) => Err(EtcdCallError::deadline(self.endpoint, name, within)),
         }
     }
 

@@ -11,7 +11,7 @@ pub mod snapshot;
 
 pub use cluster::EtcdClient;
 pub use connect::{EtcdTls, EtcdTlsError};
-pub use error::{CallError, CallErrorKind};
+pub use error::{CallErrorKind, EtcdCallError};
 pub use member::{
     Alarm, AlarmKind, Deadlines, EtcdMember, MemberClient, MemberHealth, MemberStatus,
 };

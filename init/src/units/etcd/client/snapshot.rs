@@ -16,7 +16,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt, unfold};
 use ring::digest::{Context, SHA256};
 use tokio::time::timeout;
 
-use super::error::CallError;
+use super::error::EtcdCallError;
 use super::member::MemberClient;
 use muster_files::{PRIVATE_MODE, PendingFile, WriteError};
 
@@ -115,10 +115,10 @@ impl fmt::Debug for SnapshotVerifier {
 }
 
 /// Stream of snapshot chunks, as sent by etcd.
-pub type SnapshotStream = BoxStream<'static, Result<Vec<u8>, CallError>>;
+pub type SnapshotStream = BoxStream<'static, Result<Vec<u8>, EtcdCallError>>;
 
 /// Starts a snapshot of one member. The reader must verify it with [`SnapshotVerifier`].
-pub async fn stream(member: &MemberClient) -> Result<SnapshotStream, CallError> {
+pub async fn stream(member: &MemberClient) -> Result<SnapshotStream, EtcdCallError> {
     let endpoint = member.endpoint();
     let replies = member.snapshot().await?;
     let chunks = unfold(Some(replies), move |replies| async move {
@@ -126,8 +126,8 @@ pub async fn stream(member: &MemberClient) -> Result<SnapshotStream, CallError> 
         let chunk = match timeout(CHUNK_TIMEOUT, replies.message()).await {
             Ok(Ok(None)) => return None,
             Ok(Ok(Some(reply))) => return Some((Ok(reply.blob), Some(replies))),
-            Ok(Err(status)) => Err(CallError::from_status(endpoint, "Snapshot", &status)),
-            Err(_) => Err(CallError::deadline(endpoint, "Snapshot", CHUNK_TIMEOUT)),
+            Ok(Err(status)) => Err(EtcdCallError::from_status(endpoint, "Snapshot", &status)),
+            Err(_) => Err(EtcdCallError::deadline(endpoint, "Snapshot", CHUNK_TIMEOUT)),
         };
         Some((chunk, None))
     });
@@ -138,7 +138,7 @@ pub async fn stream(member: &MemberClient) -> Result<SnapshotStream, CallError> 
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     #[error("cannot receive the snapshot")]
-    Call(#[from] CallError),
+    Call(#[from] EtcdCallError),
     #[error("received snapshot is invalid")]
     Invalid(#[from] SnapshotError),
     #[error("cannot store the snapshot")]
