@@ -59,7 +59,7 @@ pub struct VerifiedSnapshot {
 
 /// Reason why a stream of bytes is no valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SnapshotError {
+pub enum SnapshotStreamError {
     #[error("{0} bytes is no valid length: truncated, or no etcd snapshot")]
     Length(u64),
     #[error("corrupt: its hash is {stated}, but the database has {found}")]
@@ -91,20 +91,23 @@ impl SnapshotVerifier {
     }
 
     /// Verifies that the chunks form one complete snapshot.
-    pub fn finish(self) -> Result<VerifiedSnapshot, SnapshotError> {
+    pub fn finish(self) -> Result<VerifiedSnapshot, SnapshotStreamError> {
         let whole = self.size > HASH_LENGTH as u64 && self.size % SECTOR_SIZE == HASH_LENGTH as u64;
         let Ok(stated) = <[u8; HASH_LENGTH]>::try_from(self.tail.as_slice()) else {
-            return Err(SnapshotError::Length(self.size));
+            return Err(SnapshotStreamError::Length(self.size));
         };
         if !whole {
-            return Err(SnapshotError::Length(self.size));
+            return Err(SnapshotStreamError::Length(self.size));
         }
         let found = self.context.finish();
         if found.as_ref() == stated {
             return Ok(VerifiedSnapshot { size: self.size, digest: SnapshotDigest(stated) });
         }
         let found = found.as_ref().try_into().expect("SHA-256 has 32 bytes");
-        Err(SnapshotError::Hash { stated: SnapshotDigest(stated), found: SnapshotDigest(found) })
+        Err(SnapshotStreamError::Hash {
+            stated: SnapshotDigest(stated),
+            found: SnapshotDigest(found),
+        })
     }
 }
 
@@ -140,7 +143,7 @@ pub enum SaveError {
     #[error("cannot receive the snapshot")]
     Call(#[from] EtcdCallError),
     #[error("received snapshot is invalid")]
-    Invalid(#[from] SnapshotError),
+    Invalid(#[from] SnapshotStreamError),
     #[error("cannot store the snapshot")]
     Write(#[from] WriteError),
 }
@@ -168,7 +171,7 @@ pub enum VerifyError {
     #[error("cannot read snapshot {}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error("snapshot {} is invalid", path.display())]
-    Invalid { path: PathBuf, source: SnapshotError },
+    Invalid { path: PathBuf, source: SnapshotStreamError },
 }
 
 /// Reads a whole snapshot file and verifies it. Blocks.
@@ -199,7 +202,7 @@ mod tests {
         bytes
     }
 
-    fn check(bytes: &[u8], cut: usize) -> Result<VerifiedSnapshot, SnapshotError> {
+    fn check(bytes: &[u8], cut: usize) -> Result<VerifiedSnapshot, SnapshotStreamError> {
         let mut check = SnapshotVerifier::default();
         bytes.chunks(cut).for_each(|chunk| check.update(chunk));
         check.finish()
@@ -229,11 +232,14 @@ mod tests {
             assert!(check(&whole[..short], 100).is_err(), "{short}");
         }
         // Cut at a sector and 32 bytes: only the hash shows it.
-        assert!(matches!(check(&whole[..544], 100), Err(SnapshotError::Hash { .. })));
+        assert!(matches!(check(&whole[..544], 100), Err(SnapshotStreamError::Hash { .. })));
         for flipped in [0, 500, 1030] {
             let mut damaged = whole.clone();
             damaged[flipped] ^= 1;
-            assert!(matches!(check(&damaged, 100), Err(SnapshotError::Hash { .. })), "{flipped}");
+            assert!(
+                matches!(check(&damaged, 100), Err(SnapshotStreamError::Hash { .. })),
+                "{flipped}"
+            );
         }
     }
 }
