@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::binary::{Binary, LocateError, Tool, locate};
-use super::client::snapshot::{self, SnapshotDigest, VerifiedSnapshot, VerifyError};
+use super::client::snapshot::{self, SnapshotDigest, SnapshotFileError, VerifiedSnapshot};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::{EtcdSpec, path_argument};
 use super::start_record::StartRecord;
@@ -44,7 +44,7 @@ pub enum RestoreError {
     #[error("no snapshot given")]
     NoFile,
     #[error("snapshot rejected")]
-    Verify(#[from] VerifyError),
+    Verify(#[from] SnapshotFileError),
     #[error("snapshot {}: digest {found}, expected {expected}", path.display())]
     OtherSnapshot { path: PathBuf, found: SnapshotDigest, expected: SnapshotDigest },
     #[error("{} holds or held member data: only a new member can be restored", path.display())]

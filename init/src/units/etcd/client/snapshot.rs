@@ -167,7 +167,7 @@ pub async fn save(member: &MemberClient, path: &Path) -> Result<VerifiedSnapshot
 
 /// Reason why a file is no valid snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum VerifyError {
+pub enum SnapshotFileError {
     #[error("cannot read snapshot {}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error("snapshot {} is invalid", path.display())]
@@ -175,8 +175,8 @@ pub enum VerifyError {
 }
 
 /// Reads a whole snapshot file and verifies it. Blocks.
-pub fn verify(path: &Path) -> Result<VerifiedSnapshot, VerifyError> {
-    let failed = |source| VerifyError::Read { path: path.to_owned(), source };
+pub fn verify(path: &Path) -> Result<VerifiedSnapshot, SnapshotFileError> {
+    let failed = |source| SnapshotFileError::Read { path: path.to_owned(), source };
     let mut file = File::open(path).map_err(failed)?;
     let mut check = SnapshotVerifier::default();
     let mut chunk = vec![0; 64 << 10];
@@ -188,7 +188,7 @@ pub fn verify(path: &Path) -> Result<VerifiedSnapshot, VerifyError> {
             Err(e) => return Err(failed(e)),
         }
     }
-    check.finish().map_err(|source| VerifyError::Invalid { path: path.to_owned(), source })
+    check.finish().map_err(|source| SnapshotFileError::Invalid { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
