@@ -23,7 +23,7 @@ pub use credentials::{Credential, EtcdCredentials, TrustedAuthorities};
 pub use handle::{EtcdUnit, EtcdUnitError};
 pub use peer_relay::{PeerRoute, PeerRoutes};
 pub use spec::{EtcdSpec, Tuning};
-pub use start_check::StartError;
+pub use start_check::StartCheckError;
 pub use start_record::{InitialCluster, StartRecord};
 pub use status::{EtcdStatus, NAME};
 pub use task::{EtcdUnitTask, policy};

@@ -17,7 +17,7 @@ use crate::units::Version;
 
 /// Reason why a member must not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum StartCheckError {
     #[error(
         "the data of this etcd member is lost ({} is gone or incomplete); it must not start empty: \
          replace the member", path.display()
@@ -40,34 +40,34 @@ pub enum StartError {
     Wal(#[from] WalError),
 }
 
-impl From<StartError> for StartRefusal {
-    fn from(error: StartError) -> Self {
+impl From<StartCheckError> for StartRefusal {
+    fn from(error: StartCheckError) -> Self {
         match error {
-            StartError::DataLost { .. } => Self::DataLost(error.to_string()),
-            StartError::Unmanaged { .. }
-            | StartError::RestoreIncomplete { .. }
-            | StartError::OtherCluster { .. }
-            | StartError::Version(_)
-            | StartError::EtcdDir(_) => Self::Forbidden(error.to_string()),
-            StartError::Wal(_) => Self::NotYet(chain(&error)),
+            StartCheckError::DataLost { .. } => Self::DataLost(error.to_string()),
+            StartCheckError::Unmanaged { .. }
+            | StartCheckError::RestoreIncomplete { .. }
+            | StartCheckError::OtherCluster { .. }
+            | StartCheckError::Version(_)
+            | StartCheckError::EtcdDir(_) => Self::Forbidden(error.to_string()),
+            StartCheckError::Wal(_) => Self::NotYet(chain(&error)),
         }
     }
 }
 
 impl EtcdDir {
     /// Checks that this member may start, and writes its start record. Runs before every start.
-    pub fn check_start(&self, spec: &EtcdSpec) -> Result<(), StartError> {
+    pub fn check_start(&self, spec: &EtcdSpec) -> Result<(), StartCheckError> {
         let EtcdSpec { generation, name, initial, known_to_cluster, agreed_version, .. } = spec;
         let version = spec.binary.version;
         let path = self.data(*generation);
         match self.generation_state(*generation)? {
-            GenerationState::Unmanaged => Err(StartError::Unmanaged { path }),
-            GenerationState::Lost(_) => Err(StartError::DataLost { path }),
+            GenerationState::Unmanaged => Err(StartCheckError::Unmanaged { path }),
+            GenerationState::Lost(_) => Err(StartCheckError::DataLost { path }),
             GenerationState::Absent | GenerationState::Started(_) if *known_to_cluster => {
-                Err(StartError::DataLost { path })
+                Err(StartCheckError::DataLost { path })
             }
             GenerationState::Started(record) if record.restored_from.is_some() => {
-                Err(StartError::RestoreIncomplete { path })
+                Err(StartCheckError::RestoreIncomplete { path })
             }
             GenerationState::Absent | GenerationState::Started(_) => {
                 check_version(version, None, *agreed_version)?;
@@ -77,7 +77,7 @@ impl EtcdDir {
             }
             GenerationState::Intact(record) if record.initial.token != initial.token => {
                 let found = record.initial.token;
-                Err(StartError::OtherCluster { path, found, wanted: initial.token.clone() })
+                Err(StartCheckError::OtherCluster { path, found, wanted: initial.token.clone() })
             }
             GenerationState::Intact(mut record) => {
                 let agreed_version = record.agreed_version.max(*agreed_version);
@@ -95,7 +95,7 @@ impl EtcdDir {
     ///
     /// A recovery is over once the term has risen: the member has been elected, and others may have been added
     /// since. Dropping those would make two clusters. etcd syncs a new term before it serves.
-    fn prepare_recovery(&self, spec: &EtcdSpec) -> Result<bool, StartError> {
+    fn prepare_recovery(&self, spec: &EtcdSpec) -> Result<bool, StartCheckError> {
         let (Some(timeline), GenerationState::Intact(mut record)) =
             (spec.recovery, self.generation_state(spec.generation)?)
         else {

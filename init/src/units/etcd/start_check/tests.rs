@@ -82,7 +82,11 @@ fn a_member_whose_data_vanished_is_lost_whatever_of_it_vanished() {
             fs::remove_file(&gone).unwrap();
         }
         let refused = dir.check_start(&spec).unwrap_err();
-        assert!(matches!(refused, StartError::DataLost { .. }), "{}: {refused}", gone.display());
+        assert!(
+            matches!(refused, StartCheckError::DataLost { .. }),
+            "{}: {refused}",
+            gone.display()
+        );
     }
 }
 
@@ -91,7 +95,7 @@ fn a_member_the_cluster_knows_is_lost_when_the_whole_disk_is() {
     let (_directory, dir) = dir();
     let mut spec = spec(1);
     spec.known_to_cluster = true;
-    assert!(matches!(dir.check_start(&spec), Err(StartError::DataLost { .. })));
+    assert!(matches!(dir.check_start(&spec), Err(StartCheckError::DataLost { .. })));
 }
 
 #[test]
@@ -112,12 +116,12 @@ fn the_next_generation_starts_and_the_old_ones_are_forgotten() {
 fn data_of_another_origin_or_cluster_is_not_touched() {
     let (_directory, dir) = dir();
     pretend_etcd_ran(&dir, EtcdGeneration(1));
-    assert!(matches!(dir.check_start(&spec(1)), Err(StartError::Unmanaged { .. })));
+    assert!(matches!(dir.check_start(&spec(1)), Err(StartCheckError::Unmanaged { .. })));
     dir.check_start(&spec(2)).unwrap();
     pretend_etcd_ran(&dir, EtcdGeneration(2));
     let mut other = spec(2);
     other.initial.token = "two".to_owned();
-    assert!(matches!(dir.check_start(&other), Err(StartError::OtherCluster { .. })));
+    assert!(matches!(dir.check_start(&other), Err(StartCheckError::OtherCluster { .. })));
 }
 
 /// 3.6 started on the data of 3.4 when the package was replaced.
@@ -133,7 +137,7 @@ fn an_etcd_that_skips_a_minor_version_leaves_the_data_alone() {
     assert_eq!(last(&dir), Some(spec.binary.version));
     spec.binary.version = Version { major: 3, minor: 6, patch: 0 };
     let refused = dir.check_start(&spec).unwrap_err();
-    assert!(matches!(refused, StartError::Version(_)), "{refused}");
+    assert!(matches!(refused, StartCheckError::Version(_)), "{refused}");
     assert_eq!(dir.generation_state(spec.generation).unwrap(), before);
     spec.binary.version.minor = 5;
     dir.check_start(&spec).unwrap();
@@ -148,7 +152,7 @@ fn a_damaged_or_newer_record_stops_the_start() {
     for (text, newer) in [("", false), ("{}", false), (r#"{"format":2,"more":1}"#, true)] {
         fs::write(&path, text).unwrap();
         let refused = dir.check_start(&spec(1)).unwrap_err();
-        let is_newer = matches!(refused, StartError::EtcdDir(EtcdDirError::Newer { .. }));
+        let is_newer = matches!(refused, StartCheckError::EtcdDir(EtcdDirError::Newer { .. }));
         assert_eq!(is_newer, newer, "{refused}");
     }
 }
