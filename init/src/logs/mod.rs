@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 
 pub use last_lines::LastLines;
-pub use reader::{LogPiece, LogReader};
+pub use reader::{LogFileReader, LogPiece};
 pub use select::Selection;
 pub use writer::LogWriter;
 
@@ -113,8 +113,8 @@ impl Log {
 
     /// Returns a reader of the selected lines. It reads on from there. Blocks on the disk: reads the files
     /// once.
-    pub fn reader(&self, selection: &Selection) -> io::Result<LogReader> {
-        LogReader::open(self.clone(), selection)
+    pub fn reader(&self, selection: &Selection) -> io::Result<LogFileReader> {
+        LogFileReader::open(self.clone(), selection)
     }
 
     /// A panic leaves the list as it is: each change is one step.

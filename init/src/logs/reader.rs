@@ -22,7 +22,7 @@ pub struct LogPiece {
 /// Reads a log, oldest line first. Keeps the files open that existed when it was created, so it misses
 /// nothing unless the log is rotated twice while it reads one file. Memory: one piece.
 #[derive(Debug)]
-pub struct LogReader {
+pub struct LogFileReader {
     log: Log,
     changes: watch::Receiver<()>,
     /// Files to read next. The first one is being read.
@@ -33,7 +33,7 @@ pub struct LogReader {
     contains: Vec<u8>,
 }
 
-impl LogReader {
+impl LogFileReader {
     pub(super) fn open(log: Log, selection: &Selection) -> io::Result<Self> {
         log.find_files()?;
         let changes = log.0.changes.subscribe();

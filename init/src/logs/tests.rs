@@ -10,7 +10,7 @@ fn log_in(directory: &tempfile::TempDir, max_bytes: u64, keep: u8) -> Log {
     Log::new(LogConfig { path: directory.path().join("log"), max_bytes, keep })
 }
 
-fn read(reader: &mut LogReader) -> (String, u64) {
+fn read(reader: &mut LogFileReader) -> (String, u64) {
     let (mut text, mut skipped) = (Vec::new(), 0);
     while let Some(piece) = reader.read().unwrap() {
         text.extend(piece.text);

@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::{Stream, stream};
-use muster_init::logs::{Log, LogPiece, LogReader, Selection};
+use muster_init::logs::{Log, LogFileReader, LogPiece, Selection};
 use muster_messages::operator as wire;
 use muster_types::UnixMillis;
 use muster_types::text::sanitize;
@@ -53,9 +53,9 @@ pub(super) fn selection(request: &wire::LogsRequest, now: UnixMillis) -> Selecti
 
 /// Reads the next piece. At the end it waits for more, or returns `None`.
 async fn next(
-    mut reader: LogReader,
+    mut reader: LogFileReader,
     follow: bool,
-) -> Result<Option<(LogPiece, LogReader)>, Status> {
+) -> Result<Option<(LogPiece, LogFileReader)>, Status> {
     loop {
         let (returned, piece) = blocking(move || {
             let piece = match reader.read() {
