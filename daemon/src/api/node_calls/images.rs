@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use muster_init::releases::{ReleaseError, ReleaseStore};
-use muster_kubernetes::runtime::{ArchiveDigest, Chunk, Image, Runtime};
+use muster_kubernetes::runtime::{ArchiveDigest, Image, Runtime, UploadChunk};
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
 use muster_types::error::chain;
@@ -66,7 +66,7 @@ impl NodeCalls {
         request: wire::UploadImageChunkRequest,
     ) -> Result<wire::UploadImageChunkReply, Status> {
         let wire::UploadImageChunkRequest { archive, size, offset, body, .. } = request;
-        let chunk = Chunk { archive: digest(&archive)?, size, offset, body };
+        let chunk = UploadChunk { archive: digest(&archive)?, size, offset, body };
         self.runtime()?.images.upload(chunk).await.map_err(|error| failure(&error))?;
         Ok(wire::UploadImageChunkReply::default())
     }

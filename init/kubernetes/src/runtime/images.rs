@@ -16,7 +16,7 @@ use tracing::info;
 
 use super::ctr::{Ctr, KUBERNETES, finish};
 use super::reference::{ImageReference, is_digest};
-use super::uploads::{ArchiveDigest, Chunk, Reserve, Uploads, usable_space};
+use super::uploads::{ArchiveDigest, Reserve, UploadChunk, Uploads, usable_space};
 use crate::host::{Host, REGISTRY_CONFIG_DIR, failed};
 use crate::images::SANDBOX_IMAGE;
 use crate::program::proxy_variables;
@@ -121,7 +121,7 @@ impl Images {
     }
 
     /// Stores a chunk of an archive.
-    pub async fn upload(&self, chunk: Chunk) -> io::Result<()> {
+    pub async fn upload(&self, chunk: UploadChunk) -> io::Result<()> {
         self.with_uploads(move |uploads| uploads.write(&chunk, Instant::now())).await?
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub use debug::{DebugContainers, DebugEvent, DebugRequest, DebugSession};
 pub use images::{Existing, Image, Images};
 pub use reference::ImageReference;
-pub use uploads::{ArchiveDigest, Chunk};
+pub use uploads::{ArchiveDigest, UploadChunk};
 
 use crate::host::Host;
 

@@ -47,7 +47,7 @@ impl fmt::Display for ArchiveDigest {
 
 /// A part of an archive.
 #[derive(Debug)]
-pub struct Chunk {
+pub struct UploadChunk {
     pub archive: ArchiveDigest,
     /// Bytes of the whole archive.
     pub size: u64,
@@ -81,8 +81,8 @@ impl Uploads {
     }
 
     /// Adds a chunk. A repeated one has no effect, and a failure discards the upload.
-    pub(super) fn write(&mut self, chunk: &Chunk, now: Instant) -> io::Result<()> {
-        let Chunk { archive, size, offset, body } = chunk;
+    pub(super) fn write(&mut self, chunk: &UploadChunk, now: Instant) -> io::Result<()> {
+        let UploadChunk { archive, size, offset, body } = chunk;
         let end = offset.saturating_add(body.len() as u64);
         if *size > MAX_IMAGE_ARCHIVE || body.len() > MAX_IMAGE_CHUNK || end > *size {
             return Err(io::Error::other("the archive or its chunk is too large"));
@@ -190,10 +190,10 @@ mod tests {
 
     use super::*;
 
-    fn chunk(archive: &str, offset: u64, body: &str) -> Chunk {
+    fn chunk(archive: &str, offset: u64, body: &str) -> UploadChunk {
         let size = archive.len() as u64;
         let archive = digest(&SHA256, archive.as_bytes()).as_ref().try_into().unwrap();
-        Chunk { archive, size, offset, body: body.into() }
+        UploadChunk { archive, size, offset, body: body.into() }
     }
 
     /// Shared memory is empty on most machines, whatever their disks have.
