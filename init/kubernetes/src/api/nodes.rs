@@ -11,7 +11,7 @@ use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
 use super::client::{ApiError, Client, items, text};
-use super::watch::Resource;
+use super::watch::WatchedResource;
 
 /// Path of the collection.
 pub const PATH: &str = "/api/v1/nodes";
@@ -52,7 +52,7 @@ pub struct KubernetesNode {
     pub(crate) is_cordoned: bool,
 }
 
-impl Resource for KubernetesNode {
+impl WatchedResource for KubernetesNode {
     const PATHS: &[&str] = &[PATH];
 
     fn read(object: &Value) -> Self {

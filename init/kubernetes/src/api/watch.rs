@@ -26,7 +26,7 @@ pub type Objects<T> = BTreeMap<(String, String), T>;
 pub type Cache<T> = watch::Sender<Option<Objects<T>>>;
 
 /// The part of an object that is kept. A change of another part wakes no reader.
-pub trait Resource: PartialEq + Sized {
+pub trait WatchedResource: PartialEq + Sized {
     /// Paths of the collection, the newest version first.
     const PATHS: &[&str];
 
@@ -35,7 +35,7 @@ pub trait Resource: PartialEq + Sized {
 }
 
 /// Keeps the cache current. Never returns.
-pub async fn run<T: Resource>(mut client: Client, cache: &Cache<T>) {
+pub async fn run<T: WatchedResource>(mut client: Client, cache: &Cache<T>) {
     for path in T::PATHS.iter().cycle() {
         loop {
             let Err(error) = follow(&mut client, path, cache).await;
@@ -48,7 +48,7 @@ pub async fn run<T: Resource>(mut client: Client, cache: &Cache<T>) {
     }
 }
 
-async fn follow<T: Resource>(
+async fn follow<T: WatchedResource>(
     client: &mut Client,
     path: &str,
     cache: &Cache<T>,
@@ -83,7 +83,10 @@ async fn follow<T: Resource>(
 }
 
 /// Applies one event and returns its resource version.
-pub(crate) fn apply<T: Resource>(event: &[u8], cache: &Cache<T>) -> Result<String, ApiError> {
+pub(crate) fn apply<T: WatchedResource>(
+    event: &[u8],
+    cache: &Cache<T>,
+) -> Result<String, ApiError> {
     let event: Value = serde_json::from_slice(event).map_err(ApiError::no_answer)?;
     let object = &event["object"];
     match text(&event["type"]) {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use crate::api::watch::Resource;
+use crate::api::watch::WatchedResource;
 use crate::api::{items, text};
 
 /// A service. A headless one has neither addresses nor an external name.
@@ -31,7 +31,7 @@ pub(super) struct NamedPort {
     pub(super) number: u16,
 }
 
-impl Resource for Service {
+impl WatchedResource for Service {
     const PATHS: &[&str] = &["/api/v1/services"];
 
     fn read(object: &Value) -> Self {
@@ -46,7 +46,7 @@ impl Resource for Service {
     }
 }
 
-impl Resource for EndpointSlice {
+impl WatchedResource for EndpointSlice {
     // Not only those with the label of headless services: slices that are written by hand lack it.
     const PATHS: &[&str] = &[
         "/apis/discovery.k8s.io/v1/endpointslices",

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use super::answer::{Protocol, Reply};
 use super::zone::Zone;
-use crate::api::watch::{Objects, Resource};
+use crate::api::watch::{Objects, WatchedResource};
 use crate::spec::NodeSpec;
 
-fn objects<T: Resource>(by_name: &Value) -> Objects<T> {
+fn objects<T: WatchedResource>(by_name: &Value) -> Objects<T> {
     let all = by_name.as_object().unwrap().iter();
     all.map(|(name, object)| (("default".to_owned(), name.clone()), T::read(object))).collect()
 }

@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_kubelet_names_the_gateway_of_the_second_family_only() {
-        let node = crate::api::watch::Resource::read(&json!({
+        let node = crate::api::watch::WatchedResource::read(&json!({
             "spec": {"podCIDRs": ["10.244.1.0/24", "fd00:1:0:1::/64"]},
             "status": {"addresses": [
                 {"type": "Hostname", "address": "fd00::9"},

@@ -156,7 +156,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::watch::Resource as _;
+    use crate::api::watch::WatchedResource as _;
 
     #[test]
     fn a_kubelet_counts_only_once_its_node_reports_the_version_of_the_program() {
