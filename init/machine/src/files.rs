@@ -27,7 +27,7 @@ const ROOT: &str = "/proc/1/root";
 
 /// Reason why a file was not listed or read.
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub enum FileAccessError {
     #[error("{0:?} is not an absolute path without `.` and `..`, such as /etc/hosts")]
     Path(String),
     #[error("{} is a link to {}; name that path", path.display(), target.display())]
@@ -41,20 +41,20 @@ pub enum FileError {
 }
 
 /// Checks the form of a path, so that it names only one file. Returns it without a final slash.
-pub fn parse_path(text: &str) -> Result<&str, FileError> {
+pub fn parse_path(text: &str) -> Result<&str, FileAccessError> {
     let path = text.strip_suffix('/').unwrap_or(text);
     let is_plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
     match path.strip_prefix('/') {
         Some(parts) if parts.split('/').all(is_plain) && path.len() < 4096 => Ok(path),
         _ if text == "/" => Ok(text),
-        _ => Err(FileError::Path(text.chars().take(200).collect())),
+        _ => Err(FileAccessError::Path(text.chars().take(200).collect())),
     }
 }
 
 /// Lists a directory in the order of names, or one file.
-pub fn list(path: &str) -> Result<ListFilesReply, FileError> {
+pub fn list(path: &str) -> Result<ListFilesReply, FileAccessError> {
     let path = Path::new(parse_path(path)?);
-    let failed = |source| FileError::Io { path: path.to_owned(), source };
+    let failed = |source| FileAccessError::Io { path: path.to_owned(), source };
     let node = find(path)?;
     let own = own_path(&node);
     if !fs::metadata(&own).map_err(failed)?.is_dir() {
@@ -110,9 +110,9 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    pub fn open(path: &str) -> Result<Self, FileError> {
+    pub fn open(path: &str) -> Result<Self, FileAccessError> {
         let path = Path::new(parse_path(path)?);
-        let failed = |source| FileError::Io { path: path.to_owned(), source };
+        let failed = |source| FileAccessError::Io { path: path.to_owned(), source };
         let node = find(path)?;
         let kind =
             match NodeType::from_raw_mode(fstat(&node).map_err(|e| failed(e.into()))?.st_mode) {
@@ -123,7 +123,7 @@ impl FileReader {
                 _ => Some("a device"),
             };
         if let Some(kind) = kind {
-            return Err(FileError::NotRegular { path: path.to_owned(), kind });
+            return Err(FileAccessError::NotRegular { path: path.to_owned(), kind });
         }
         // Some files in /proc would wait for news.
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
@@ -132,9 +132,9 @@ impl FileReader {
     }
 
     /// Reads the next piece; an empty one at the end.
-    pub fn read(&mut self) -> Result<Vec<u8>, FileError> {
+    pub fn read(&mut self) -> Result<Vec<u8>, FileAccessError> {
         if self.offset >= MAX_FILE {
-            return Err(FileError::TooLarge(self.path.clone()));
+            return Err(FileAccessError::TooLarge(self.path.clone()));
         }
         let mut piece = vec![0; MAX_PIECE];
         let length = loop {
@@ -143,7 +143,7 @@ impl FileReader {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // What is there has been read.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break 0,
-                Err(source) => return Err(FileError::Io { path: self.path.clone(), source }),
+                Err(source) => return Err(FileAccessError::Io { path: self.path.clone(), source }),
             }
         };
         piece.truncate(length);
@@ -153,8 +153,9 @@ impl FileReader {
 }
 
 /// Finds a file without opening it: neither a device nor a pipe notices. Fails if the path has a link.
-fn find(path: &Path) -> Result<OwnedFd, FileError> {
-    let failed = |source: Errno| FileError::Io { path: path.to_owned(), source: source.into() };
+fn find(path: &Path) -> Result<OwnedFd, FileAccessError> {
+    let failed =
+        |source: Errno| FileAccessError::Io { path: path.to_owned(), source: source.into() };
     let directory = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     // Only root may use the other process's; another user sees its own.
     let root =
@@ -171,7 +172,7 @@ fn find(path: &Path) -> Result<OwnedFd, FileError> {
 }
 
 /// Returns the first link on a path, as an error with its target.
-fn link_on(path: &Path) -> Option<FileError> {
+fn link_on(path: &Path) -> Option<FileAccessError> {
     let mut prefixes: Vec<_> = path.ancestors().collect();
     prefixes.reverse();
     prefixes.into_iter().find_map(|prefix| {
@@ -181,7 +182,7 @@ fn link_on(path: &Path) -> Option<FileError> {
         let target = prefix.parent().unwrap_or(prefix).join(target);
         let rest = path.strip_prefix(prefix).ok()?;
         let target = if rest.as_os_str().is_empty() { target } else { target.join(rest) };
-        Some(FileError::Link { path: prefix.to_owned(), target: normalized(&target) })
+        Some(FileAccessError::Link { path: prefix.to_owned(), target: normalized(&target) })
     })
 }
 
@@ -275,7 +276,7 @@ mod tests {
             assert_eq!(parse_path(text).unwrap(), path);
         }
         for wrong in ["", "etc", "/etc/../root", "/./x", "//x", "/a//b", "/a\0b"] {
-            assert!(matches!(parse_path(wrong), Err(FileError::Path(_))), "{wrong:?}");
+            assert!(matches!(parse_path(wrong), Err(FileAccessError::Path(_))), "{wrong:?}");
         }
     }
 }

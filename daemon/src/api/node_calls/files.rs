@@ -1,7 +1,7 @@
 //! Files of this node. The node that took the call has checked that the operator may read them.
 
 use futures::{Stream, stream};
-use muster_machine::files::{FileError, FileReader, list};
+use muster_machine::files::{FileAccessError, FileReader, list};
 use muster_messages::operator as wire;
 use muster_types::error::chain;
 use tonic::Status;
@@ -37,9 +37,9 @@ impl NodeCalls {
     }
 }
 
-fn file_status(error: &FileError) -> Status {
+fn file_status(error: &FileAccessError) -> Status {
     match error {
-        FileError::Path(_) => Status::invalid_argument(error.to_string()),
+        FileAccessError::Path(_) => Status::invalid_argument(error.to_string()),
         _ => Status::failed_precondition(chain(error)),
     }
 }
