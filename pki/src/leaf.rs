@@ -17,7 +17,7 @@ use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
 pub use self::profile::{CONTROL_PLANE_NAME, Profile, node_dns_name};
-pub use self::request::{RequestError, public_key_of_request};
+pub use self::request::{CsrError, public_key_of_request};
 use crate::authority::{Authority, AuthorityKind, MAX_COMMON_NAME, certificate_pem};
 use crate::identity::{self, ParseCertificateError, parse};
 use crate::key::{Algorithm, PrivateKey, RawPublicKey};

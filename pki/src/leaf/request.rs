@@ -14,7 +14,7 @@ const MAX_REQUEST: usize = 4 << 10;
 
 /// Error of reading the key of a certificate request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RequestError {
+pub enum CsrError {
     #[error("the certificate request has {found} bytes, more than the {MAX_REQUEST} allowed")]
     TooLarge { found: usize },
     #[error("the bytes are not exactly one PKCS#10 certificate request (DER)")]
@@ -26,25 +26,25 @@ pub enum RequestError {
 }
 
 /// Returns the key of a request (DER) after verifying that the key signed it.
-pub fn public_key_of_request(request: &[u8]) -> Result<SubjectKey, RequestError> {
+pub fn public_key_of_request(request: &[u8]) -> Result<SubjectKey, CsrError> {
     if request.len() > MAX_REQUEST {
-        return Err(RequestError::TooLarge { found: request.len() });
+        return Err(CsrError::TooLarge { found: request.len() });
     }
     let Ok(([], request)) = X509CertificationRequest::from_der(request) else {
-        return Err(RequestError::Malformed);
+        return Err(CsrError::Malformed);
     };
     let info = &request.certification_request_info;
-    let key = RawPublicKey::of(&info.subject_pki).ok_or(RequestError::UnsupportedKey)?;
+    let key = RawPublicKey::of(&info.subject_pki).ok_or(CsrError::UnsupportedKey)?;
     let (signature, verification): (_, &dyn VerificationAlgorithm) = match key.algorithm {
         Algorithm::Ed25519 => (OID_SIG_ED25519, &ED25519),
         Algorithm::P256 => (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P256_SHA256_ASN1),
     };
     if request.signature_algorithm.algorithm != signature {
-        return Err(RequestError::UnsupportedKey);
+        return Err(CsrError::UnsupportedKey);
     }
     UnparsedPublicKey::new(verification, &key.bytes)
         .verify(info.raw, &request.signature_value.data)
-        .map_err(|_| RequestError::BadSignature)?;
+        .map_err(|_| CsrError::BadSignature)?;
     Ok(SubjectKey(key))
 }
 
@@ -65,7 +65,7 @@ mod tests {
         let mut request = KeyPair::generate().request();
         let last = request.len() - 1;
         request[last] ^= 1;
-        assert_eq!(public_key_of_request(&request), Err(RequestError::BadSignature));
+        assert_eq!(public_key_of_request(&request), Err(CsrError::BadSignature));
     }
 
     #[test]
@@ -75,17 +75,17 @@ mod tests {
         let mine = mine.public().0.bytes;
         let at = request.windows(mine.len()).position(|bytes| bytes == mine).unwrap();
         request[at..at + theirs.len()].copy_from_slice(&theirs);
-        assert_eq!(public_key_of_request(&request), Err(RequestError::BadSignature));
+        assert_eq!(public_key_of_request(&request), Err(CsrError::BadSignature));
     }
 
     #[test]
     fn what_is_not_exactly_a_request_is_refused() {
         let request = KeyPair::generate().request();
         for wrong in [&request[1..], &request[..9], &[], &[&request[..], &[0]].concat()] {
-            assert_eq!(public_key_of_request(wrong), Err(RequestError::Malformed));
+            assert_eq!(public_key_of_request(wrong), Err(CsrError::Malformed));
         }
         let huge = vec![0; MAX_REQUEST + 1];
-        assert!(matches!(public_key_of_request(&huge), Err(RequestError::TooLarge { .. })));
+        assert!(matches!(public_key_of_request(&huge), Err(CsrError::TooLarge { .. })));
     }
 
     #[test]
