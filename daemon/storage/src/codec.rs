@@ -7,14 +7,14 @@ use serde::de::DeserializeOwned;
 
 /// Reasons why stored bytes are not a value that this version reads.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub(crate) enum RecordDecodeError {
     #[error("{what} was {newer}")]
     Newer { what: String, newer: NewerFormat },
     #[error("{0}")]
     Malformed(String),
 }
 
-impl From<String> for DecodeError {
+impl From<String> for RecordDecodeError {
     fn from(why: String) -> Self {
         Self::Malformed(why)
     }
@@ -33,15 +33,18 @@ pub(crate) fn pack_record<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
 pub(crate) fn unpack_record<T: DeserializeOwned>(
     what: &str,
     bytes: &[u8],
-) -> Result<T, DecodeError> {
-    let (&format, body) =
-        bytes.split_first().ok_or_else(|| DecodeError::Malformed(format!("{what} is empty")))?;
+) -> Result<T, RecordDecodeError> {
+    let (&format, body) = bytes
+        .split_first()
+        .ok_or_else(|| RecordDecodeError::Malformed(format!("{what} is empty")))?;
     NewerFormat::check(format, RECORD_FORMAT)
-        .map_err(|newer| DecodeError::Newer { what: what.to_owned(), newer })?;
+        .map_err(|newer| RecordDecodeError::Newer { what: what.to_owned(), newer })?;
     if format != RECORD_FORMAT {
-        return Err(DecodeError::Malformed(format!("{what} has the invalid format {format}")));
+        return Err(RecordDecodeError::Malformed(format!(
+            "{what} has the invalid format {format}"
+        )));
     }
-    unpack(body).map_err(|why| DecodeError::Malformed(format!("cannot decode {what}: {why}")))
+    unpack(body).map_err(|why| RecordDecodeError::Malformed(format!("cannot decode {what}: {why}")))
 }
 
 pub(crate) fn pack<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {

@@ -8,7 +8,7 @@ use muster_types::error::chain;
 use muster_types::format::NewerFormat;
 use openraft::AnyError;
 
-use crate::codec::DecodeError;
+use crate::codec::RecordDecodeError;
 
 /// Advice for a node whose files cannot be trusted any more (docs/guide/operations.md).
 pub const REINITIALISE: &str = "this node must be re-initialised: remove it from its cluster \
@@ -52,11 +52,11 @@ pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error
 }
 
 /// Converts the reason why the value at `path` cannot be read.
-pub(crate) fn decode_error(path: &Path, error: DecodeError) -> StoreError {
+pub(crate) fn decode_error(path: &Path, error: RecordDecodeError) -> StoreError {
     let path = path.to_owned();
     match error {
-        DecodeError::Newer { what, newer } => StoreError::Newer { path, what, newer },
-        DecodeError::Malformed(why) => StoreError::Corrupt { path, why },
+        RecordDecodeError::Newer { what, newer } => StoreError::Newer { path, what, newer },
+        RecordDecodeError::Malformed(why) => StoreError::Corrupt { path, why },
     }
 }
 

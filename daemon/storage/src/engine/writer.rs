@@ -16,7 +16,7 @@ use super::envelope;
 use super::high_water_mark::HighWaterMark;
 use super::stall::DiskStall;
 use super::store::{Change, KeyValue, Store, Table};
-use crate::codec::DecodeError;
+use crate::codec::RecordDecodeError;
 use crate::error::{StoreError, decode_error, io_error};
 use muster_types::error::chain;
 
@@ -141,7 +141,7 @@ impl Writer {
     }
 
     /// Error for stored bytes that cannot be read.
-    pub(crate) fn undecodable(&self, error: DecodeError) -> StoreError {
+    pub(crate) fn undecodable(&self, error: RecordDecodeError) -> StoreError {
         decode_error(&self.path, error)
     }
 

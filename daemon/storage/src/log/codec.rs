@@ -7,7 +7,7 @@ use muster_types::FeatureLevel;
 use muster_types::format::NewerFormat;
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
-use crate::codec::{DecodeError, pack, unpack};
+use crate::codec::{RecordDecodeError, pack, unpack};
 use crate::engine::{Change, KeyValue, MAX_VALUE, Table};
 
 /// Largest log entry, in bytes of MessagePack. A longer command must be rejected before it is
@@ -55,7 +55,7 @@ where
 }
 
 /// Decodes the entries in `records`, which must have no gaps, each with its length in bytes.
-pub(super) fn decode<C>(records: &[KeyValue]) -> Result<Vec<(Entry<C>, usize)>, DecodeError>
+pub(super) fn decode<C>(records: &[KeyValue]) -> Result<Vec<(Entry<C>, usize)>, RecordDecodeError>
 where
     C: RaftTypeConfig,
 {
@@ -108,10 +108,10 @@ fn parse_key(key: &[u8]) -> Result<(u64, u16), String> {
     Ok((u64::from_be_bytes(index), u16::from_be_bytes(part)))
 }
 
-fn parse_part(index: u64, value: &[u8]) -> Result<(u16, &[u8]), DecodeError> {
+fn parse_part(index: u64, value: &[u8]) -> Result<(u16, &[u8]), RecordDecodeError> {
     match value {
         [format, ..] if let Err(newer) = NewerFormat::check(*format, SUPPORTED.0) => {
-            Err(DecodeError::Newer { what: format!("log entry {index}"), newer })
+            Err(RecordDecodeError::Newer { what: format!("log entry {index}"), newer })
         }
         [1..=u8::MAX, high, low, part @ ..] if (*high, *low) != (0, 0) => {
             Ok((u16::from_be_bytes([*high, *low]), part))

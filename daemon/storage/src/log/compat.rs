@@ -10,7 +10,7 @@ use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, Vote};
 
 use super::codec::{decode, encode};
-use crate::codec::{DecodeError, pack_record, unpack_record};
+use crate::codec::{RecordDecodeError, pack_record, unpack_record};
 use crate::engine::{Change, KeyValue};
 use crate::types::TypeConfig;
 
@@ -80,7 +80,7 @@ fn an_entry_of_a_newer_format_is_not_damage() {
     let error = decode::<TypeConfig>(&[(key, value)]).unwrap_err();
     let supported = u32::from(SUPPORTED);
     let newer = NewerFormat { found: supported + 1, supported };
-    assert_eq!(error, DecodeError::Newer { what: "log entry 1".to_owned(), newer });
+    assert_eq!(error, RecordDecodeError::Newer { what: "log entry 1".to_owned(), newer });
 }
 
 #[test]
@@ -122,9 +122,9 @@ fn a_vote_of_a_newer_format_is_not_damage() {
     bytes[0] = 2;
     let error = unpack_record::<Vote<NodeId>>("vote", &bytes).unwrap_err();
     let newer = NewerFormat { found: 2, supported: 1 };
-    assert_eq!(error, DecodeError::Newer { what: "vote".to_owned(), newer });
+    assert_eq!(error, RecordDecodeError::Newer { what: "vote".to_owned(), newer });
     for invalid in [&[][..], &[0, 0x80]] {
         let error = unpack_record::<Vote<NodeId>>("vote", invalid).unwrap_err();
-        assert!(matches!(error, DecodeError::Malformed(_)), "{error}");
+        assert!(matches!(error, RecordDecodeError::Malformed(_)), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use openraft::{Entry, OptionalSend, RaftLogReader, RaftTypeConfig, StorageError,
 use super::codec;
 use super::memory::SharedLog;
 use crate::blocking::blocking;
-use crate::codec::DecodeError;
+use crate::codec::RecordDecodeError;
 use crate::engine::{KeyValue, Table, Writer};
 use crate::error::{StoreError, to_any_error};
 
@@ -84,7 +84,7 @@ where
     async fn read_stored(
         &self,
         range: Range<u64>,
-    ) -> Result<Result<SizedEntries<C>, DecodeError>, StoreError> {
+    ) -> Result<Result<SizedEntries<C>, RecordDecodeError>, StoreError> {
         let records = self.records(&range).await?;
         let stored = match codec::decode::<C>(&records) {
             Ok(stored) => stored,
