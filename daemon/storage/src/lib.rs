@@ -35,8 +35,8 @@ use tokio::sync::watch;
 
 pub use durable_index::DurableWatch;
 pub use engine::{
-    Change, DirectoryError, DiskStall, Engine, FORMAT, KeyValue, MAX_VALUE, OpenError, SLED, Store,
-    StoreIdentity, Table, Writer,
+    Change, DirectoryError, DiskStall, FORMAT, KeyValue, MAX_VALUE, OpenError, SLED, StorageEngine,
+    Store, StoreIdentity, Table, Writer,
 };
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};
@@ -60,7 +60,11 @@ impl<C: RaftTypeConfig, S: ReplicatedState> std::fmt::Debug for RaftStorage<C, S
 
 /// Creates an empty store of `identity` in `dir`, unless one exists. A caller that records its
 /// success can later use [`require_existing`] to distinguish a lost store from one never created.
-pub fn create(dir: &Path, identity: &StoreIdentity, engine: Engine) -> Result<(), OpenError> {
+pub fn create(
+    dir: &Path,
+    identity: &StoreIdentity,
+    engine: StorageEngine,
+) -> Result<(), OpenError> {
     engine::directory::create(dir, identity, engine).map(drop)
 }
 
@@ -75,7 +79,7 @@ pub fn require_existing(dir: &Path) -> Result<(), OpenError> {
 pub fn open<C, S>(
     dir: &Path,
     identity: &StoreIdentity,
-    engine: Engine,
+    engine: StorageEngine,
 ) -> Result<RaftStorage<C, S>, OpenError>
 where
     C: RaftTypeConfig<

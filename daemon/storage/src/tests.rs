@@ -142,7 +142,7 @@ fn a_foreign_store_is_refused_and_left_alone() {
     let error = refusal(open_as(&dir, &other));
     assert!(matches!(error, DirectoryError::OtherNode { .. }), "{error}");
 
-    let engine = Engine { name: "another", ..SLED };
+    let engine = StorageEngine { name: "another", ..SLED };
     let error = refusal(open::<Config, Listed>(&dir.path().join("raft"), &identity(), engine));
     assert!(matches!(error, DirectoryError::OtherEngine { .. }), "{error}");
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use muster_storage::Engine;
+use muster_storage::StorageEngine;
 use muster_tests::exclusive::MachineLock;
 use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
 use muster_tests::store::engines::{FLUSH_ONLY, MUSTER, REDB};
@@ -61,7 +61,7 @@ fn appended(ops: &[Op], index: u64) -> usize {
 
 /// One recorded victim, and its expected contents after each operation.
 struct Run {
-    engine: Engine,
+    engine: StorageEngine,
     seed: u64,
     ops: Vec<Op>,
     trace: Trace,
@@ -71,7 +71,7 @@ struct Run {
 }
 
 impl Run {
-    fn record(engine: Engine, seed: u64, length: usize) -> Result<Self> {
+    fn record(engine: StorageEngine, seed: u64, length: usize) -> Result<Self> {
         let shared = MachineLock::shared()?;
         let dir = scratch()?;
         let mut trace = Trace::default();
@@ -303,7 +303,7 @@ fn explain(possible: &[StoreContents], found: &StoreContents, known: Known) -> S
     text
 }
 
-fn victim(dir: &Path, engine: Engine, seed: u64, ops: (usize, usize)) -> Command {
+fn victim(dir: &Path, engine: StorageEngine, seed: u64, ops: (usize, usize)) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_power-cut-victim"));
     command.arg(dir).arg(engine.name);
     command.args([seed.to_string(), ops.0.to_string(), ops.1.to_string()]);
@@ -323,7 +323,7 @@ fn cuts(default: usize) -> usize {
 
 /// Counts and failures of a check.
 struct Summary {
-    engine: Engine,
+    engine: StorageEngine,
     cuts: usize,
     /// Number of recordings with cuts: of whole runs, and of nodes that continued after a cut.
     recordings: usize,
@@ -333,12 +333,12 @@ struct Summary {
 }
 
 impl Summary {
-    fn empty(engine: Engine) -> Self {
+    fn empty(engine: StorageEngine) -> Self {
         Self { engine, cuts: 0, recordings: 0, mixed: 0, failures: Vec::new() }
     }
 
     /// Makes at least `cuts` cuts in runs of `per_run`.
-    async fn of(engine: Engine, cuts: usize, per_run: usize) -> Result<Self> {
+    async fn of(engine: StorageEngine, cuts: usize, per_run: usize) -> Result<Self> {
         let mut summary = Self::empty(engine);
         for seed in 0..cuts.div_ceil(per_run) as u64 {
             // A long run lets an engine clean up and reuse its files.

@@ -6,20 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use muster_storage::{Change, Engine, KeyValue, SLED, Store, StoreError, Table};
+use muster_storage::{Change, KeyValue, SLED, StorageEngine, Store, StoreError, Table};
 use muster_types::error::chain;
 use redb::{Database, ReadableDatabase, TableDefinition};
 
 /// Muster's store.
-pub const MUSTER: Engine = SLED;
+pub const MUSTER: StorageEngine = SLED;
 
 /// sled with its own `flush` only.
-pub const FLUSH_ONLY: Engine = Engine { name: "sled-flush-only", open: open_flush_only };
+pub const FLUSH_ONLY: StorageEngine =
+    StorageEngine { name: "sled-flush-only", open: open_flush_only };
 
 /// redb with its default durability.
-pub const REDB: Engine = Engine { name: "redb", open: open_redb };
+pub const REDB: StorageEngine = StorageEngine { name: "redb", open: open_redb };
 
-pub fn by_name(name: &str) -> Result<Engine> {
+pub fn by_name(name: &str) -> Result<StorageEngine> {
     [MUSTER, FLUSH_ONLY, REDB].into_iter().find(|e| e.name == name).context("no such engine")
 }
 

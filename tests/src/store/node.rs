@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use muster_storage::{
-    self, DirectoryError, Engine, LogStore, OpenError, RaftStorage, ReplicatedState, SnapshotBody,
-    StateMachine, StoreIdentity,
+    self, DirectoryError, LogStore, OpenError, RaftStorage, ReplicatedState, SnapshotBody,
+    StateMachine, StorageEngine, StoreIdentity,
 };
 use muster_types::{ClusterId, FeatureLevel, NodeId};
 use musterd::raft::codec;
@@ -62,7 +62,7 @@ fn log_id(index: u64, term: u64) -> LogId<u64> {
 }
 
 impl Node {
-    pub fn open(dir: &Path, engine: Engine) -> Result<Self> {
+    pub fn open(dir: &Path, engine: StorageEngine) -> Result<Self> {
         let identity = StoreIdentity {
             node: NodeId::from_bytes([1; 32]),
             cluster: ClusterId::from_bytes([2; 32]),

@@ -17,7 +17,7 @@ use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use super::high_water_mark::HighWaterMark;
-use super::store::{Engine, Store};
+use super::store::{StorageEngine, Store};
 use crate::error::{REINITIALISE, StoreError, io_error};
 
 /// Format of the store that this build writes, and the newest it reads.
@@ -93,7 +93,7 @@ pub(crate) struct StoreDirectory {
 pub(crate) fn open(
     dir: &Path,
     identity: &StoreIdentity,
-    engine: Engine,
+    engine: StorageEngine,
 ) -> Result<StoreDirectory, OpenError> {
     let lock = create(dir, identity, engine)?;
     let data = dir.join("data");
@@ -117,7 +117,7 @@ pub(crate) fn require_existing(dir: &Path) -> Result<(), DirectoryError> {
 pub(crate) fn create(
     dir: &Path,
     identity: &StoreIdentity,
-    engine: Engine,
+    engine: StorageEngine,
 ) -> Result<File, OpenError> {
     if dir.exists() {
         check_private(dir)?;
@@ -157,7 +157,11 @@ fn check_private(dir: &Path) -> Result<(), OpenError> {
 }
 
 /// Returns whether `dir` has a header; an error if the header does not match.
-fn check_header(dir: &Path, identity: &StoreIdentity, engine: Engine) -> Result<bool, OpenError> {
+fn check_header(
+    dir: &Path,
+    identity: &StoreIdentity,
+    engine: StorageEngine,
+) -> Result<bool, OpenError> {
     let path = dir.join("store.json");
     let text = match fs::read(&path) {
         Ok(text) => text,
@@ -223,7 +227,11 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
     }
 }
 
-fn write_header(dir: &Path, identity: &StoreIdentity, engine: Engine) -> Result<(), StoreError> {
+fn write_header(
+    dir: &Path,
+    identity: &StoreIdentity,
+    engine: StorageEngine,
+) -> Result<(), StoreError> {
     let StoreIdentity { node, cluster } = *identity;
     let header = Header { format: FORMAT, engine: engine.name.to_owned(), node, cluster };
     let text = serde_json::to_vec_pretty(&header).expect("ids and numbers always serialize");
@@ -232,7 +240,7 @@ fn write_header(dir: &Path, identity: &StoreIdentity, engine: Engine) -> Result<
 
 /// Creates the engine's files in a temporary directory and renames it, so that they exist
 /// completely or not at all. Creates the mark first, so that files never exist without it.
-fn create_data(data: &Path, mark: &Path, engine: Engine) -> Result<(), StoreError> {
+fn create_data(data: &Path, mark: &Path, engine: StorageEngine) -> Result<(), StoreError> {
     if mark.exists() {
         let (_, acknowledged) = HighWaterMark::open(mark.to_owned())?;
         if acknowledged > 0 {

@@ -8,7 +8,7 @@ use muster_types::{ClusterId, NodeId};
 use super::directory::{self, OpenError, StoreIdentity};
 use super::envelope;
 use super::high_water_mark::HighWaterMark;
-use super::store::{Engine, Table};
+use super::store::{StorageEngine, Table};
 use crate::error::StoreError;
 
 fn node(number: u8) -> NodeId {
@@ -72,7 +72,7 @@ fn store_header() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let identity = StoreIdentity { node: node(1), cluster: ClusterId::from_bytes([2; 32]) };
     let open = |_: &std::path::Path| Err(StoreError::Stopped("as far as the engine".to_owned()));
-    let engine = Engine { name: "none", open };
+    let engine = StorageEngine { name: "none", open };
     let directory = root.path().join("raft");
     assert!(directory::open(&directory, &identity, engine).is_err(), "the engine opens nothing");
     let seed = fs::read(directory.join("store.json")).expect("it is written first");

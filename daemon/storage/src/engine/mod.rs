@@ -17,5 +17,5 @@ mod writer;
 pub use directory::{DirectoryError, FORMAT, OpenError, StoreIdentity};
 pub use sled::SLED;
 pub use stall::DiskStall;
-pub use store::{Change, Engine, KeyValue, MAX_VALUE, Store, Table};
+pub use store::{Change, KeyValue, MAX_VALUE, StorageEngine, Store, Table};
 pub use writer::Writer;

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::envelope;
-use super::store::{Change, Engine, KeyValue, Store, Table};
+use super::store::{Change, KeyValue, StorageEngine, Store, Table};
 use crate::error::{StoreError, io_error};
 
 /// The engine that Muster uses.
-pub const SLED: Engine = Engine { name: "sled-0.34", open: |dir| Ok(Arc::new(Sled::open(dir)?)) };
+pub const SLED: StorageEngine =
+    StorageEngine { name: "sled-0.34", open: |dir| Ok(Arc::new(Sled::open(dir)?)) };
 
 /// Size of sled's page cache in bytes; the log cache answers most reads.
 const PAGE_CACHE: u64 = 8 << 20;

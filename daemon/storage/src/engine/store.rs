@@ -46,7 +46,7 @@ pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// A storage engine. Muster uses [`SLED`](super::SLED); the power-cut test also checks others.
 #[derive(Debug, Clone, Copy)]
-pub struct Engine {
+pub struct StorageEngine {
     /// Name recorded in `store.json`.
     pub name: &'static str,
     /// Opens the store in this existing directory; creates it if the directory is empty.

@@ -50,7 +50,7 @@ async fn wait_for_commit_after(before: usize) {
 }
 
 /// [`SLED`] on the simulated disk.
-const ENGINE: Engine = Engine {
+const ENGINE: StorageEngine = StorageEngine {
     name: "slow",
     open: |dir| Ok(Arc::new(TestStore((SLED.open)(dir)?)) as Arc<dyn Store>),
 };

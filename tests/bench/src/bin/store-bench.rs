@@ -54,7 +54,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn through_openraft(dir: &Path, engine: muster_storage::Engine) -> Result<f64> {
+async fn through_openraft(dir: &Path, engine: muster_storage::StorageEngine) -> Result<f64> {
     let raft = Arc::new(single_voter(Node::open(dir, engine)?).await?);
     let start = Instant::now();
     let mut clients = JoinSet::new();
