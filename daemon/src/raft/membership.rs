@@ -21,7 +21,7 @@ use super::voters::{MembershipChange, RaftMembership};
 const MAX_LAG: u64 = 16;
 
 /// A failed change of Raft's membership.
-pub type MembershipError = RaftError<NodeId, ClientWriteError<NodeId, EmptyNode>>;
+pub type MembershipChangeError = RaftError<NodeId, ClientWriteError<NodeId, EmptyNode>>;
 
 /// The right to change Raft's membership. No other task of this node has it until it is dropped.
 pub struct MembershipLock {
@@ -37,22 +37,25 @@ impl std::fmt::Debug for MembershipLock {
 
 impl MembershipLock {
     /// Adds a node that receives the log and does not vote.
-    pub async fn add_learner(&self, node: NodeId) -> Result<(), MembershipError> {
+    pub async fn add_learner(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         self.raft.add_learner(node, EmptyNode {}, false).await.map(drop)
     }
 
     /// Makes a learner a voter.
-    pub async fn promote(&self, node: NodeId) -> Result<(), MembershipError> {
+    pub async fn promote(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), true).await
     }
 
     /// Takes a node's vote. It stays a learner, which receives its own removal.
-    async fn remove_voter(&self, node: NodeId) -> Result<(), MembershipError> {
+    async fn remove_voter(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([node])), true).await
     }
 
     /// Performs one change. A removed node gets no more messages.
-    pub(crate) async fn perform(&self, change: MembershipChange) -> Result<(), MembershipError> {
+    pub(crate) async fn perform(
+        &self,
+        change: MembershipChange,
+    ) -> Result<(), MembershipChangeError> {
         match change {
             MembershipChange::AddLearner(node) => self.add_learner(node).await,
             MembershipChange::Promote(node) => self.promote(node).await,
@@ -73,7 +76,7 @@ impl MembershipLock {
         &self,
         change: ChangeMembers<NodeId, EmptyNode>,
         keep: bool,
-    ) -> Result<(), MembershipError> {
+    ) -> Result<(), MembershipChangeError> {
         self.raft.change_membership(change, keep).await.map(drop)
     }
 }
@@ -156,7 +159,7 @@ impl Group {
     }
 }
 
-fn not_changed(error: &MembershipError) -> LocalRaftError {
+fn not_changed(error: &MembershipChangeError) -> LocalRaftError {
     match error {
         RaftError::APIError(_) => LocalRaftError::NotLeader,
         RaftError::Fatal(_) => LocalRaftError::Stopped(error.to_string()),

@@ -31,7 +31,7 @@ pub use client::AppliedCommand;
 pub use error::{GroupError, LocalRaftError};
 pub(crate) use evidence::encode_evidence;
 pub use group::Group;
-pub use membership::{MembershipError, MembershipLock};
+pub use membership::{MembershipChangeError, MembershipLock};
 pub(crate) use start::prepare_store;
 pub use start::{RaftTask, StartError, StartOptions, start};
 pub use takeover::TakeoverError;
