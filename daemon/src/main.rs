@@ -17,7 +17,7 @@ use musterd::node_reset;
 use musterd::open_files;
 use musterd::operator_reset::{self, Reset};
 use musterd::prepare::{self, NotReady};
-use musterd::restart::Program;
+use musterd::restart::CurrentExecutable;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
         // Without a thread there is no node, and nothing that could report it.
         Err(error) => return Fatal::Runtime(error).exit_code(),
     };
-    let program = Program::current();
+    let program = CurrentExecutable::current();
     let exit = run(&outputs);
     outputs.stderr.flush();
     outputs.kept.flush();

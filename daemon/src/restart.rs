@@ -11,9 +11,9 @@ use muster_boot::{Environment, PLANNED_RESTART};
 
 /// The program of this process.
 #[derive(Debug, Clone)]
-pub struct Program(PathBuf);
+pub struct CurrentExecutable(PathBuf);
 
-impl Program {
+impl CurrentExecutable {
     /// Returns the program. To be called at the start: the system no longer knows the path of a file that
     /// was replaced.
     pub fn current() -> io::Result<Self> {
