@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::follow::{Source, read_entries};
 use super::parse;
-use crate::client::{Api, CallKind, Client};
+use crate::client::{Api, CallKind, GrpcClient};
 use crate::clock::{now, rfc3339};
 use crate::output::{Output, Render, non_empty, or_dash, table};
 
@@ -58,7 +58,7 @@ impl Audit {
         // The node knows no filter, so a limit would count the other entries too.
         let is_filtered = self.since.is_some() || self.actor.is_some() || self.action.is_some();
         let message = ListAuditRequest { limit: if is_filtered { 0 } else { limit } };
-        let list = async |client: &mut Client, request| client.list_audit(request).await;
+        let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
         let reply = api.call(CallKind::Idempotent, "show the audit log", message, list).await?;
         let ListAuditReply { entries, index, now_ms } = reply;
         // An older node does not send the cluster's time.

@@ -15,7 +15,7 @@ use muster_types::text::sanitize;
 use tokio::runtime;
 use tokio::time::timeout;
 
-use crate::client::{Api, CallError, CallKind, Client, parse_endpoint};
+use crate::client::{Api, CallError, CallKind, GrpcClient, parse_endpoint};
 use crate::context::ContextStore;
 
 /// Time limit for the cluster's answer. A person waits for it.
@@ -45,7 +45,7 @@ fn list_members() -> Vec<CompletionCandidate> {
 
 /// Ids of the tokens.
 pub(crate) fn tokens() -> ArgValueCandidates {
-    let list = async |client: &mut Client, request| client.list_tokens(request).await;
+    let list = async |client: &mut GrpcClient, request| client.list_tokens(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut Api| {
             api.call(CallKind::Idempotent, "list the tokens", ListTokensRequest {}, list).await
@@ -60,7 +60,7 @@ pub(crate) fn tokens() -> ArgValueCandidates {
 
 /// Names of the operators.
 pub(crate) fn operators() -> ArgValueCandidates {
-    let list = async |client: &mut Client, request| client.list_operators(request).await;
+    let list = async |client: &mut GrpcClient, request| client.list_operators(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut Api| {
             let what = "list the operators";
@@ -73,7 +73,7 @@ pub(crate) fn operators() -> ArgValueCandidates {
 
 /// Names of the units on the node that answers.
 pub(crate) fn units() -> ArgValueCandidates {
-    let list = async |client: &mut Client, request| client.list_units(request).await;
+    let list = async |client: &mut GrpcClient, request| client.list_units(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut Api| {
             api.call(CallKind::Idempotent, "list the units", ListUnitsRequest {}, list).await
@@ -85,7 +85,7 @@ pub(crate) fn units() -> ArgValueCandidates {
 
 /// Versions of the configuration.
 pub(crate) fn versions() -> ArgValueCandidates {
-    let list = async |client: &mut Client, request| client.config_history(request).await;
+    let list = async |client: &mut GrpcClient, request| client.config_history(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut Api| {
             let what = "list the versions of the configuration";

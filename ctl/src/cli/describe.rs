@@ -14,7 +14,7 @@ use super::failure::{CommandError as _, ExitCode, Failure};
 use super::members::MemberView;
 use super::status::NodeView;
 use super::{candidates, parse};
-use crate::client::{Api, CallError, CallKind, Client, NodeAnswers};
+use crate::client::{Api, CallError, CallKind, GrpcClient, NodeAnswers};
 use crate::clock::{format_relative, now};
 use crate::output::{Output, Render, or_dash, print_notice, table};
 
@@ -68,7 +68,7 @@ impl Describe {
 
 /// Fetches the latest entries of the audit log that are about a node, or by it.
 async fn fetch_changes(api: &mut Api, node: &str) -> Result<Vec<AuditEntry>, CallError> {
-    let list = async |client: &mut Client, request| client.list_audit(request).await;
+    let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
     let message = ListAuditRequest { limit: 0 };
     let reply = api.call(CallKind::Idempotent, "show the audit log", message, list).await?;
     let ListAuditReply { mut entries, .. } = reply;

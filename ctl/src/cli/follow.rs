@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tonic::{Code, Request};
 
 use super::failure::{CommandError as _, ExitCode, Failure};
-use crate::client::{Api, CallKind, Client};
+use crate::client::{Api, CallKind, GrpcClient};
 use crate::output::print_notice;
 
 /// Delay before the next attempt while no node can continue.
@@ -31,7 +31,7 @@ pub(super) async fn read_entries(
 ) -> Result<(), Failure> {
     let follow = source != Source::PastEvents;
     let what = if source == Source::Audit { "follow the audit log" } else { "read the events" };
-    let open = async |client: &mut Client, request: Request<u64>| match source {
+    let open = async |client: &mut GrpcClient, request: Request<u64>| match source {
         Source::Audit => client.watch_audit(request.map(|after| WatchAuditRequest { after })).await,
         Source::Events | Source::PastEvents => {
             client.watch_events(request.map(|after| WatchEventsRequest { after, follow })).await

@@ -12,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 use super::classify::{NextStep, classify};
 use super::error::{Attempt, CallError, CallKind, FailureKind};
 use super::selector::NodeArgument;
-use super::session::{Client, Session};
+use super::session::{GrpcClient, Session};
 use super::{bootstrap, trust};
 use crate::context::{Context, ContextError};
 
@@ -140,7 +140,7 @@ impl Api {
         kind: CallKind,
         what: &'static str,
         message: Q,
-        call: impl AsyncFn(&mut Client, Request<Q>) -> Result<Response<R>, Status>,
+        call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
         let deadline = Instant::now() + self.timeout;
         let retry_until = Instant::now() + RETRY_TIMEOUT.min(self.timeout);
@@ -172,7 +172,7 @@ impl Api {
         &mut self,
         (kind, what): (CallKind, &'static str),
         message: &Q,
-        call: &impl AsyncFn(&mut Client, Request<Q>) -> Result<Response<R>, Status>,
+        call: &impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
         deadline: Instant,
     ) -> Result<R, CallError> {
         let mut attempts = Vec::new();

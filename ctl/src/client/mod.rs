@@ -21,4 +21,4 @@ pub(crate) use self::error::FailureKind;
 pub(crate) use self::error::{Attempt, CallError, CallKind, UnformedNode};
 pub(crate) use self::nodes::NodeAnswers;
 pub(crate) use self::selector::NodeArgument;
-pub(crate) use self::session::Client;
+pub(crate) use self::session::GrpcClient;

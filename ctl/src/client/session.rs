@@ -36,12 +36,12 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSED: &str = "closed the connection; perhaps it has no room for another one, or stops";
 
 /// Generated gRPC client over one connection.
-pub(crate) type Client = OperatorClient<Channel>;
+pub(crate) type GrpcClient = OperatorClient<Channel>;
 
 /// An established connection. When it breaks it is replaced, not repaired. Clones share it.
 #[derive(Clone)]
 pub(super) struct Session {
-    pub(super) client: Client,
+    pub(super) client: GrpcClient,
     endpoint: String,
     /// The cluster has replaced its machine authority, or is doing so.
     pub(super) has_cross_certificate: bool,
@@ -99,7 +99,7 @@ impl Session {
             };
             match channel {
                 Ok(channel) => {
-                    let client = Client::new(channel).max_decoding_message_size(MAX_MESSAGE);
+                    let client = GrpcClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
                     return Ok(Self {
                         client,
                         endpoint: endpoint.to_owned(),
@@ -248,7 +248,7 @@ mod tests {
     async fn a_call_on_a_connection_that_is_gone_was_never_sent() {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
-        let mut client = Client::new(channel);
+        let mut client = GrpcClient::new(channel);
         drop(theirs);
         client.version(Request::new(VersionRequest {})).await.unwrap_err();
         let status = client.etcd_defrag(Request::new(EtcdDefragRequest {})).await.unwrap_err();

@@ -12,7 +12,7 @@ use super::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use super::view::{OperatorView, operator_of};
 use crate::cli::failure::Failure;
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallKind, Client};
+use crate::client::{Api, CallKind, GrpcClient};
 use crate::output::{Output, Render};
 
 /// Add an operator: a name for the audit log, a public key and a role
@@ -50,7 +50,7 @@ impl Add {
             nodes: self.limit.into_message(),
             ttl_ms: self.expires.as_millis(),
         };
-        let add = async |client: &mut Client, request| client.add_operator(request).await;
+        let add = async |client: &mut GrpcClient, request| client.add_operator(request).await;
         let reply = api.call(CallKind::Idempotent, "add the operator", message, add).await?;
         let operator = operator_of(api, reply.operator)?;
         if let Some(directory) = &self.out {

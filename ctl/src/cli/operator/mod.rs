@@ -19,7 +19,7 @@ use self::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use self::view::{Changed, OperatorView, OperatorsView, Removed, operator_of};
 use super::failure::Failure;
 use super::{candidates, parse};
-use crate::client::{Api, CallKind, Client};
+use crate::client::{Api, CallKind, GrpcClient};
 use crate::clock::now;
 use crate::context::{Context, ContextError};
 use crate::output::Output;
@@ -75,7 +75,7 @@ impl OperatorCommand {
             Self::Add(add) => add.run(&mut api()?, out).await,
             Self::List => {
                 let list =
-                    async |client: &mut Client, request| client.list_operators(request).await;
+                    async |client: &mut GrpcClient, request| client.list_operators(request).await;
                 let what = "list the operators";
                 let reply =
                     api()?.call(CallKind::Idempotent, what, ListOperatorsRequest {}, list).await?;
@@ -87,7 +87,7 @@ impl OperatorCommand {
                 let (api, what) = (&mut api()?, "remove the operator");
                 let message = RemoveOperatorRequest { name };
                 let remove =
-                    async |client: &mut Client, request| client.remove_operator(request).await;
+                    async |client: &mut GrpcClient, request| client.remove_operator(request).await;
                 let reply = api.call(CallKind::Idempotent, what, message, remove).await?;
                 Ok(out.show(&Removed { removed: operator_of(api, reply.operator)? })?)
             }
@@ -103,7 +103,7 @@ impl Change {
             limit: self.limit.map(|nodes| NodeLimit { nodes: nodes.into_message() }),
             ttl_ms: self.expires.map(Lifetime::as_millis),
         };
-        let change = async |client: &mut Client, request| client.change_operator(request).await;
+        let change = async |client: &mut GrpcClient, request| client.change_operator(request).await;
         let reply = api.call(CallKind::Idempotent, "change the operator", message, change).await?;
         Ok(out.show(&Changed { operator: operator_of(api, reply.operator)? })?)
     }
