@@ -16,4 +16,4 @@ pub(crate) use self::log::last_log_line;
 pub(crate) use self::machines::{MachineError, Machines, PROGRAMS_DIR, find_block};
 pub(crate) use self::process::Process;
 pub(crate) use self::program::{MusterdNotFound, Programs};
-pub(crate) use self::record::{ClusterRecord, ClusterRecordError, LocalNode};
+pub(crate) use self::record::{ClusterRecord, ClusterRecordError, LocalClusterNode};

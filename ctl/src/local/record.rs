@@ -81,7 +81,7 @@ pub(crate) struct ClusterRecord {
     pub(crate) name: String,
     /// Block of the nodes' addresses, `A.B.C.0/24`.
     pub(crate) block: String,
-    pub(crate) nodes: Vec<LocalNode>,
+    pub(crate) nodes: Vec<LocalClusterNode>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<Machines>,
 }
@@ -89,7 +89,7 @@ pub(crate) struct ClusterRecord {
 /// A node of a local cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct LocalNode {
+pub(crate) struct LocalClusterNode {
     pub(crate) name: NodeName,
     pub(crate) role: Role,
     pub(crate) address: IpAddr,
@@ -98,7 +98,7 @@ pub(crate) struct LocalNode {
     pub(crate) process: Option<Process>,
 }
 
-impl LocalNode {
+impl LocalClusterNode {
     pub(crate) fn directory(&self, cluster: &Path) -> PathBuf {
         cluster.join(self.name.as_str())
     }
@@ -155,7 +155,7 @@ impl ClusterRecord {
     pub(crate) fn new(
         name: &str,
         block: AddressBlock,
-        nodes: Vec<LocalNode>,
+        nodes: Vec<LocalClusterNode>,
         kubernetes: Option<Machines>,
     ) -> Self {
         let format = if kubernetes.is_some() { FORMAT } else { format::first() };
@@ -213,7 +213,7 @@ impl ClusterRecord {
     }
 
     fn has_running_node(&self) -> bool {
-        self.nodes.iter().any(LocalNode::is_running)
+        self.nodes.iter().any(LocalClusterNode::is_running)
     }
 
     /// Stops all nodes concurrently. Returns how many were still running.
@@ -248,7 +248,8 @@ impl ClusterRecord {
     pub(crate) fn running(&self) -> (Vec<String>, Vec<String>) {
         let (running, stopped): (Vec<_>, Vec<_>) =
             self.nodes.iter().partition(|node| node.is_running());
-        let names = |nodes: Vec<&LocalNode>| nodes.iter().map(|n| n.name.to_string()).collect();
+        let names =
+            |nodes: Vec<&LocalClusterNode>| nodes.iter().map(|n| n.name.to_string()).collect();
         (names(running), names(stopped))
     }
 
@@ -259,7 +260,7 @@ impl ClusterRecord {
     }
 
     /// Returns the directory that a node's `musterd` locks.
-    fn locked_by(&self, node: &LocalNode, directory: &Path) -> PathBuf {
+    fn locked_by(&self, node: &LocalClusterNode, directory: &Path) -> PathBuf {
         let state = node.state(directory);
         if self.kubernetes.is_some() { state.join(STATE_DIR) } else { state }
     }
@@ -370,7 +371,7 @@ mod tests {
     use super::*;
 
     fn record() -> ClusterRecord {
-        let node = LocalNode {
+        let node = LocalClusterNode {
             name: "cp-1".parse().unwrap(),
             role: Role::ControlPlane,
             address: "127.64.0.1".parse().unwrap(),
@@ -389,7 +390,7 @@ mod tests {
     #[test]
     fn so_is_one_with_kubernetes() {
         let block = AddressBlock::parse("10.77.3.0/24").unwrap();
-        let node = LocalNode { address: block.control_plane(1), ..record().nodes.remove(0) };
+        let node = LocalClusterNode { address: block.control_plane(1), ..record().nodes.remove(0) };
         let machines =
             Machines { programs: "/opt/kubernetes".into(), bridge: Some(Process::sample()) };
         let record = ClusterRecord::new("demo", block, vec![node], Some(machines));

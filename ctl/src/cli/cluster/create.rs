@@ -21,7 +21,7 @@ use crate::cli::parse;
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
 use crate::local::{
-    AddressBlock, ClusterRecord, LocalNode, Machines, PROGRAMS_DIR, Programs, find_block,
+    AddressBlock, ClusterRecord, LocalClusterNode, Machines, PROGRAMS_DIR, Programs, find_block,
 };
 use crate::output::{Output, Render};
 
@@ -164,8 +164,8 @@ fn plan_cluster(record: &ClusterRecord, control_planes: u8, etcd: Option<PathBuf
     plan
 }
 
-fn plan_nodes(block: AddressBlock, control_planes: u8, workers: u8) -> Vec<LocalNode> {
-    let member = |name: String, role, address| LocalNode {
+fn plan_nodes(block: AddressBlock, control_planes: u8, workers: u8) -> Vec<LocalClusterNode> {
+    let member = |name: String, role, address| LocalClusterNode {
         name: name.parse().expect("a prefix and a number are a node name"),
         role,
         address,
@@ -183,7 +183,7 @@ struct Created {
     name: String,
     directory: PathBuf,
     block: String,
-    nodes: Vec<LocalNode>,
+    nodes: Vec<LocalClusterNode>,
     #[serde(skip)]
     has_kubernetes: bool,
 }

@@ -18,7 +18,7 @@ use crate::cli::health::HealthView;
 use crate::client::{Api, CallError, CallKind};
 use crate::context::ContextStore;
 use crate::files;
-use crate::local::{ClusterRecord, LocalNode, Process, Programs, last_log_line};
+use crate::local::{ClusterRecord, LocalClusterNode, Process, Programs, last_log_line};
 use crate::output::Progress;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
@@ -148,7 +148,8 @@ async fn bring_up(
     loop {
         ticks.tick().await;
         let exited: Vec<_> = record.nodes.iter().filter(|node| !node.is_running()).collect();
-        let can_answer = |node: &LocalNode| node.role == Role::ControlPlane && node.is_running();
+        let can_answer =
+            |node: &LocalClusterNode| node.role == Role::ControlPlane && node.is_running();
         let failed = if has_run && !exited.is_empty() && record.nodes.iter().any(can_answer) {
             exited_member(&mut api, &exited, &mut unanswered_since).await
         } else {
@@ -178,9 +179,9 @@ async fn bring_up(
 /// Returns a node that has exited although it is a member. One that was removed exits after every start.
 async fn exited_member<'a>(
     api: &mut Api,
-    exited: &[&'a LocalNode],
+    exited: &[&'a LocalClusterNode],
     unanswered_since: &mut Option<Instant>,
-) -> Option<&'a LocalNode> {
+) -> Option<&'a LocalClusterNode> {
     let Ok(reply) = api.list_members().await else {
         let is_late = unanswered_since.get_or_insert_with(Instant::now).elapsed() > MEMBERS_TIMEOUT;
         return exited.first().copied().filter(|_| is_late);
@@ -189,12 +190,12 @@ async fn exited_member<'a>(
     exited.iter().copied().find(|node| find_member(&reply.members, node).is_some())
 }
 
-fn find_member<'a>(members: &'a [Member], node: &LocalNode) -> Option<&'a Member> {
+fn find_member<'a>(members: &'a [Member], node: &LocalClusterNode) -> Option<&'a Member> {
     members.iter().find(|member| member.name == node.name.as_str())
 }
 
 /// Returns true if the start must wait for this node: it is a member that is not alive, or it may still join.
-fn is_awaited(node: &LocalNode, members: &[Member], exited: &[&LocalNode]) -> bool {
+fn is_awaited(node: &LocalClusterNode, members: &[Member], exited: &[&LocalClusterNode]) -> bool {
     find_member(members, node)
         .map_or_else(|| !exited.contains(&node), |member| member.state() != State::Alive)
 }
@@ -219,7 +220,7 @@ impl Problem {
 async fn check_cluster(
     api: &mut Api,
     record: &ClusterRecord,
-    exited: &[&LocalNode],
+    exited: &[&LocalClusterNode],
 ) -> Result<(), Vec<Problem>> {
     let problems_of = |error: CallError| match error {
         CallError::NoCluster { nodes, .. } => {
@@ -271,7 +272,7 @@ mod tests {
     /// The bug: `cluster start` failed, because a removed node exits and never is a member again.
     #[test]
     fn a_start_does_not_wait_for_a_node_that_was_removed() {
-        let node = LocalNode {
+        let node = LocalClusterNode {
             name: "worker-1".parse().unwrap(),
             role: Role::Worker,
             address: "127.64.0.11".parse().unwrap(),
