@@ -14,7 +14,7 @@ use super::failure_tolerance::FailureToleranceView;
 use super::parse;
 use super::watch::Watch;
 use crate::client::{Api, CALL_TIMEOUT, CallError};
-use crate::output::{Output, Progress, Render, non_empty, print_notice, table};
+use crate::output::{Output, ProgressDisplay, Render, non_empty, print_notice, table};
 
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -84,7 +84,7 @@ impl Health {
         };
         // Without member names, only the failed checks show whether anything has changed.
         let mut names = Vec::new();
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut verdict = LastVerdict::default();

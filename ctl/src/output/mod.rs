@@ -16,7 +16,7 @@ use muster_types::text::{is_safe, sanitize_lines};
 use serde::Serialize;
 use terminal_size::{Height, Width, terminal_size_of};
 
-pub(crate) use self::progress::Progress;
+pub(crate) use self::progress::ProgressDisplay;
 pub(crate) use self::redact::redact_tokens;
 pub(crate) use self::size::format_size;
 pub(crate) use self::table::{non_empty, or_dash, table, wide_table};

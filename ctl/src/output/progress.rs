@@ -12,7 +12,7 @@ use muster_types::text::{sanitize, sanitize_lines};
 const REFRESH: Duration = Duration::from_secs(20);
 
 /// Progress display with one line per subject.
-pub(crate) struct Progress {
+pub(crate) struct ProgressDisplay {
     bars: Option<MultiProgress>,
     lines: BTreeMap<String, Line>,
 }
@@ -25,7 +25,7 @@ struct Line {
     bar: Option<ProgressBar>,
 }
 
-impl Progress {
+impl ProgressDisplay {
     pub(crate) fn new() -> Self {
         let bars = io::stderr().is_terminal().then(MultiProgress::new);
         Self { bars, lines: BTreeMap::new() }
@@ -121,7 +121,7 @@ mod tests {
     /// A node reports its own name, and only its text was made safe.
     #[test]
     fn a_node_cannot_control_the_terminal_by_its_name() {
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         progress.update("cp-1\r\n\u{1b}[2J", "starts");
         let (subject, _) = progress.lines.first_key_value().unwrap();
         assert!(subject.starts_with("cp-1") && subject.chars().all(is_safe), "{subject:?}");

@@ -19,7 +19,7 @@ use crate::client::{Api, CallError, CallKind};
 use crate::context::ContextStore;
 use crate::files;
 use crate::local::{ClusterRecord, LocalClusterNode, Process, Programs, last_log_line};
-use crate::output::Progress;
+use crate::output::ProgressDisplay;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
 const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
@@ -49,7 +49,7 @@ pub(super) async fn run_until_healthy(
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
 ) -> Result<usize, LocalError> {
-    let (mut progress, mut started) = (Progress::new(), Vec::new());
+    let (mut progress, mut started) = (ProgressDisplay::new(), Vec::new());
     let outcome = tokio::select! {
         // The first poll installs the handlers, before any process is started.
         biased;
@@ -119,7 +119,7 @@ async fn bring_up(
     directory: &Path,
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
-    (progress, started): (&mut Progress, &mut Vec<Process>),
+    (progress, started): (&mut ProgressDisplay, &mut Vec<Process>),
 ) -> Result<(), String> {
     let has_run = record.nodes.iter().all(|node| node.process.is_some());
     record.start_network(directory).await.map_err(|e| chain(&e))?;

@@ -22,7 +22,7 @@ use crate::cli::parse;
 use crate::client::{Api, CallError};
 use crate::clock::{now, rfc3339};
 use crate::files::PendingUserFile;
-use crate::output::{Output, Progress, Render, format_size};
+use crate::output::{Output, ProgressDisplay, Render, format_size};
 
 /// Nodes that are asked at a time.
 const MAX_NODES: usize = 8;
@@ -66,7 +66,7 @@ impl Bundle {
             Err(error) => return Err(error.into()),
         };
         let mut bundle = Collected::new(Archive::new(name, seconds));
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         collect(api, &members, run, &mut bundle, &mut progress).await?;
         progress.finish();
         let at = rfc3339(i64::try_from(seconds).unwrap_or(0) * 1000).unwrap_or_default();
@@ -129,7 +129,7 @@ async fn collect(
     members: &[Member],
     run: RunLine,
     bundle: &mut Collected,
-    progress: &mut Progress,
+    progress: &mut ProgressDisplay,
 ) -> Result<(), Failure> {
     progress.update("cluster", "collecting");
     let mut first = String::new();

@@ -14,7 +14,7 @@ use super::error::EtcdError;
 use crate::cli::failure::Failure;
 use crate::client::{Api, CallKind};
 use crate::files::PendingUserFile;
-use crate::output::{Output, Progress, Render, format_size};
+use crate::output::{Output, ProgressDisplay, Render, format_size};
 
 /// Length of the SHA-256 at the end of every snapshot that etcd streams: the hash of all bytes
 /// before it (`etcdserver/api/v3rpc/maintenance.go`). `etcdctl snapshot restore` checks it again.
@@ -73,7 +73,7 @@ async fn save(
             client.etcd_snapshot(request).await
         })
         .await?;
-    let mut progress = Progress::new();
+    let mut progress = ProgressDisplay::new();
     let received = receive(api, stream, write, (&node, left), &mut progress).await;
     progress.finish();
     let (bytes, sha256) = received?;
@@ -85,7 +85,7 @@ async fn receive(
     mut stream: Streaming<EtcdSnapshotChunk>,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
     (node, left): (&str, &'static str),
-    progress: &mut Progress,
+    progress: &mut ProgressDisplay,
 ) -> Result<(u64, String), EtcdError> {
     let (endpoint, node) = (|| api.endpoint().to_owned(), || node.to_owned());
     let mut verifier = ChecksumVerifier::default();

@@ -20,7 +20,7 @@ use crate::cli::answers::show_answers;
 use crate::cli::failure::{CommandError, ExitCode, Failure};
 use crate::cli::parse;
 use crate::client::{Api, CALL_TIMEOUT, CallError, CallKind};
-use crate::output::{Output, Progress, format_size};
+use crate::output::{Output, ProgressDisplay, format_size};
 
 /// Time limit for all nodes to take one chunk.
 const CHUNK_WAIT: Duration = Duration::from_mins(2);
@@ -129,7 +129,7 @@ impl Archive {
         &mut self,
         api: &mut Api,
         nodes: &mut Vec<String>,
-        progress: &mut Progress,
+        progress: &mut ProgressDisplay,
     ) -> Result<Vec<(String, CallError)>, Failure> {
         let (what, size, mut failures) = ("send the archive", self.size, Vec::new());
         for offset in self.offsets() {
@@ -173,7 +173,7 @@ impl Import {
         let (what, usual_timeout) = ("import the images", api.timeout());
         let mut archive = Archive::open(&self.file)?;
         let mut nodes = api.fix_selected_nodes(what).await?;
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         api.set_timeout(api.timeout().max(CHUNK_WAIT));
         let failures = archive.upload(api, &mut nodes, &mut progress).await?;
         if !nodes.is_empty() {

@@ -16,7 +16,7 @@ use self::view::ImagesView;
 use super::answers::show_answers;
 use super::failure::Failure;
 use crate::client::{Api, CALL_TIMEOUT, CallKind};
-use crate::output::{Output, Progress};
+use crate::output::{Output, ProgressDisplay};
 
 /// Time limit for a pull. The node's own error comes before it.
 const PULL_WAIT: Duration = PULL_TIMEOUT.saturating_add(CALL_TIMEOUT);
@@ -72,7 +72,7 @@ async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
 impl Pull {
     async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let (what, request) = ("pull the image", PullImageRequest { image: self.image });
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         progress.update("image", "the nodes pull it");
         let answered = api
             .on_each_node(what, async |api| {

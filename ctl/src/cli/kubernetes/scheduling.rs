@@ -12,7 +12,7 @@ use super::status::CordonView;
 use crate::cli::failure::Failure;
 use crate::cli::{candidates, parse};
 use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, Progress, Render};
+use crate::output::{Output, ProgressDisplay, Render};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SchedulingCommand {
@@ -92,7 +92,7 @@ impl Drain {
                 client.drain_node(request).await
             })
             .await?;
-        let (mut progress, mut last) = (Progress::new(), None);
+        let (mut progress, mut last) = (ProgressDisplay::new(), None);
         let ended = loop {
             match replies.message().await {
                 Ok(Some(reply)) => {

@@ -15,7 +15,7 @@ use super::{file, source};
 use crate::cli::failure::Failure;
 use crate::cli::parse;
 use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, Progress, Render, format_size};
+use crate::output::{Output, ProgressDisplay, Render, format_size};
 
 /// Attempts to send what a node lacks. Each continues the one before, unless another node has to take over.
 const MAX_ATTEMPTS: usize = 5;
@@ -33,7 +33,7 @@ impl Import {
     pub(super) async fn run(mut self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
         let _download = source::resolve(&mut self.file)?;
         let signed = file::open(&self.file)?.signed().clone();
-        let mut progress = Progress::new();
+        let mut progress = ProgressDisplay::new();
         for _ in 0..MAX_ATTEMPTS {
             let ImportReleaseReply { missing, node } = begin(api, &signed).await?;
             if missing.is_empty() {
@@ -58,7 +58,7 @@ impl Import {
         api: &mut Api,
         signed: &SignedManifest,
         missing: &BTreeSet<u32>,
-        progress: &mut Progress,
+        progress: &mut ProgressDisplay,
     ) -> Result<(), Failure> {
         let endpoint = api.endpoint().to_owned();
         let release = signed.digest().as_bytes().to_vec();
