@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use muster_boot::{BootPhase, Slot, Slots, Status};
+use muster_boot::{BootPhase, BootSlot, Slots, Status};
 use muster_kubernetes::host::Host;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::units::Definition;
@@ -67,18 +67,18 @@ fn programs(paths: &NodePaths) -> Option<(PathBuf, bool)> {
     let slots = Slots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
     let status = slots.status().ok()?;
     let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
-    if status.slot != Slot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
+    if status.slot != BootSlot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
         return Some((directory(status.slot)?, true));
     }
     let kept = fs::read_to_string(paths.state_dir.join(KEPT)).ok()?;
-    let is_kept = |slot: &Slot| {
+    let is_kept = |slot: &BootSlot| {
         status.others.iter().any(|other| kept.starts_with(&encode(*slot, &other.digest)))
     };
-    Some((directory([Slot::A, Slot::B].into_iter().find(is_kept)?)?, false))
+    Some((directory([BootSlot::A, BootSlot::B].into_iter().find(is_kept)?)?, false))
 }
 
 /// Returns the text of [`KEPT`]. A reader compares the start of the file with it.
-fn encode(slot: Slot, digest: &Digest) -> String {
+fn encode(slot: BootSlot, digest: &Digest) -> String {
     format!("{slot}\n{digest}\n")
 }
 
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_record_of_the_last_release_with_kubernetes_keeps_its_encoding() {
-        let written = encode(Slot::B, &Digest::from_bytes([7; 32]));
+        let written = encode(BootSlot::B, &Digest::from_bytes([7; 32]));
         muster_compat::check("node/kubernetes-release.txt", written.as_bytes());
     }
 }

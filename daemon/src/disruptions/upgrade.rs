@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_boot::{BootPhase, InstalledRelease, Program, Slot, Slots, Status, TrialLimits};
+use muster_boot::{BootPhase, BootSlot, InstalledRelease, Program, Slots, Status, TrialLimits};
 use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, Tool};
@@ -375,7 +375,7 @@ fn encode_second_start((rollout, granted): Attempt) -> String {
     format!("{rollout} {granted}\n")
 }
 
-fn previous(status: Status) -> Result<(Slot, InstalledRelease), &'static str> {
+fn previous(status: Status) -> Result<(BootSlot, InstalledRelease), &'static str> {
     status.previous.ok_or("it no longer has the release before; use `musterctl upgrade --release`")
 }
 
@@ -399,7 +399,13 @@ pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
         return (None, Vec::new());
     };
     let running = slots.status().ok().and_then(|status| slots.program(status.slot, ETCD));
-    (running, [Slot::A, Slot::B].into_iter().filter_map(|slot| slots.program(slot, ETCD)).collect())
+    (
+        running,
+        [BootSlot::A, BootSlot::B]
+            .into_iter()
+            .filter_map(|slot| slots.program(slot, ETCD))
+            .collect(),
+    )
 }
 
 #[cfg(test)]

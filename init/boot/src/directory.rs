@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::MUSTERD;
 use crate::digest::Digest;
-use crate::record::{BootRecord, Slot};
+use crate::record::{BootRecord, BootSlot};
 use crate::record_file::{MAX_RECORD, ParseError, encode, parse};
 
 /// Error of reading or writing the boot record.
@@ -60,18 +60,18 @@ impl SlotDirectory {
     }
 
     /// Directory of a slot for releases.
-    pub(crate) fn slot(&self, slot: Slot) -> PathBuf {
+    pub(crate) fn slot(&self, slot: BootSlot) -> PathBuf {
         self.0.join(slot.as_str())
     }
 
     /// Path of a program in a slot for releases.
-    pub fn program(&self, slot: Slot, name: &str) -> PathBuf {
+    pub fn program(&self, slot: BootSlot, name: &str) -> PathBuf {
         self.slot(slot).join(name)
     }
 
     /// Checks the `musterd` of a slot for releases before its start. The C library would pass a damaged
     /// program to a shell. Without a readable record there is nothing to compare with.
-    pub fn check_musterd(&self, slot: Slot) -> Result<(), ProgramError> {
+    pub fn check_musterd(&self, slot: BootSlot) -> Result<(), ProgramError> {
         let record = self.read().unwrap_or_default();
         let digest = record.content.get(&slot).and_then(|content| content.programs.get(MUSTERD));
         digest.map_or(Ok(()), |digest| check_program(self.program(slot, MUSTERD), digest))

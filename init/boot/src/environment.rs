@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::record::Slot;
+use crate::record::BootSlot;
 
 /// Description of the `muster-init` that started this program.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,7 +11,7 @@ pub struct Environment {
     /// State directory whose slots it uses.
     pub state_dir: PathBuf,
     /// Slot of the started program.
-    pub slot: Slot,
+    pub slot: BootSlot,
     /// Path of the installed program.
     pub installed: PathBuf,
 }
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn musterd_reads_what_muster_init_has_set() {
-        for slot in [Slot::Installed, Slot::A, Slot::B] {
+        for slot in [BootSlot::Installed, BootSlot::A, BootSlot::B] {
             let (state_dir, installed) =
                 ("/var/lib/muster".into(), "/usr/local/bin/musterd".into());
             let environment = Environment { state_dir, slot, installed };

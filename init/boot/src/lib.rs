@@ -19,7 +19,9 @@ pub use death_signal::kill_with_parent;
 pub use digest::{Digest, DigestError};
 pub use directory::{ProgramError, SlotDirectory, SlotError};
 pub use environment::Environment;
-pub use record::{BootRecord, FailedRelease, InstalledRelease, Slot, SwitchRefusal, TrialLimits};
+pub use record::{
+    BootRecord, BootSlot, FailedRelease, InstalledRelease, SwitchRefusal, TrialLimits,
+};
 pub use slots::{BootPhase, InstallError, NoSlots, Program, Slots, Status, SwitchError};
 pub use step::{BootAction, BootEvent, Facts, step};
 

@@ -24,7 +24,7 @@ pub(crate) const FORMAT: u32 = 1;
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(rename_all = "camelCase")]
-pub enum Slot {
+pub enum BootSlot {
     /// The program that a package or an administrator has installed.
     #[default]
     Installed,
@@ -32,7 +32,7 @@ pub enum Slot {
     B,
 }
 
-impl Slot {
+impl BootSlot {
     /// Slots that releases are installed into.
     pub(crate) const FOR_RELEASES: [Self; 2] = [Self::A, Self::B];
 
@@ -46,18 +46,18 @@ impl Slot {
     }
 }
 
-impl fmt::Display for Slot {
+impl fmt::Display for BootSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
 }
 
-/// Error of parsing the name of a [`Slot`].
+/// Error of parsing the name of a [`BootSlot`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a slot is installed, a or b")]
 pub struct SlotNameError;
 
-impl FromStr for Slot {
+impl FromStr for BootSlot {
     type Err = SlotNameError;
 
     fn from_str(text: &str) -> Result<Self, SlotNameError> {
@@ -92,7 +92,7 @@ pub(crate) struct SlotContent {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BootTrial {
-    pub(crate) slot: Slot,
+    pub(crate) slot: BootSlot,
     pub(crate) attempts_left: u32,
     /// Running time that is left for the confirmation. Time while the machine is off does not count.
     #[serde(rename = "leftMs")]
@@ -153,9 +153,9 @@ pub enum SwitchRefusal {
 pub struct BootRecord {
     pub(crate) format: u32,
     /// The last good slot. It runs unless another is on trial, and is never written.
-    pub(crate) good: Slot,
+    pub(crate) good: BootSlot,
     /// Of the installed program: as it was when a release was switched to.
-    pub(crate) content: BTreeMap<Slot, SlotContent>,
+    pub(crate) content: BTreeMap<BootSlot, SlotContent>,
     pub(crate) trial: Option<BootTrial>,
     pub(crate) fallback: Option<FailedRelease>,
     /// The release that was good before the last good one.
@@ -165,47 +165,47 @@ pub struct BootRecord {
 
 impl Default for BootRecord {
     fn default() -> Self {
-        let (good, content) = (Slot::default(), BTreeMap::new());
+        let (good, content) = (BootSlot::default(), BTreeMap::new());
         Self { format: FORMAT, good, content, trial: None, fallback: None, previous: None }
     }
 }
 
 impl BootRecord {
     /// Returns the last good slot.
-    pub const fn good(&self) -> Slot {
+    pub const fn good(&self) -> BootSlot {
         self.good
     }
 
     /// Returns true if the slot is not confirmed yet.
-    pub fn is_on_trial(&self, slot: Slot) -> bool {
+    pub fn is_on_trial(&self, slot: BootSlot) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.slot == slot)
     }
 
     /// Returns true if a changed installed program would be noticed.
     pub fn knows_installed(&self) -> bool {
-        self.content.contains_key(&Slot::Installed)
+        self.content.contains_key(&BootSlot::Installed)
     }
 
     /// Returns the slot for the next release: neither the last good one nor the one on trial. An empty one
     /// is preferred.
-    pub(crate) fn idle(&self) -> Option<Slot> {
-        let idle = Slot::FOR_RELEASES.into_iter().filter(|slot| self.is_idle(*slot));
+    pub(crate) fn idle(&self) -> Option<BootSlot> {
+        let idle = BootSlot::FOR_RELEASES.into_iter().filter(|slot| self.is_idle(*slot));
         idle.min_by_key(|slot| self.content.contains_key(slot))
     }
 
     /// Returns true if a release may be written into the slot.
-    pub(crate) fn is_idle(&self, slot: Slot) -> bool {
-        Slot::FOR_RELEASES.contains(&slot) && slot != self.good && !self.is_on_trial(slot)
+    pub(crate) fn is_idle(&self, slot: BootSlot) -> bool {
+        BootSlot::FOR_RELEASES.contains(&slot) && slot != self.good && !self.is_on_trial(slot)
     }
 
     /// Returns the slot with this release. A copy of the last good one, made to repair it, is preferred.
-    pub(crate) fn find(&self, digest: &Digest) -> Option<Slot> {
-        let has = |slot: &Slot| self.content[slot].release.digest == *digest;
+    pub(crate) fn find(&self, digest: &Digest) -> Option<BootSlot> {
+        let has = |slot: &BootSlot| self.content[slot].release.digest == *digest;
         self.content.keys().copied().filter(has).max_by_key(|slot| *slot != self.good)
     }
 
     /// Returns true if the program in the slot can read data of this level. Unknown programs are assumed to.
-    pub(crate) fn supports(&self, slot: Slot, level: FeatureLevel) -> bool {
+    pub(crate) fn supports(&self, slot: BootSlot, level: FeatureLevel) -> bool {
         self.content.get(&slot).is_none_or(|content| content.release.feature_level >= level)
     }
 
@@ -214,7 +214,7 @@ impl BootRecord {
         &mut self,
         digest: &Digest,
         limits: TrialLimits,
-        (running, data_level): (Slot, FeatureLevel),
+        (running, data_level): (BootSlot, FeatureLevel),
     ) -> Result<(), SwitchRefusal> {
         let slot = self.find(digest).ok_or(SwitchRefusal::NotInstalled(*digest))?;
         let release = &self.content[&slot].release;
@@ -247,7 +247,7 @@ impl BootRecord {
     }
 
     /// Makes the running slot the last good one. A switch that waits for its restart is not confirmed.
-    pub(crate) fn confirm(&mut self, running: Slot) {
+    pub(crate) fn confirm(&mut self, running: BootSlot) {
         if self.is_on_trial(running) {
             self.trial = None;
             self.previous = self.content.get(&self.good).map(|content| content.release.digest);
@@ -259,14 +259,14 @@ impl BootRecord {
     }
 
     /// Lets the next start fall back, if the running slot is on trial.
-    pub(crate) fn reject(&mut self, running: Slot, reason: String) {
+    pub(crate) fn reject(&mut self, running: BootSlot, reason: String) {
         if let Some(trial) = self.trial.as_mut().filter(|trial| trial.slot == running) {
             (trial.attempts_left, trial.last_failure) = (0, Some(reason));
         }
     }
 
     /// Withdraws a switch that waits for its restart.
-    pub(crate) fn cancel_switch(&mut self, running: Slot) {
+    pub(crate) fn cancel_switch(&mut self, running: BootSlot) {
         if !self.is_on_trial(running) {
             self.trial = None;
         }
@@ -281,7 +281,7 @@ impl BootRecord {
 
     /// Returns true if every slot that the record names has content.
     pub(crate) fn is_consistent(&self) -> bool {
-        let has_program = |slot| slot == Slot::Installed || self.content.contains_key(&slot);
+        let has_program = |slot| slot == BootSlot::Installed || self.content.contains_key(&slot);
         let trial = self.trial.as_ref().map(|trial| trial.slot);
         has_program(self.good)
             && trial.is_none_or(|slot| slot != self.good && self.content.contains_key(&slot))

@@ -14,7 +14,7 @@ use crate::digest::Digest;
 use crate::directory::{ProgramError, SlotDirectory, SlotError, check_program};
 use crate::environment::Environment;
 use crate::record::{
-    BootRecord, FailedRelease, InstalledRelease, Slot, SlotContent, SwitchRefusal, TrialLimits,
+    BootRecord, BootSlot, FailedRelease, InstalledRelease, SlotContent, SwitchRefusal, TrialLimits,
 };
 use crate::state_format::{self, read_feature_level};
 
@@ -60,7 +60,7 @@ pub enum BootPhase {
 /// The running release, and the end of the last switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    pub slot: Slot,
+    pub slot: BootSlot,
     /// The running release. Of an installed program, the digest is that of `musterd`, and absent until a
     /// release was switched to.
     pub version: String,
@@ -71,7 +71,7 @@ pub struct Status {
     /// Releases that [`Slots::switch`] accepts without an installation.
     pub others: Vec<InstalledRelease>,
     /// The release before the last good one, unless another has taken its slot.
-    pub previous: Option<(Slot, InstalledRelease)>,
+    pub previous: Option<(BootSlot, InstalledRelease)>,
 }
 
 /// The slots of this node.
@@ -142,8 +142,8 @@ impl Slots {
     }
 
     /// Returns the path of a program of the release in a slot; `None` if it has no such program.
-    pub fn program(&self, slot: Slot, name: &str) -> Option<PathBuf> {
-        (slot != Slot::Installed)
+    pub fn program(&self, slot: BootSlot, name: &str) -> Option<PathBuf> {
+        (slot != BootSlot::Installed)
             .then(|| self.directory.program(slot, name))
             .filter(|path| path.exists())
     }
@@ -161,7 +161,7 @@ impl Slots {
         let running = self.environment.slot;
         record.switch(release, limits, (running, data_level))?;
         self.verify(&record)?;
-        if running == Slot::Installed {
+        if running == BootSlot::Installed {
             self.note_installed(&mut record)?;
         }
         Ok(self.directory.write(&record, &lock)?)
@@ -194,7 +194,7 @@ impl Slots {
         let Some(trial) = &record.trial else { return Ok(()) };
         for (name, digest) in &record.content[&trial.slot].programs {
             let path = match trial.slot {
-                Slot::Installed => self.environment.installed.clone(),
+                BootSlot::Installed => self.environment.installed.clone(),
                 slot => self.directory.program(slot, name),
             };
             check_program(path, digest)?;
@@ -210,7 +210,9 @@ impl Slots {
         let (version, feature_level) = (self.version.clone(), self.feature_level);
         let release = InstalledRelease { version, digest, feature_level };
         let programs = [(MUSTERD.to_owned(), digest)].into();
-        record.content.insert(Slot::Installed, SlotContent { release, programs, is_proven: true });
+        record
+            .content
+            .insert(BootSlot::Installed, SlotContent { release, programs, is_proven: true });
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use muster_types::time::whole_millis;
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
 use crate::digest::Digest;
-use crate::record::{BootRecord, FailedRelease, Slot};
+use crate::record::{BootRecord, BootSlot, FailedRelease};
 
 /// Facts that decisions depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum BootEvent {
     Start,
     /// The program in this slot has ended, or was killed, without a request.
     Ended {
-        slot: Slot,
+        slot: BootSlot,
         /// Its running time.
         ran: Duration,
         reason: String,
@@ -40,7 +40,7 @@ pub enum BootEvent {
         is_final: bool,
     },
     /// The slot has no program that the system can execute.
-    Unusable { slot: Slot, reason: String },
+    Unusable { slot: BootSlot, reason: String },
 }
 
 impl fmt::Display for BootEvent {
@@ -57,7 +57,7 @@ impl fmt::Display for BootEvent {
 pub enum BootAction {
     /// Start the program in this slot.
     Run {
-        slot: Slot,
+        slot: BootSlot,
         /// Time for the cluster to confirm it. `None`: it is the last good one.
         limit: Option<Duration>,
     },
@@ -85,7 +85,9 @@ pub fn step(record: &mut BootRecord, event: BootEvent, facts: &Facts) -> BootAct
             let ran = Duration::ZERO;
             step(record, BootEvent::Ended { slot, ran, reason, is_final: true }, facts)
         }
-        BootEvent::Unusable { slot, reason } if slot == record.good && slot != Slot::Installed => {
+        BootEvent::Unusable { slot, reason }
+            if slot == record.good && slot != BootSlot::Installed =>
+        {
             replace_good(record, reason, facts);
             start(record, facts)
         }
@@ -94,12 +96,12 @@ pub fn step(record: &mut BootRecord, event: BootEvent, facts: &Facts) -> BootAct
 }
 
 fn start(record: &mut BootRecord, facts: &Facts) -> BootAction {
-    let known = record.content.get(&Slot::Installed).map(|known| known.release.digest);
+    let known = record.content.get(&BootSlot::Installed).map(|known| known.release.digest);
     if known.zip(facts.installed).is_some_and(|(known, found)| known != found) {
         // An administrator has installed another program, and expects it to run.
         *record =
             BootRecord { content: std::mem::take(&mut record.content), ..BootRecord::default() };
-        record.content.remove(&Slot::Installed);
+        record.content.remove(&BootSlot::Installed);
     }
     if let Some(trial) = &mut record.trial {
         let left = trial.left.as_duration();
@@ -140,12 +142,12 @@ fn replace_good(record: &mut BootRecord, reason: String, facts: &Facts) {
         // Not denied: installing it again repairs it.
         record.fallback = Some(FailedRelease { release, reason, at, is_denied: false });
     }
-    let is_proven = |slot: &Slot| {
+    let is_proven = |slot: &BootSlot| {
         record.content.get(slot).is_some_and(|content| content.is_proven)
             && record.supports(*slot, facts.data_level)
             && !record.is_on_trial(*slot)
     };
-    record.good = Slot::FOR_RELEASES.into_iter().find(is_proven).unwrap_or_default();
+    record.good = BootSlot::FOR_RELEASES.into_iter().find(is_proven).unwrap_or_default();
     if record.is_on_trial(record.good) {
         record.trial = None;
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, Digest, Environment, MUSTERD, Slot, SlotDirectory, Slots, Status, TrialLimits,
+    BootPhase, BootSlot, Digest, Environment, MUSTERD, SlotDirectory, Slots, Status, TrialLimits,
 };
 use muster_tests::exclusive::MachineLock;
 use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
@@ -50,7 +50,7 @@ impl Observed {
     fn check(&self, dir: &Path) -> Result<()> {
         let directory = SlotDirectory::of(&dir.join("state"));
         let good = directory.read()?.good();
-        for slot in [Slot::A, Slot::B] {
+        for slot in [BootSlot::A, BootSlot::B] {
             let status = status(dir, slot)?;
             let Some(digest) = status.digest else {
                 ensure!(slot != good, "the good slot {slot} has no release");
@@ -71,7 +71,7 @@ impl Observed {
         }
         let status = status(dir, good)?;
         let digest = match good {
-            Slot::Installed => String::new(),
+            BootSlot::Installed => String::new(),
             _ => status.digest.map(|digest| digest.to_string()).unwrap_or_default(),
         };
         let is_expected =
@@ -85,7 +85,7 @@ impl Observed {
     }
 }
 
-fn status(dir: &Path, slot: Slot) -> Result<Status> {
+fn status(dir: &Path, slot: BootSlot) -> Result<Status> {
     let state_dir = dir.join("state");
     let environment =
         Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, Digest, Environment, InstalledRelease, MUSTERD, Program, Slot, Slots, TrialLimits,
+    BootPhase, BootSlot, Digest, Environment, InstalledRelease, MUSTERD, Program, Slots,
+    TrialLimits,
 };
 use muster_state::feature_level::SUPPORTED;
 use muster_tests::cluster::HEALTHY;
@@ -16,7 +17,7 @@ use muster_tests::{Cluster, Plan, scenario, until};
 use muster_types::VERSION;
 
 /// The slots of a node, as the `musterd` in this slot uses them.
-fn slots(state_dir: &Path, slot: Slot) -> Result<Slots> {
+fn slots(state_dir: &Path, slot: BootSlot) -> Result<Slots> {
     let (state_dir, installed) = (state_dir.to_owned(), binary("musterd")?);
     let environment = Environment { state_dir: state_dir.clone(), slot, installed };
     Ok(Slots::open(environment, &state_dir, VERSION, SUPPORTED)?)
@@ -27,7 +28,7 @@ fn switch_to(state_dir: &Path, path: PathBuf) -> Result<()> {
     let digest = Digest::of_file(&path)?;
     let release =
         InstalledRelease { version: "9.0.0".to_owned(), digest, feature_level: SUPPORTED };
-    let slots = slots(state_dir, Slot::Installed)?;
+    let slots = slots(state_dir, BootSlot::Installed)?;
     slots.install(&release, &[Program { name: MUSTERD.to_owned(), path, digest }])?;
     Ok(slots.switch(&digest, TrialLimits::default())?)
 }
@@ -61,7 +62,7 @@ fn a_node_runs_under_muster_init_and_in_another_slot() -> Result<()> {
     let node = start(&machine)?;
     let expected = machine.state().join("slots/a/musterd");
     ensure!(child_program(node.pid())? == expected.canonicalize()?);
-    let slots = slots(&machine.state(), Slot::A)?;
+    let slots = slots(&machine.state(), BootSlot::A)?;
     ensure!(
         slots.status()?.phase == BootPhase::OnTrial { attempts_left: 2 },
         "{:?}",
@@ -87,7 +88,7 @@ fn a_node_returns_to_its_cluster_after_a_release_that_fails() {
         switch_to(&state_dir, "/bin/false".into())?;
         cluster.stop("cp-2")?;
         cluster.start("cp-2")?;
-        let slots = slots(&state_dir, Slot::Installed)?;
+        let slots = slots(&state_dir, BootSlot::Installed)?;
         until("the fallback", HEALTHY, || match slots.status() {
             Ok(status) => status.fallback.ok_or_else(|| "none".to_owned()),
             Err(error) => Err(error.to_string()),

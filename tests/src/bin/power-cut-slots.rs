@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootAction, BootEvent, Digest, Environment, Facts, InstalledRelease, MUSTERD, Program, Slot,
-    SlotDirectory, Slots, TrialLimits, step,
+    BootAction, BootEvent, BootSlot, Digest, Environment, Facts, InstalledRelease, MUSTERD,
+    Program, SlotDirectory, Slots, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
 
@@ -66,7 +66,7 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
     Ok(())
 }
 
-fn slots(dir: &Path, slot: Slot) -> Result<Slots> {
+fn slots(dir: &Path, slot: BootSlot) -> Result<Slots> {
     let state_dir = dir.join("state");
     let environment =
         Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };

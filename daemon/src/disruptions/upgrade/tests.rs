@@ -20,7 +20,7 @@ fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
     });
     let InstalledRelease { version, digest, .. } = release(running);
     Status {
-        slot: Slot::A,
+        slot: BootSlot::A,
         version,
         digest: Some(digest),
         phase,

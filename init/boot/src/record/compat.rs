@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_compat::{check, with_new_fields_json};
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
-use super::{BootRecord, BootTrial, FailedRelease, InstalledRelease, Slot, SlotContent};
+use super::{BootRecord, BootSlot, BootTrial, FailedRelease, InstalledRelease, SlotContent};
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::record_file::{ParseError, encode, parse, seal, unseal};
@@ -22,14 +22,14 @@ pub(super) fn record() -> BootRecord {
         is_proven,
     };
     BootRecord {
-        good: Slot::A,
+        good: BootSlot::A,
         content: BTreeMap::from([
-            (Slot::Installed, content("0.1.0", true)),
-            (Slot::A, content("0.2.0", true)),
-            (Slot::B, content("0.3.1", false)),
+            (BootSlot::Installed, content("0.1.0", true)),
+            (BootSlot::A, content("0.2.0", true)),
+            (BootSlot::B, content("0.3.1", false)),
         ]),
         trial: Some(BootTrial {
-            slot: Slot::B,
+            slot: BootSlot::B,
             attempts_left: 2,
             left: DurationMillis::from_millis(299_000),
             last_failure: Some("it ended after 1 s with exit code 1".to_owned()),

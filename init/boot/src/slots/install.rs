@@ -14,7 +14,7 @@ use super::Slots;
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{SlotError, check_program};
-use crate::record::{InstalledRelease, Slot, SlotContent};
+use crate::record::{BootSlot, InstalledRelease, SlotContent};
 
 /// Mode of an installed program.
 const PROGRAM_MODE: u32 = 0o700;
@@ -74,7 +74,7 @@ impl Slots {
         let known = record.find(&release.digest);
         if let Some(slot) = known
             && record.content[&slot].programs == expected
-            && slot != Slot::Installed
+            && slot != BootSlot::Installed
             && programs.iter().all(|program| {
                 let path = self.directory.program(slot, &program.name);
                 check_program(path, &program.digest).is_ok()

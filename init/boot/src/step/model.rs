@@ -15,7 +15,7 @@ const LIMITS: TrialLimits = TrialLimits { attempts: 2, deadline: Duration::from_
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Node {
     record: BootRecord,
-    running: Option<Slot>,
+    running: Option<BootSlot>,
     /// Number of times that an administrator has replaced the installed program.
     replaced: u8,
 }
@@ -87,7 +87,7 @@ impl Node {
             let mut switched = self.clone();
             let caller = (slot, FeatureLevel::FIRST);
             if switched.record.switch(&digest(release), LIMITS, caller).is_ok() {
-                if slot == Slot::Installed {
+                if slot == BootSlot::Installed {
                     let installed = SlotContent { is_proven: true, ..content(100 + self.replaced) };
                     switched.record.content.insert(slot, installed);
                 }

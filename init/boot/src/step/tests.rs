@@ -21,70 +21,78 @@ fn content(version: &str, level: u8, is_proven: bool) -> SlotContent {
 
 /// The installed program runs, and a release is in slot A.
 fn one_release() -> BootRecord {
-    let content =
-        [(Slot::Installed, content("installed", 1, true)), (Slot::A, content("2", 2, false))];
+    let content = [
+        (BootSlot::Installed, content("installed", 1, true)),
+        (BootSlot::A, content("2", 2, false)),
+    ];
     BootRecord { content: content.into(), ..BootRecord::default() }
 }
 
-fn switch(record: &mut BootRecord, version: &str, running: Slot) -> Result<(), SwitchRefusal> {
+fn switch(record: &mut BootRecord, version: &str, running: BootSlot) -> Result<(), SwitchRefusal> {
     let digest = Digest::of(version.as_bytes());
     record.switch(&digest, TrialLimits::default(), (running, FeatureLevel::FIRST))
 }
 
-fn ended(slot: Slot, ran: Duration) -> BootEvent {
+fn ended(slot: BootSlot, ran: Duration) -> BootEvent {
     BootEvent::Ended { slot, ran, reason: format!("it ended after {ran:?}"), is_final: false }
 }
 
-const fn run(slot: Slot) -> BootAction {
+const fn run(slot: BootSlot) -> BootAction {
     BootAction::Run { slot, limit: None }
 }
 
-const fn on_trial(slot: Slot, seconds: u64) -> BootAction {
+const fn on_trial(slot: BootSlot, seconds: u64) -> BootAction {
     BootAction::Run { slot, limit: Some(Duration::from_secs(seconds)) }
 }
 
 #[test]
 fn a_node_without_releases_runs_the_installed_program() {
     let mut record = BootRecord::default();
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::Installed));
-    assert_eq!(step(&mut record, ended(Slot::Installed, SECOND), &facts()), BootAction::Exit);
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::Installed));
+    assert_eq!(step(&mut record, ended(BootSlot::Installed, SECOND), &facts()), BootAction::Exit);
     assert_eq!(record, BootRecord::default());
 }
 
 #[test]
 fn a_confirmed_release_is_the_good_one_from_then_on() {
     let mut record = one_release();
-    switch(&mut record, "2", Slot::Installed).unwrap();
-    record.confirm(Slot::Installed);
-    assert!(record.is_on_trial(Slot::A), "the old program cannot confirm the new one");
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
-    assert_eq!(record.idle(), Some(Slot::B));
-    record.confirm(Slot::A);
-    assert_eq!((record.good(), record.idle()), (Slot::A, Some(Slot::B)));
-    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), BootAction::Exit);
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::A));
-    assert_eq!(switch(&mut record, "2", Slot::A), Err(SwitchRefusal::Current("2".to_owned())));
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
+    record.confirm(BootSlot::Installed);
+    assert!(record.is_on_trial(BootSlot::A), "the old program cannot confirm the new one");
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 300));
+    assert_eq!(record.idle(), Some(BootSlot::B));
+    record.confirm(BootSlot::A);
+    assert_eq!((record.good(), record.idle()), (BootSlot::A, Some(BootSlot::B)));
+    assert_eq!(step(&mut record, ended(BootSlot::A, SECOND), &facts()), BootAction::Exit);
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::A));
+    assert_eq!(switch(&mut record, "2", BootSlot::A), Err(SwitchRefusal::Current("2".to_owned())));
     // Back to the program before it.
-    switch(&mut record, "installed", Slot::A).unwrap();
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::Installed, 300));
+    switch(&mut record, "installed", BootSlot::A).unwrap();
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::Installed, 300));
 }
 
 #[test]
 fn three_failed_starts_end_a_trial_and_the_reason_is_kept() {
     let mut record = one_release();
-    switch(&mut record, "2", Slot::Installed).unwrap();
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
-    assert_eq!(step(&mut record, ended(Slot::A, SECOND), &facts()), on_trial(Slot::A, 299));
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 300));
+    assert_eq!(step(&mut record, ended(BootSlot::A, SECOND), &facts()), on_trial(BootSlot::A, 299));
     // The power fails here: only the attempt counts.
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 299));
-    assert_eq!(step(&mut record, ended(Slot::A, 2 * SECOND), &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 299));
+    assert_eq!(
+        step(&mut record, ended(BootSlot::A, 2 * SECOND), &facts()),
+        run(BootSlot::Installed)
+    );
     let fallback = record.fallback.clone().unwrap();
     assert_eq!((fallback.release.version.as_str(), fallback.at), ("2", facts().now));
     assert_eq!(fallback.reason, "it ended after 2s");
-    assert!(matches!(switch(&mut record, "2", Slot::Installed), Err(SwitchRefusal::Denied { .. })));
+    assert!(matches!(
+        switch(&mut record, "2", BootSlot::Installed),
+        Err(SwitchRefusal::Denied { .. })
+    ));
     record.clear_denied();
     assert!(record.fallback.is_some());
-    switch(&mut record, "2", Slot::Installed).unwrap();
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
     assert_eq!(record.fallback, None);
 }
 
@@ -92,11 +100,11 @@ fn three_failed_starts_end_a_trial_and_the_reason_is_kept() {
 #[test]
 fn power_cuts_alone_end_a_trial_too() {
     let mut record = one_release();
-    switch(&mut record, "2", Slot::Installed).unwrap();
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
     for _ in 0..3 {
-        assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(Slot::A, 300));
+        assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 300));
     }
-    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(Slot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::Installed));
     assert!(record.fallback.unwrap().reason.contains("as often as allowed"));
 }
 
@@ -104,11 +112,11 @@ fn power_cuts_alone_end_a_trial_too() {
 fn a_program_that_nothing_can_help_or_whose_time_is_up_is_not_started_again() {
     for (ran, is_final) in [(SECOND, true), (300 * SECOND, false)] {
         let mut record = one_release();
-        switch(&mut record, "2", Slot::Installed).unwrap();
+        switch(&mut record, "2", BootSlot::Installed).unwrap();
         step(&mut record, BootEvent::Start, &facts());
         let event =
-            BootEvent::Ended { slot: Slot::A, ran, reason: "it ended".to_owned(), is_final };
-        assert_eq!(step(&mut record, event, &facts()), run(Slot::Installed));
+            BootEvent::Ended { slot: BootSlot::A, ran, reason: "it ended".to_owned(), is_final };
+        assert_eq!(step(&mut record, event, &facts()), run(BootSlot::Installed));
     }
 }
 
@@ -116,34 +124,35 @@ fn a_program_that_nothing_can_help_or_whose_time_is_up_is_not_started_again() {
 #[test]
 fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
     let mut record = one_release();
-    switch(&mut record, "2", Slot::Installed).unwrap();
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
     step(&mut record, BootEvent::Start, &facts());
-    record.confirm(Slot::A);
+    record.confirm(BootSlot::A);
     let unreadable = Facts { installed: None, ..facts() };
-    assert_eq!(step(&mut record, BootEvent::Start, &unreadable), run(Slot::A));
+    assert_eq!(step(&mut record, BootEvent::Start, &unreadable), run(BootSlot::A));
     let replaced = Facts { installed: Some(Digest::of(b"another")), ..facts() };
-    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(Slot::Installed));
-    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(Slot::Installed));
-    switch(&mut record, "2", Slot::Installed).unwrap();
+    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(BootSlot::Installed));
+    assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(BootSlot::Installed));
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
 }
 
 #[test]
 fn a_damaged_good_release_is_replaced_by_the_one_before_or_the_installed_program() {
     let mut record = one_release();
-    record.content.insert(Slot::B, content("3", 2, true));
-    record.good = Slot::A;
+    record.content.insert(BootSlot::B, content("3", 2, true));
+    record.good = BootSlot::A;
     let unusable = |slot| BootEvent::Unusable { slot, reason: "no such file".to_owned() };
-    assert_eq!(step(&mut record, unusable(Slot::A), &facts()), run(Slot::B));
+    assert_eq!(step(&mut record, unusable(BootSlot::A), &facts()), run(BootSlot::B));
     assert!(!record.fallback.as_ref().unwrap().is_denied, "installing it again repairs it");
-    assert_eq!(step(&mut record, unusable(Slot::B), &facts()), run(Slot::Installed));
-    assert_eq!(step(&mut record, unusable(Slot::Installed), &facts()), BootAction::Exit);
+    assert_eq!(step(&mut record, unusable(BootSlot::B), &facts()), run(BootSlot::Installed));
+    assert_eq!(step(&mut record, unusable(BootSlot::Installed), &facts()), BootAction::Exit);
 }
 
 #[test]
 fn a_release_older_than_the_data_is_no_target() {
     let mut record = one_release();
     let (digest, limits) = (Digest::of(b"2"), TrialLimits::default());
-    let refused = record.switch(&digest, limits, (Slot::Installed, FeatureLevel(3))).unwrap_err();
+    let refused =
+        record.switch(&digest, limits, (BootSlot::Installed, FeatureLevel(3))).unwrap_err();
     assert!(matches!(refused, SwitchRefusal::TooOld { .. }), "{refused}");
     assert_eq!(record, one_release());
 }
@@ -152,15 +161,15 @@ fn a_release_older_than_the_data_is_no_target() {
 #[test]
 fn a_node_never_returns_to_a_release_that_cannot_read_its_data() {
     let mut record = one_release();
-    switch(&mut record, "2", Slot::Installed).unwrap();
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
     step(&mut record, BootEvent::Start, &facts());
     let raised = Facts { data_level: FeatureLevel(2), ..facts() };
     let event = BootEvent::Ended {
-        slot: Slot::A,
+        slot: BootSlot::A,
         ran: SECOND,
         reason: "it ended".to_owned(),
         is_final: true,
     };
-    assert_eq!(step(&mut record, event, &raised), run(Slot::A));
-    assert_eq!((record.good(), record.fallback), (Slot::A, None));
+    assert_eq!(step(&mut record, event, &raised), run(BootSlot::A));
+    assert_eq!((record.good(), record.fallback), (BootSlot::A, None));
 }

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use muster_boot::{
-    Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program, Slot, Slots,
+    BootSlot, Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program, Slots,
     TrialLimits,
 };
 use muster_types::FeatureLevel;
@@ -59,19 +59,19 @@ impl Machine {
     }
 
     /// The slots as the `musterd` in this slot uses them.
-    pub(crate) fn slots(&self, slot: Slot) -> Slots {
+    pub(crate) fn slots(&self, slot: BootSlot) -> Slots {
         let (state_dir, installed) = (self.path("state"), self.path(MUSTERD));
         let environment = Environment { state_dir: state_dir.clone(), slot, installed };
         Slots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST).unwrap()
     }
 
     /// Installs a release whose program has this body, and returns its digest.
-    pub(crate) fn install(&self, running: Slot, body: &str) -> Digest {
+    pub(crate) fn install(&self, running: BootSlot, body: &str) -> Digest {
         let path = self.write_program("release", body);
         self.install_file(running, path)
     }
 
-    pub(crate) fn install_file(&self, running: Slot, path: PathBuf) -> Digest {
+    pub(crate) fn install_file(&self, running: BootSlot, path: PathBuf) -> Digest {
         let _lock = WRITE_OR_START.lock().unwrap();
         let digest = Digest::of_file(&path).unwrap();
         let (version, feature_level) = ("0.2.0".to_owned(), FeatureLevel::FIRST);
@@ -83,9 +83,9 @@ impl Machine {
 
     /// Installs a release and asks the installed program's slots for a switch to it.
     pub(crate) fn switch_to(&self, body: &str, deadline: Duration) {
-        let release = self.install(Slot::Installed, body);
+        let release = self.install(BootSlot::Installed, body);
         let limits = TrialLimits { deadline, ..TrialLimits::default() };
-        self.slots(Slot::Installed).switch(&release, limits).unwrap();
+        self.slots(BootSlot::Installed).switch(&release, limits).unwrap();
     }
 
     /// Starts `muster-init`.
@@ -114,7 +114,7 @@ impl Machine {
 
     /// Waits for the end of the switch, and returns the release that was given up.
     pub(crate) fn until_fallback(&self) -> FailedRelease {
-        let fallback = || self.slots(Slot::Installed).status().unwrap().fallback;
+        let fallback = || self.slots(BootSlot::Installed).status().unwrap().fallback;
         until("a fallback", || fallback().is_some());
         fallback().unwrap()
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use muster_boot::{
-    BootPhase, InstallError, InstalledRelease, Program, Slot, SwitchError, TrialLimits,
+    BootPhase, BootSlot, InstallError, InstalledRelease, Program, SwitchError, TrialLimits,
 };
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
@@ -17,17 +17,17 @@ const LONG: Duration = Duration::from_mins(5);
 fn a_release_that_is_confirmed_runs_from_then_on() {
     let machine = Machine::with_installed(GOOD);
     machine.switch_to(&format!(": two; {GOOD}"), LONG);
-    let status = machine.slots(Slot::Installed).status().unwrap();
+    let status = machine.slots(BootSlot::Installed).status().unwrap();
     assert!(matches!(status.phase, BootPhase::WaitsForRestart { .. }), "{status:?}");
     let init = machine.start();
     machine.until_starts(&["a"]);
-    let slots = machine.slots(Slot::A);
+    let slots = machine.slots(BootSlot::A);
     assert_eq!(slots.status().unwrap().phase, BootPhase::OnTrial { attempts_left: 2 });
     slots.confirm().unwrap();
     assert_eq!(slots.status().unwrap().phase, BootPhase::Good);
     init.stop();
     // The next release goes into the other slot.
-    let third = machine.install(Slot::A, &format!(": three; {GOOD}"));
+    let third = machine.install(BootSlot::A, &format!(": three; {GOOD}"));
     slots.switch(&third, TrialLimits::default()).unwrap();
     let init = machine.start();
     machine.until_starts(&["a", "b"]);
@@ -56,7 +56,7 @@ fn a_release_that_ends_by_itself_is_given_up_after_three_starts() {
     machine.until_starts(&["a", "a", "a", "installed"]);
     let fallback = machine.until_fallback();
     assert_eq!(fallback.reason, "it ended with exit code 70 after 0 s");
-    let slots = machine.slots(Slot::Installed);
+    let slots = machine.slots(BootSlot::Installed);
     let again = slots.switch(&fallback.release.digest, TrialLimits::default()).unwrap_err();
     assert!(again.to_string().contains("exit code 70"), "{again}");
     slots.clear_denied().unwrap();
@@ -81,8 +81,8 @@ fn a_file_that_cannot_be_executed_is_given_up_at_once() {
     let machine = Machine::with_installed(GOOD);
     let file = machine.path("no-program");
     fs::write(&file, "#!/the/library/is/missing\n").unwrap();
-    let release = machine.install_file(Slot::Installed, file);
-    machine.slots(Slot::Installed).switch(&release, TrialLimits::default()).unwrap();
+    let release = machine.install_file(BootSlot::Installed, file);
+    machine.slots(BootSlot::Installed).switch(&release, TrialLimits::default()).unwrap();
     let init = machine.start();
     machine.until_starts(&["installed"]);
     assert!(machine.until_fallback().reason.contains("cannot start"));
@@ -107,7 +107,7 @@ fn a_good_release_that_the_disk_has_damaged_is_replaced() {
     machine.switch_to(GOOD, LONG);
     let init = machine.start();
     machine.until_starts(&["a"]);
-    machine.slots(Slot::A).confirm().unwrap();
+    machine.slots(BootSlot::A).confirm().unwrap();
     init.stop();
     fs::write(machine.path("state/slots/a/musterd"), "\u{7f}ELF").unwrap();
     machine.start().stop_after(&machine, &["a", "installed"]);
@@ -121,11 +121,11 @@ fn a_release_that_is_confirmed_in_time_outlives_its_deadline() {
     machine.switch_to(GOOD, Duration::from_secs(2));
     let init = machine.start();
     machine.until_starts(&["a"]);
-    machine.slots(Slot::A).confirm().unwrap();
+    machine.slots(BootSlot::A).confirm().unwrap();
     std::thread::sleep(Duration::from_secs(3));
     machine.until_starts(&["a"]);
     init.stop();
-    assert_eq!(machine.slots(Slot::A).status().unwrap().fallback, None);
+    assert_eq!(machine.slots(BootSlot::A).status().unwrap().fallback, None);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_damaged_record_leaves_the_installed_program() {
     machine.switch_to(GOOD, LONG);
     fs::write(machine.path("state/slots/boot.json"), "{}").unwrap();
     machine.start().stop_after(&machine, &["installed"]);
-    let error = chain(&machine.slots(Slot::Installed).status().unwrap_err());
+    let error = chain(&machine.slots(BootSlot::Installed).status().unwrap_err());
     assert!(error.contains("remove the file"), "{error}");
 }
 
@@ -158,7 +158,7 @@ fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
     machine.switch_to(&format!(": two; {GOOD}"), LONG);
     let init = machine.start();
     machine.until_starts(&["a"]);
-    machine.slots(Slot::A).confirm().unwrap();
+    machine.slots(BootSlot::A).confirm().unwrap();
     init.stop();
     machine.start().stop_after(&machine, &["a", "a"]);
     machine.install_by_hand(&format!(": three; {GOOD}"));
@@ -169,8 +169,8 @@ fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
 #[test]
 fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
     let machine = Machine::with_installed(GOOD);
-    let good = machine.install(Slot::Installed, GOOD);
-    let slots = machine.slots(Slot::Installed);
+    let good = machine.install(BootSlot::Installed, GOOD);
+    let slots = machine.slots(BootSlot::Installed);
     let release = InstalledRelease {
         version: "0.3.0".to_owned(),
         digest: muster_boot::Digest::of(b"three"),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use muster_boot::{BootEvent, PLANNED_RESTART, Slot};
+use muster_boot::{BootEvent, BootSlot, PLANNED_RESTART};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -37,7 +37,7 @@ pub(crate) enum End {
 
 impl End {
     /// The system cannot execute the program in the slot.
-    pub(crate) fn unusable(slot: Slot, reason: String) -> Self {
+    pub(crate) fn unusable(slot: BootSlot, reason: String) -> Self {
         Self::Failed { code: NOT_STARTED, event: BootEvent::Unusable { slot, reason } }
     }
 }
@@ -45,7 +45,7 @@ impl End {
 /// Runs a program to its end. When `limit` is over, `is_confirmed` decides whether it may go on.
 pub(crate) fn run(
     command: &mut Command,
-    (slot, limit): (Slot, Option<Duration>),
+    (slot, limit): (BootSlot, Option<Duration>),
     signals: &mut Signals,
     is_confirmed: impl Fn() -> bool,
 ) -> io::Result<End> {
@@ -103,12 +103,12 @@ fn send(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).ok();
 }
 
-fn timed_out(slot: Slot, ran: Duration) -> End {
+fn timed_out(slot: BootSlot, ran: Duration) -> End {
     let reason = "the cluster did not confirm it in time".to_owned();
     End::Failed { code: 0, event: BootEvent::Ended { slot, ran, reason, is_final: true } }
 }
 
-fn not_started(slot: Slot, command: &Command, error: &io::Error) -> End {
+fn not_started(slot: BootSlot, command: &Command, error: &io::Error) -> End {
     let program = Path::new(command.get_program());
     let reason = format!("cannot start {}: {error}", program.display());
     let errno = Errno::from_io_error(error);
@@ -121,7 +121,7 @@ fn not_started(slot: Slot, command: &Command, error: &io::Error) -> End {
     End::Failed { code: NOT_STARTED, event }
 }
 
-fn end_of(slot: Slot, status: ExitStatus, is_requested: bool, ran: Duration) -> End {
+fn end_of(slot: BootSlot, status: ExitStatus, is_requested: bool, ran: Duration) -> End {
     let signal = status.signal();
     let code = status.code().unwrap_or_else(|| KILLED + signal.unwrap_or_default());
     let is_final = code == UNFIT;

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    BootAction, BootEvent, Digest, Environment, Facts, MUSTERD, Slot, SlotDirectory,
+    BootAction, BootEvent, BootSlot, Digest, Environment, Facts, MUSTERD, SlotDirectory,
     kill_with_parent, state_format, step,
 };
 use muster_types::FeatureLevel;
@@ -86,9 +86,9 @@ impl Guard {
         Facts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
     }
 
-    fn run_slot(&mut self, slot: Slot, limit: Option<Duration>) -> io::Result<End> {
+    fn run_slot(&mut self, slot: BootSlot, limit: Option<Duration>) -> io::Result<End> {
         let program = match slot {
-            Slot::Installed => self.args.program.clone(),
+            BootSlot::Installed => self.args.program.clone(),
             slot => {
                 if let Err(error) = self.slots.check_musterd(slot) {
                     return Ok(End::unusable(slot, chain(&error)));
