@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use muster_boot::{BootPhase, BootSlot, Slots, Status};
+use muster_boot::{BootPhase, BootSlot, BootSlots, Status};
 use muster_kubernetes::host::Host;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::units::Definition;
@@ -64,7 +64,7 @@ pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), St
 
 /// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
 fn programs(paths: &NodePaths) -> Option<(PathBuf, bool)> {
-    let slots = Slots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
+    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
     let status = slots.status().ok()?;
     let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
     if status.slot != BootSlot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
@@ -92,7 +92,7 @@ pub(super) struct PreviousPrograms {
 impl PreviousPrograms {
     /// Returns `None` if this node has no Kubernetes, does not run the release, or cannot leave it. Blocks.
     pub(super) fn find(paths: &NodePaths, release: Digest) -> Result<Option<Self>, String> {
-        let slots = Slots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
+        let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
         let Some(slots) = slots.filter(|_| paths.kubernetes.is_some()) else { return Ok(None) };
         let status = slots.status().map_err(|error| chain(&error))?;
         let is_running = status.digest == Some(release);
@@ -136,7 +136,11 @@ pub async fn version_after_rollback(paths: &NodePaths, release: Digest) -> Optio
 }
 
 /// Records whether the release that has just become the good one has Kubernetes. Blocks.
-pub(super) fn record_good(paths: &NodePaths, slots: &Slots, status: &Status) -> Result<(), String> {
+pub(super) fn record_good(
+    paths: &NodePaths,
+    slots: &BootSlots,
+    status: &Status,
+) -> Result<(), String> {
     let path = paths.state_dir.join(KEPT);
     let text = match status.digest.filter(|_| slots.program(status.slot, KUBELET).is_some()) {
         Some(digest) => encode(status.slot, &digest),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_boot::{BootPhase, BootSlot, InstalledRelease, Program, Slots, Status, TrialLimits};
+use muster_boot::{BootPhase, BootSlot, BootSlots, InstalledRelease, Program, Status, TrialLimits};
 use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, Tool};
@@ -211,8 +211,8 @@ impl Upgrades {
         spawn_blocking(move || this.slots().ok()?.status().ok()).await.ok().flatten()
     }
 
-    pub(super) fn slots(&self) -> Result<Slots, String> {
-        let slots = Slots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
+    pub(super) fn slots(&self) -> Result<BootSlots, String> {
+        let slots = BootSlots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
         slots.map_err(|error| error.to_string())
     }
 
@@ -380,7 +380,7 @@ fn previous(status: Status) -> Result<(BootSlot, InstalledRelease), &'static str
 }
 
 fn request_switch(
-    slots: &Slots,
+    slots: &BootSlots,
     release: InstalledRelease,
     order: &UpgradeOrder,
 ) -> Result<String, String> {
@@ -395,7 +395,7 @@ fn request_switch(
 
 /// Returns the etcd of the running release, and those of both slots.
 pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
-    let Ok(slots) = Slots::of_this_process(state_dir, VERSION, SUPPORTED) else {
+    let Ok(slots) = BootSlots::of_this_process(state_dir, VERSION, SUPPORTED) else {
         return (None, Vec::new());
     };
     let running = slots.status().ok().and_then(|status| slots.program(status.slot, ETCD));

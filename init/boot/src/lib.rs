@@ -2,7 +2,7 @@
 //! last good one.
 //!
 //! `muster-init` (the program of this crate) starts the `musterd` of one slot and watches it. `musterd`
-//! installs releases, asks for a switch and confirms it with [`Slots`]. They share one file, the boot record.
+//! installs releases, asks for a switch and confirms it with [`BootSlots`]. They share one file, the boot record.
 //! [`step()`] decides what is started. No code here knows other machines.
 
 mod death_signal;
@@ -22,7 +22,7 @@ pub use environment::Environment;
 pub use record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SwitchRefusal, TrialLimits,
 };
-pub use slots::{BootPhase, InstallError, NoSlots, Program, Slots, Status, SwitchError};
+pub use slots::{BootPhase, BootSlots, InstallError, NoSlots, Program, Status, SwitchError};
 pub use step::{BootAction, BootEvent, Facts, step};
 
 /// Exit code with which `musterd` asks for a planned restart: `muster-init` starts it again at once, and

@@ -68,7 +68,7 @@ pub struct Status {
     pub phase: BootPhase,
     /// The release that this node has given up since the last requested switch.
     pub fallback: Option<FailedRelease>,
-    /// Releases that [`Slots::switch`] accepts without an installation.
+    /// Releases that [`BootSlots::switch`] accepts without an installation.
     pub others: Vec<InstalledRelease>,
     /// The release before the last good one, unless another has taken its slot.
     pub previous: Option<(BootSlot, InstalledRelease)>,
@@ -76,14 +76,14 @@ pub struct Status {
 
 /// The slots of this node.
 #[derive(Debug, Clone)]
-pub struct Slots {
+pub struct BootSlots {
     directory: SlotDirectory,
     environment: Environment,
     version: String,
     feature_level: FeatureLevel,
 }
 
-impl Slots {
+impl BootSlots {
     /// Opens the slots that the `muster-init` of this process has named. `version` and `feature_level` are
     /// those of this program.
     pub fn of_this_process(

@@ -8,7 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, BootSlot, Digest, Environment, MUSTERD, SlotDirectory, Slots, Status, TrialLimits,
+    BootPhase, BootSlot, BootSlots, Digest, Environment, MUSTERD, SlotDirectory, Status,
+    TrialLimits,
 };
 use muster_tests::exclusive::MachineLock;
 use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
@@ -89,7 +90,7 @@ fn status(dir: &Path, slot: BootSlot) -> Result<Status> {
     let state_dir = dir.join("state");
     let environment =
         Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
-    Ok(Slots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?.status()?)
+    Ok(BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?.status()?)
 }
 
 /// Cuts the power before each event of the trace. Returns the failures, and the number of cuts.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, BootSlot, Digest, Environment, InstalledRelease, MUSTERD, Program, Slots,
+    BootPhase, BootSlot, BootSlots, Digest, Environment, InstalledRelease, MUSTERD, Program,
     TrialLimits,
 };
 use muster_state::feature_level::SUPPORTED;
@@ -17,10 +17,10 @@ use muster_tests::{Cluster, Plan, scenario, until};
 use muster_types::VERSION;
 
 /// The slots of a node, as the `musterd` in this slot uses them.
-fn slots(state_dir: &Path, slot: BootSlot) -> Result<Slots> {
+fn slots(state_dir: &Path, slot: BootSlot) -> Result<BootSlots> {
     let (state_dir, installed) = (state_dir.to_owned(), binary("musterd")?);
     let environment = Environment { state_dir: state_dir.clone(), slot, installed };
-    Ok(Slots::open(environment, &state_dir, VERSION, SUPPORTED)?)
+    Ok(BootSlots::open(environment, &state_dir, VERSION, SUPPORTED)?)
 }
 
 /// Installs a program as a release, and asks the installed `musterd` for a switch to it.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootAction, BootEvent, BootSlot, Digest, Environment, Facts, InstalledRelease, MUSTERD,
-    Program, SlotDirectory, Slots, TrialLimits, step,
+    BootAction, BootEvent, BootSlot, BootSlots, Digest, Environment, Facts, InstalledRelease,
+    MUSTERD, Program, SlotDirectory, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
 
@@ -66,11 +66,11 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
     Ok(())
 }
 
-fn slots(dir: &Path, slot: BootSlot) -> Result<Slots> {
+fn slots(dir: &Path, slot: BootSlot) -> Result<BootSlots> {
     let state_dir = dir.join("state");
     let environment =
         Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
-    Ok(Slots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?)
+    Ok(BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?)
 }
 
 /// Prints a line with one call.

@@ -10,7 +10,7 @@ use muster_types::limits::MAX_VERSION;
 use muster_types::limits::{MAX_COMPONENT_NAME, MAX_COMPONENTS};
 use rustix::fs::{Access, Advice, access, fadvise};
 
-use super::Slots;
+use super::BootSlots;
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{SlotError, check_program};
@@ -32,7 +32,7 @@ pub struct Program {
     pub digest: Digest,
 }
 
-/// Error of [`Slots::install`]. The last good release and the running one are untouched.
+/// Error of [`BootSlots::install`]. The last good release and the running one are untouched.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     #[error("the release cannot be installed: {0}")]
@@ -58,7 +58,7 @@ pub enum InstallError {
     Slots(#[from] SlotError),
 }
 
-impl Slots {
+impl BootSlots {
     /// Copies a release into the idle slot and checks the copies. One that is installed already is only
     /// checked. Replaces the release that was good before the last one.
     pub fn install(

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use muster_boot::{
-    BootSlot, Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program, Slots,
+    BootSlot, BootSlots, Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program,
     TrialLimits,
 };
 use muster_types::FeatureLevel;
@@ -59,10 +59,10 @@ impl Machine {
     }
 
     /// The slots as the `musterd` in this slot uses them.
-    pub(crate) fn slots(&self, slot: BootSlot) -> Slots {
+    pub(crate) fn slots(&self, slot: BootSlot) -> BootSlots {
         let (state_dir, installed) = (self.path("state"), self.path(MUSTERD));
         let environment = Environment { state_dir: state_dir.clone(), slot, installed };
-        Slots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST).unwrap()
+        BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST).unwrap()
     }
 
     /// Installs a release whose program has this body, and returns its digest.
