@@ -50,24 +50,24 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct OperatorStream {
     stream: TlsStream<TcpStream>,
     peer: OperatorPeer,
-    _slot: OperatorSlot,
+    _permit: OperatorPermit,
 }
 
 /// Limits operators' connections.
 #[derive(Debug, Clone)]
-struct OperatorSlots {
+struct OperatorLimiter {
     by_key: ConcurrencyLimiter<OperatorKey>,
     without_admins: ConcurrencyLimiter<()>,
 }
 
 /// Place of one operator's connection, released on drop.
 #[derive(Debug)]
-struct OperatorSlot {
+struct OperatorPermit {
     _by_key: Permit<OperatorKey>,
     _without_admins: Option<Permit<()>>,
 }
 
-impl OperatorSlots {
+impl OperatorLimiter {
     fn new() -> Self {
         Self {
             by_key: ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_OPERATOR),
@@ -75,13 +75,13 @@ impl OperatorSlots {
         }
     }
 
-    fn try_acquire(&self, key: OperatorKey, role: OperatorRole) -> Option<OperatorSlot> {
+    fn try_acquire(&self, key: OperatorKey, role: OperatorRole) -> Option<OperatorPermit> {
         let without_admins = match role {
             OperatorRole::Admin => None,
             _ => Some(self.without_admins.try_acquire(())?),
         };
         let by_key = self.by_key.try_acquire(key)?;
-        Some(OperatorSlot { _by_key: by_key, _without_admins: without_admins })
+        Some(OperatorPermit { _by_key: by_key, _without_admins: without_admins })
     }
 }
 
@@ -125,11 +125,11 @@ pub(super) async fn listen(
     ready: mpsc::Sender<io::Result<OperatorStream>>,
     stop: CancellationToken,
 ) {
-    let slots = OperatorSlots::new();
+    let limiter = OperatorLimiter::new();
     let handshakes = UnprovenConnections::new(MAX_HANDSHAKES, MAX_HANDSHAKES_PER_SOURCE);
     let serve = |stream, remote| {
         let Admission { tls, role_of, denials } = admission.clone();
-        let (ready, slots) = (ready.clone(), slots.clone());
+        let (ready, limiter) = (ready.clone(), limiter.clone());
         let unproven = handshakes.add(SourceAddress::from(remote));
         async move {
             let handshake = timeout(HANDSHAKE_TIMEOUT, handshake(stream, tls));
@@ -150,10 +150,11 @@ pub(super) async fn listen(
                 },
             };
             drop(unproven);
-            let Some(slot) = role_of(&key).and_then(|role| slots.try_acquire(key, role)) else {
+            let Some(permit) = role_of(&key).and_then(|role| limiter.try_acquire(key, role)) else {
                 return debug!(%remote, %key, "too many connections of operators");
             };
-            let stream = OperatorStream { stream, peer: OperatorPeer { key, remote }, _slot: slot };
+            let stream =
+                OperatorStream { stream, peer: OperatorPeer { key, remote }, _permit: permit };
             ready.send(Ok(stream)).await.ok(); // the server has stopped
         }
     };
@@ -225,10 +226,10 @@ mod tests {
     /// The bug: 256 idle connections of a stolen reader's key locked every operator out.
     #[test]
     fn no_key_takes_the_connections_of_others_and_admins_have_a_reserve() {
-        let slots = OperatorSlots::new();
+        let limiter = OperatorLimiter::new();
         let key = |number: u8| PublicKey::from_bytes([number; 32]).into();
         let take = |number, role| -> Vec<_> {
-            (0..1000).map_while(|_| slots.try_acquire(key(number), role)).collect()
+            (0..1000).map_while(|_| limiter.try_acquire(key(number), role)).collect()
         };
         let stolen = take(1, OperatorRole::Reader);
         assert_eq!(stolen.len(), MAX_CONNECTIONS_PER_OPERATOR);

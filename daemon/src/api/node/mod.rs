@@ -87,7 +87,7 @@ pub struct NodeService {
     node_status: Arc<NodeStatusProvider>,
     node_calls: Arc<NodeCalls>,
     /// Allows one incoming snapshot at a time: each may have [`MAX_SNAPSHOT`] bytes.
-    snapshot_slot: Arc<Semaphore>,
+    snapshot_permit: Arc<Semaphore>,
     rate_limiter: Arc<Mutex<RateLimiter<(NodeId, LimitedCall)>>>,
     stream_limiter: ConcurrencyLimiter<NodeId>,
     view_cache: Arc<ViewCache>,
@@ -99,7 +99,7 @@ impl NodeService {
         Self {
             node_status: Arc::clone(&node_calls.status),
             node_calls,
-            snapshot_slot: Arc::new(Semaphore::new(1)),
+            snapshot_permit: Arc::new(Semaphore::new(1)),
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
@@ -195,7 +195,7 @@ impl Node for NodeService {
             return Ok(reply(body));
         }
         let _permit = self
-            .snapshot_slot
+            .snapshot_permit
             .try_acquire()
             .map_err(|_| Status::unavailable("another snapshot is being received"))?;
         let mut body = BytesMut::from(first.body.as_slice());
