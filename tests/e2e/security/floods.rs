@@ -9,7 +9,7 @@ use muster_tests::resource_usage::measure;
 use muster_tests::{Cluster, Host, Plan, exclusive_scenario, until};
 
 /// Maximum memory growth of the flooded node, in KiB; 7 to 12 MiB were measured. Strangers are
-/// bounded by the permits of the gate (48 for one source, each with at most 128 KiB in flight) and
+/// bounded by the permits of the handshake limiter (48 for one source, each with at most 128 KiB in flight) and
 /// of TCP. The rest is memory that the allocator keeps.
 const GROWTH: u64 = 48 << 10;
 

@@ -23,7 +23,7 @@ const HELLO_WINDOW: u32 = 128 << 10;
 const HELLO_STREAMS: u32 = 2;
 
 /// Timeout of a handshake, on either side. Generous, because a small machine may be starting a
-/// whole cluster; the gate bounds memory, not this timeout.
+/// whole cluster; the handshake limiter bounds memory, not this timeout.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time within which a session must prove the token; then it is closed.

@@ -6,7 +6,7 @@
 //! - [`SourceAddress`]: the key of unauthenticated peers.
 
 mod concurrency;
-pub(crate) mod gate;
+pub(crate) mod handshakes;
 mod rate;
 mod source;
 

@@ -29,7 +29,9 @@ use crate::endpoint::rpc::http2::Guarded;
 use crate::endpoint::tls::Tls;
 use crate::endpoint::tls::handshake::{Alpn, Handshake, exporter};
 use crate::endpoint::tls::trust::Trust;
-use crate::limits::gate::{Gate, HandshakeDecision, HandshakePermit, HandshakeRequest};
+use crate::limits::handshakes::{
+    HandshakeDecision, HandshakeLimiter, HandshakePermit, HandshakeRequest,
+};
 use crate::limits::{ConcurrencyLimiter, Permit, RateLimiter, SourceAddress};
 
 /// Limits on authenticated hello sessions, in total and per identity.
@@ -88,7 +90,7 @@ pub(crate) struct SessionManager<A> {
     me: PublicKey,
     services: Services<A>,
     connections: PeerConnections,
-    gate: Gate,
+    handshake_limiter: HandshakeLimiter,
     failed_proofs: RateLimiter<SourceAddress>,
     /// Limits authenticated hello sessions.
     hello_limiter: ConcurrencyLimiter<NodeId>,
@@ -117,7 +119,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             me,
             services,
             connections,
-            gate: Gate::new(),
+            handshake_limiter: HandshakeLimiter::new(),
             failed_proofs: RateLimiter::new(
                 FAILED_PROOF_BURST,
                 FAILED_PROOF_INTERVAL,
@@ -212,7 +214,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         let is_member_address = self.incoming_handshakes.is_member_source(source);
         let is_validated = incoming.remote_address_validated();
         let request = HandshakeRequest { source, is_member_address, is_validated };
-        let permit = match self.gate.acquire(request) {
+        let permit = match self.handshake_limiter.acquire(request) {
             HandshakeDecision::Accept(permit) => permit,
             HandshakeDecision::Retry => {
                 // Fails only for a validated address, which never gets a Retry.

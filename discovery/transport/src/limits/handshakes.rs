@@ -42,7 +42,7 @@ enum Class {
     Member,
 }
 
-/// Facts of a first packet that the gate decides on.
+/// Facts of a first packet that the handshake limiter decides on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HandshakeRequest {
     pub(crate) source: SourceAddress,
@@ -53,12 +53,12 @@ pub(crate) struct HandshakeRequest {
 }
 
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct HandshakeLimiter {
     classes: ConcurrencyLimiter<Class>,
     sources: ConcurrencyLimiter<SourceAddress>,
 }
 
-impl Gate {
+impl HandshakeLimiter {
     pub(crate) fn new() -> Self {
         Self {
             classes: ConcurrencyLimiter::per_key(MAX_PER_CLASS),
@@ -97,8 +97,8 @@ mod tests {
         HandshakeRequest { source: from(host), is_member_address: false, is_validated: false }
     }
 
-    fn accepted(gate: &Gate, request: HandshakeRequest) -> Option<HandshakePermit> {
-        match gate.acquire(request) {
+    fn accepted(limiter: &HandshakeLimiter, request: HandshakeRequest) -> Option<HandshakePermit> {
+        match limiter.acquire(request) {
             HandshakeDecision::Accept(permit) => Some(permit),
             HandshakeDecision::Retry | HandshakeDecision::Refuse => None,
         }
@@ -106,46 +106,46 @@ mod tests {
 
     #[test]
     fn a_flood_from_invented_addresses_is_asked_to_prove_them() {
-        let gate = Gate::new();
-        let decisions: Vec<_> = (0..2000).map(|host| gate.acquire(request_from(host))).collect();
+        let limiter = HandshakeLimiter::new();
+        let decisions: Vec<_> = (0..2000).map(|host| limiter.acquire(request_from(host))).collect();
         let (first, rest) = decisions.split_at(32);
         assert!(first.iter().all(|decision| matches!(decision, HandshakeDecision::Accept(_))));
         assert!(rest.iter().all(|decision| matches!(decision, HandshakeDecision::Retry)));
-        assert_eq!((0..2000).filter(|host| gate.sources.held_by(&from(*host)) > 0).count(), 32);
+        assert_eq!((0..2000).filter(|host| limiter.sources.held_by(&from(*host)) > 0).count(), 32);
         let honest = HandshakeRequest { is_validated: true, ..request_from(5000) };
-        assert!(accepted(&gate, honest).is_some());
+        assert!(accepted(&limiter, honest).is_some());
     }
 
     #[test]
     fn one_source_cannot_take_every_permit() {
-        let gate = Gate::new();
+        let limiter = HandshakeLimiter::new();
         let flood = HandshakeRequest { is_validated: true, ..request_from(1) };
-        let permits: Vec<_> = (0..2000).filter_map(|_| accepted(&gate, flood)).collect();
+        let permits: Vec<_> = (0..2000).filter_map(|_| accepted(&limiter, flood)).collect();
         assert_eq!(permits.len(), MAX_PER_SOURCE);
-        assert!(matches!(gate.acquire(request_from(2)), HandshakeDecision::Retry));
+        assert!(matches!(limiter.acquire(request_from(2)), HandshakeDecision::Retry));
         let honest = HandshakeRequest { is_validated: true, ..request_from(2) };
-        assert!(accepted(&gate, honest).is_some());
+        assert!(accepted(&limiter, honest).is_some());
     }
 
     #[test]
     fn other_sources_cannot_keep_members_out() {
-        let gate = Gate::new();
+        let limiter = HandshakeLimiter::new();
         let flood = |host| HandshakeRequest { is_validated: true, ..request_from(host) };
-        let decisions: Vec<_> = (0..1000).map(|host| gate.acquire(flood(host))).collect();
-        assert_eq!(gate.classes.held_by(&Class::Other), MAX_PER_CLASS);
+        let decisions: Vec<_> = (0..1000).map(|host| limiter.acquire(flood(host))).collect();
+        assert_eq!(limiter.classes.held_by(&Class::Other), MAX_PER_CLASS);
         assert!(matches!(decisions.last(), Some(HandshakeDecision::Refuse)));
         let member =
             HandshakeRequest { source: from(7000), is_member_address: true, is_validated: false };
-        assert!(accepted(&gate, member).is_some());
+        assert!(accepted(&limiter, member).is_some());
     }
 
     #[test]
     fn a_released_permit_can_be_acquired_again() {
-        let gate = Gate::new();
+        let limiter = HandshakeLimiter::new();
         for _ in 0..10_000 {
-            assert!(accepted(&gate, request_from(1)).is_some());
+            assert!(accepted(&limiter, request_from(1)).is_some());
         }
-        assert_eq!(gate.sources.held_by(&from(1)), 0);
-        assert_eq!(gate.classes.held_by(&Class::Other), 0);
+        assert_eq!(limiter.sources.held_by(&from(1)), 0);
+        assert_eq!(limiter.classes.held_by(&Class::Other), 0);
     }
 }
