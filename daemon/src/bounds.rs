@@ -198,7 +198,7 @@ fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file
     let seen = Liveness {
         state: LivenessState::Alive,
         last_heard: None,
-        generation: 1,
+        run_number: 1,
         meta: Some(NodeMeta { addresses, ..NodeMeta::default() }.into()),
     };
     let known = convert::directory(&view.members);

@@ -123,7 +123,7 @@ mod tests {
         let mut seen = Liveness {
             state: LivenessState::Alive,
             last_heard: None,
-            generation: 1,
+            run_number: 1,
             meta: Some(NodeMeta { addresses: vec![new], ..NodeMeta::default() }.into()),
         };
         let merged = with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen.clone())]));

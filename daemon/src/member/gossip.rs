@@ -20,12 +20,12 @@ impl MemberRuntime {
     /// Starts the gossip tasks.
     pub(super) fn gossip(&self, member_tasks: &mut MemberTasks) -> Gossip {
         let MemberTasks { tasks, stop, .. } = member_tasks;
-        // Seconds since 1970 grow with each start; peers correct a generation from a wrong clock.
+        // Seconds since 1970 grow with each start; peers correct a run number from a wrong clock.
         let started = clock::now_millis().saturating_duration_since(UnixMillis::default());
-        let generation = u32::try_from(started.as_secs()).unwrap_or(u32::MAX / 2);
+        let run_number = u32::try_from(started.as_secs()).unwrap_or(u32::MAX / 2);
         let params = muster_gossip::GossipParams {
             me: self.me(),
-            generation,
+            run_number,
             settings: muster_gossip::GossipSettings::default(),
             datagrams: self.endpoint.clone(),
             inbox: self.endpoint.datagrams(),

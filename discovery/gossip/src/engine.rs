@@ -29,9 +29,7 @@ use foca::{Codec as _, Foca, Header, Member, Message, NoCustomBroadcast, Timer};
 use muster_types::{NodeId, NodeMap};
 use rand::rngs::StdRng;
 
-use super::identity::{
-    Generation, LocalCodec, MAX_CLAIMED_GENERATION, MemberIdentity, is_optional,
-};
+use super::identity::{LocalCodec, MAX_CLAIMED_RUN_NUMBER, MemberIdentity, RunNumber, is_optional};
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
 use super::roster::{MemberIndex, Roster, ShortId};
 use super::settings::GossipSettings;
@@ -78,7 +76,7 @@ pub struct EngineParams {
     pub me: NodeId,
     /// Higher than at any earlier start of this node, such as its start time in seconds. If a wrong
     /// clock makes it lower, the other members correct it from memory.
-    pub generation: Generation,
+    pub run_number: RunNumber,
     pub settings: GossipSettings,
     pub roster: Arc<Roster>,
     pub rng: StdRng,
@@ -124,8 +122,8 @@ impl fmt::Debug for Engine {
 impl Engine {
     /// Returns None when the roster does not hold `me`: only members gossip.
     pub fn new(start: EngineParams, now: Instant) -> Option<Self> {
-        let EngineParams { me, generation, settings, roster, mut rng } = start;
-        let identity = MemberIdentity { index: roster.index(&me)?, generation };
+        let EngineParams { me, run_number, settings, roster, mut rng } = start;
+        let identity = MemberIdentity { index: roster.index(&me)?, run_number };
         let reconnect = reconnect::Reconnect::new(&roster, identity.index, &settings, &mut rng);
         let config = settings.foca(roster.len());
         let mut engine = Self {
@@ -151,21 +149,21 @@ impl Engine {
         Some(engine)
     }
 
-    /// Assumes that every member of the roster is alive in `generation` and has been met before.
+    /// Assumes that every member of the roster is alive in `run_number` and has been met before.
     /// For simulations that begin in the middle: meeting all members takes time that grows with
     /// their square.
-    pub(super) fn assume_all_live(&mut self, now: Instant, generation: Generation) {
+    pub(super) fn assume_all_live(&mut self, now: Instant, run_number: RunNumber) {
         let me = self.foca.identity().index;
         let indices: Vec<_> =
             self.roster.iter().map(|(index, _)| index).filter(|index| *index != me).collect();
         let live =
-            indices.into_iter().map(|index| Member::alive(MemberIdentity { index, generation }));
+            indices.into_iter().map(|index| Member::alive(MemberIdentity { index, run_number }));
         self.call_foca(now, |foca, out| foca.apply_many(live, false, out));
     }
 
-    /// Returns this node's current generation: the one it started with, or a later one.
-    pub fn generation(&self) -> Generation {
-        self.foca.identity().generation
+    /// Returns this node's current run number: the one it started with, or a later one.
+    pub fn run_number(&self) -> RunNumber {
+        self.foca.identity().run_number
     }
 
     /// Returns the directory in use.
@@ -194,7 +192,7 @@ impl Engine {
     }
 
     /// Returns true once after a member came, went or changed its metadata. Other changes of the
-    /// view (a suspicion, a new generation) may wait for a second.
+    /// view (a suspicion, a new run number) may wait for a second.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -246,14 +244,14 @@ impl Engine {
         let decoded = wire::decode(datagram, &self.roster, index, me);
         let decoded = decoded.inspect_err(|error| self.rejected.count(*error));
         let Some((preamble, body)) = decoded? else { return Ok(()) };
-        if self.contacts.on_generation(index, preamble.generation) {
+        if self.contacts.on_run_number(index, preamble.run_number) {
             self.forget(now, index);
         }
-        let sender = MemberIdentity { index, generation: preamble.generation };
+        let sender = MemberIdentity { index, run_number: preamble.run_number };
         self.contacts.on_datagram(sender, now);
         match body {
             Body::Swim(swim) => {
-                self.bump_generation(now, swim.own_generation);
+                self.bump_run_number(now, swim.own_run_number);
                 if !swim.is_announce {
                     self.refute_stale(index, &preamble);
                 }
@@ -263,7 +261,7 @@ impl Engine {
                 self.prober.on_packet(&*swim.packet);
             }
             Body::Control(control) => {
-                self.bump_generation(now, preamble.to_generation);
+                self.bump_run_number(now, preamble.to_run_number);
                 self.on_control(now, index, &preamble, control);
             }
         }
@@ -314,7 +312,7 @@ impl Engine {
             let node = self.roster.node(id.index);
             if let Some(liveness) = node.and_then(|node| view.get_mut(&node)) {
                 liveness.state = state;
-                liveness.generation = id.generation;
+                liveness.run_number = id.run_number;
                 if id == me {
                     liveness.last_heard = Some(now);
                 }
@@ -327,7 +325,7 @@ impl Engine {
         Liveness {
             state: LivenessState::Unknown,
             last_heard: self.contacts.last_heard(index),
-            generation: 0,
+            run_number: 0,
             meta: self.metadata.of(index, self.foca.identity().index),
         }
     }
@@ -339,8 +337,8 @@ impl Engine {
         call: impl FnOnce(&mut FocaEngine, &mut Outbox) -> Result<(), foca::Error>,
     ) {
         let mut out = Outbox::default();
-        let before = self.foca.identity().generation;
-        // foca rejects stale packets and those for an earlier generation; its state is consistent
+        let before = self.foca.identity().run_number;
+        // foca rejects stale packets and those for an earlier run number; its state is consistent
         // either way.
         call(&mut self.foca, &mut out).ok();
         for (after, timer) in out.timers {
@@ -367,8 +365,8 @@ impl Engine {
         for event in out.events {
             self.on_member_event(now, event);
         }
-        if self.foca.identity().generation != before {
-            self.on_new_generation(now);
+        if self.foca.identity().run_number != before {
+            self.on_new_run_number(now);
         }
     }
 
@@ -414,25 +412,25 @@ impl Engine {
         }
     }
 
-    /// Takes a generation above `remembered`, when another member remembers a later one than ours.
-    fn bump_generation(&mut self, now: Instant, remembered: Generation) {
+    /// Takes a run number above `remembered`, when another member remembers a later one than ours.
+    fn bump_run_number(&mut self, now: Instant, remembered: RunNumber) {
         let me = *self.foca.identity();
-        if remembered > me.generation && remembered <= MAX_CLAIMED_GENERATION {
-            let next = MemberIdentity { index: me.index, generation: remembered + 1 };
+        if remembered > me.run_number && remembered <= MAX_CLAIMED_RUN_NUMBER {
+            let next = MemberIdentity { index: me.index, run_number: remembered + 1 };
             self.call_foca(now, |foca, out| foca.change_identity(next, out));
         }
     }
 
     /// After a change of identity foca waits for a packet before it is active: activate it at once.
-    fn on_new_generation(&mut self, now: Instant) {
+    fn on_new_run_number(&mut self, now: Instant) {
         self.incarnation = 0;
         self.reconnect.reset_backoff(&self.settings);
         self.call_foca(now, |foca, out| foca.apply_many(std::iter::empty(), false, out));
     }
 
-    /// Refutes when the sender believes in an earlier generation of ours.
+    /// Refutes when the sender believes in an earlier run number of ours.
     fn refute_stale(&mut self, index: MemberIndex, preamble: &Preamble) {
-        if preamble.to_generation < self.generation() {
+        if preamble.to_run_number < self.run_number() {
             self.send_control(index, &ControlMessage::Refute);
         }
     }

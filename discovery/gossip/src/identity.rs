@@ -1,4 +1,4 @@
-//! Identity of a member in foca: an index and a generation, eight bytes.
+//! Identity of a member in foca: an index and a run number, eight bytes.
 //!
 //! foca's own packets are written with indices by [`LocalCodec`] and never leave the process.
 //! `wire` turns them into datagrams and back. Their parts are at least as long as in the datagram,
@@ -9,28 +9,28 @@ use foca::{Codec, Header, Member, Message, State};
 
 use super::roster::MemberIndex;
 
-/// Number of a member's run. A node starts with a higher generation than before. It takes the next
+/// Number of a member's run. A node starts with a higher run number than before. It takes the next
 /// one when the others hold it down or remember a higher one.
-pub type Generation = u32;
+pub type RunNumber = u32;
 
-/// Highest generation that other members can claim for a member. Above it only its own word counts.
+/// Highest run number that other members can claim for a member. Above it only its own word counts.
 /// One claim of the highest number would otherwise hold the member down for good, because it could
 /// take no higher one. Start times in seconds stay below it until 2065.
-pub(crate) const MAX_CLAIMED_GENERATION: Generation = 3_000_000_000;
+pub(crate) const MAX_CLAIMED_RUN_NUMBER: RunNumber = 3_000_000_000;
 
-/// A member in one generation.
+/// A member in one run number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemberIdentity {
     pub(crate) index: MemberIndex,
-    pub(crate) generation: Generation,
+    pub(crate) run_number: RunNumber,
 }
 
 impl foca::Identity for MemberIdentity {
     type Addr = MemberIndex;
 
     fn renew(&self) -> Option<Self> {
-        let generation = self.generation.checked_add(1)?;
-        Some(Self { index: self.index, generation })
+        let run_number = self.run_number.checked_add(1)?;
+        Some(Self { index: self.index, run_number })
     }
 
     fn addr(&self) -> MemberIndex {
@@ -38,7 +38,7 @@ impl foca::Identity for MemberIdentity {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.generation > adversary.generation
+        self.run_number > adversary.run_number
     }
 }
 
@@ -112,7 +112,7 @@ fn message(tag: u8, n: u8, third: Option<MemberIdentity>) -> Option<Message<Memb
 
 pub(crate) fn put_identity(buf: &mut impl BufMut, id: MemberIdentity) {
     buf.put_u32(id.index);
-    buf.put_u32(id.generation);
+    buf.put_u32(id.run_number);
 }
 
 /// Returns true for a packet that only carries updates and needs no answer.
@@ -144,7 +144,7 @@ pub(crate) fn gossip_to(mut packet: Vec<u8>, receiver: MemberIdentity) -> Vec<u8
 }
 
 fn get_identity(buf: &mut impl Buf) -> MemberIdentity {
-    MemberIdentity { index: buf.get_u32(), generation: buf.get_u32() }
+    MemberIdentity { index: buf.get_u32(), run_number: buf.get_u32() }
 }
 
 pub(crate) const fn state_byte(state: State) -> u8 {
@@ -246,7 +246,7 @@ mod tests {
     /// A member sets up a session to answer, or to learn whether a member is alive.
     #[test]
     fn probes_and_answers_are_not_optional() {
-        let id = MemberIdentity { index: 1, generation: 1 };
+        let id = MemberIdentity { index: 1, run_number: 1 };
         let messages = [
             (Message::Ping(1), false),
             (Message::Ack(1), false),

@@ -17,7 +17,7 @@ mod wire;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub use identity::Generation;
+pub use identity::RunNumber;
 pub use roster::Roster;
 pub use run::{DatagramTransport, Gossip, GossipParams, GossipTask, LivenessView};
 pub use settings::GossipSettings;
@@ -51,8 +51,8 @@ pub struct Liveness {
     /// Time of the last datagram from the member itself; None when all is known through others. For
     /// this node itself: now.
     pub last_heard: Option<Instant>,
-    /// Its current generation; grows with each start. 0 while unknown.
-    pub generation: Generation,
+    /// Its current run number; grows with each start. 0 while unknown.
+    pub run_number: RunNumber,
     /// Metadata that it publishes: addresses, version, config version.
     pub meta: Option<Arc<NodeMeta>>,
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::engine::{Effect, Engine, EngineParams, RejectedDatagrams};
-use super::{Generation, GossipSettings, Liveness, NodeMeta, Roster};
+use super::{GossipSettings, Liveness, NodeMeta, Roster, RunNumber};
 use muster_transport::endpoint::{Endpoint, Trust};
 
 /// Interval at which the view is refreshed when only `last_heard` has changed.
@@ -47,8 +47,8 @@ pub type LivenessView = Arc<NodeMap<Liveness>>;
 #[derive(Debug)]
 pub struct GossipParams<D> {
     pub me: NodeId,
-    /// See [`EngineParams::generation`].
-    pub generation: Generation,
+    /// See [`EngineParams::run_number`].
+    pub run_number: RunNumber,
     pub settings: GossipSettings,
     pub datagrams: D,
     /// Datagrams, each with the node that the session has authenticated.
@@ -81,8 +81,8 @@ impl Gossip {
         )
     }
 
-    /// Returns a watch of every member of the directory. Receivers wake when a state, a generation
-    /// or the metadata changes; a suspicion or a generation may come a second late. `last_heard` is
+    /// Returns a watch of every member of the directory. Receivers wake when a state, a run number
+    /// or the metadata changes; a suspicion or a run number may come a second late. `last_heard` is
     /// at most a second old and wakes no receiver.
     pub fn liveness(&self) -> watch::Receiver<LivenessView> {
         self.view.clone()
@@ -176,8 +176,8 @@ impl<D: DatagramTransport> GossipTask<D> {
         match &mut self.engine {
             Some(engine) if !Arc::ptr_eq(engine.roster(), &self.roster) => {
                 if !engine.set_roster(now, roster) {
-                    // If this node is added again, it starts above its current generation.
-                    self.params.generation = engine.generation().saturating_add(1);
+                    // If this node is added again, it starts above its current run number.
+                    self.params.run_number = engine.run_number().saturating_add(1);
                     self.engine = None;
                 }
             }
@@ -189,10 +189,10 @@ impl<D: DatagramTransport> GossipTask<D> {
 
     fn start(&mut self, roster: Arc<Roster>, now: std::time::Instant) {
         use rand::SeedableRng;
-        let GossipParams { me, generation, settings, rng, .. } = &mut self.params;
+        let GossipParams { me, run_number, settings, rng, .. } = &mut self.params;
         let start = EngineParams {
             me: *me,
-            generation: *generation,
+            run_number: *run_number,
             settings: settings.clone(),
             roster,
             rng: StdRng::from_rng(rng),
@@ -243,7 +243,7 @@ fn differs(old: &NodeMap<Liveness>, new: &NodeMap<Liveness>) -> bool {
         || old.iter().zip(new).any(|((a, old), (b, new))| {
             a != b
                 || old.state != new.state
-                || old.generation != new.generation
+                || old.run_number != new.run_number
                 || old.meta != new.meta
         })
 }

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::engine::{Effect, Engine, EngineParams};
-use super::{Generation, GossipSettings, LivenessState, NodeMeta, Roster};
+use super::{GossipSettings, LivenessState, NodeMeta, Roster, RunNumber};
 use sessions::Sessions;
 
 /// Overhead per datagram in bytes: IPv4 and UDP headers (28), a QUIC short header with an
@@ -140,16 +140,16 @@ impl Simulation {
         self.now - self.began
     }
 
-    /// Starts a member with a generation: higher than its last, or as a wrong clock gives it.
-    pub fn start(&mut self, index: usize, generation: Generation) {
-        self.members[index].engine = self.new_engine(index, generation, self.now);
+    /// Starts a member with a run number: higher than its last, or as a wrong clock gives it.
+    pub fn start(&mut self, index: usize, run_number: RunNumber) {
+        self.members[index].engine = self.new_engine(index, run_number, self.now);
         self.begin(index);
     }
 
-    fn new_engine(&mut self, index: usize, generation: Generation, at: Instant) -> Option<Engine> {
+    fn new_engine(&mut self, index: usize, run_number: RunNumber, at: Instant) -> Option<Engine> {
         let start = EngineParams {
             me: self.ids[index],
-            generation,
+            run_number,
             settings: self.settings.clone(),
             roster: Arc::clone(&self.roster),
             rng: StdRng::from_rng(&mut self.rng),
@@ -182,7 +182,7 @@ impl Simulation {
             .map(|me| {
                 let start = EngineParams {
                     me: *me,
-                    generation: 1,
+                    run_number: 1,
                     settings: settings.clone(),
                     roster: Arc::clone(roster),
                     rng: StdRng::from_rng(&mut self.rng),

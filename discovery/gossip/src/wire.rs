@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! datagram: kind u8 | length of the preamble u8 | preamble | body
-//! preamble: sender's generation u32, incarnation u16 | generation it believes the receiver has u32
+//! preamble: sender's run number u32, incarnation u16 | run number it believes the receiver has u32
 //!           | version of the sender's metadata u32
-//! SWIM:     message u8 | probe number u8 | third node [u8; 16], generation u32 (some messages)
+//! SWIM:     message u8 | probe number u8 | third node [u8; 16], run number u32 (some messages)
 //!           | number of entries u16 | length of an entry u8 | entries
-//! entry:    node [u8; 16] | generation u32 | incarnation u16 | state u8
+//! entry:    node [u8; 16] | run number u32 | incarnation u16 | state u8
 //! SUSPECT:  incarnation u16
 //! META:     protobuf (muster.gossip.v1.NodeMeta)
 //! ```
@@ -25,8 +25,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use foca::State;
 
 use super::identity::{
-    ANNOUNCE, Generation, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MAX_CLAIMED_GENERATION, MEMBER,
-    MemberIdentity, has_third, put_identity, state_byte,
+    ANNOUNCE, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MAX_CLAIMED_RUN_NUMBER, MEMBER,
+    MemberIdentity, RunNumber, has_third, put_identity, state_byte,
 };
 use super::roster::{MemberIndex, Roster, ShortId, short_id};
 
@@ -78,10 +78,10 @@ impl From<TryGetError> for DatagramError {
 /// Header of every datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preamble {
-    pub(crate) generation: Generation,
+    pub(crate) run_number: RunNumber,
     pub(crate) incarnation: u16,
-    /// Generation that the sender believes the receiver has; 0 when it knows none.
-    pub(crate) to_generation: Generation,
+    /// Run number that the sender believes the receiver has; 0 when it knows none.
+    pub(crate) to_run_number: RunNumber,
     /// Version of the sender's metadata; 0 when it has none.
     pub(crate) meta_version: u32,
 }
@@ -97,9 +97,9 @@ pub(crate) enum Body {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Swim {
     pub(crate) packet: Vec<u8>,
-    /// Highest generation under which it names the receiver.
-    pub(crate) own_generation: Generation,
-    /// True when the sender searches for the receiver in any generation.
+    /// Highest run number under which it names the receiver.
+    pub(crate) own_run_number: RunNumber,
+    /// True when the sender searches for the receiver in any run number.
     pub(crate) is_announce: bool,
     /// Node that [`UNKNOWN_ORIGIN`] stands for in it.
     pub(crate) unknown_origin: Option<ShortId>,
@@ -157,9 +157,9 @@ fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, DatagramError> {
     let length = buf.try_get_u8()?;
     let mut fields = take(buf, length.into())?;
     Ok(Preamble {
-        generation: fields.try_get_u32()?,
+        run_number: fields.try_get_u32()?,
         incarnation: fields.try_get_u16()?,
-        to_generation: fields.try_get_u32()?,
+        to_run_number: fields.try_get_u32()?,
         meta_version: fields.try_get_u32()?,
     })
 }
@@ -174,17 +174,17 @@ fn decode_swim(
     let (tag, n) = (buf.try_get_u8()?, buf.try_get_u8()?);
     let has_third = has_third(tag).ok_or(DatagramError::UnknownMessage(tag))?;
     let mut packet = Vec::with_capacity(HEADER_WITH_THIRD + buf.len());
-    put_identity(&mut packet, MemberIdentity { index: from, generation: preamble.generation });
+    put_identity(&mut packet, MemberIdentity { index: from, run_number: preamble.run_number });
     packet.put_u16(preamble.incarnation);
     put_identity(
         &mut packet,
-        MemberIdentity { index: me.index, generation: preamble.to_generation },
+        MemberIdentity { index: me.index, run_number: preamble.to_run_number },
     );
     packet.put_u8(tag);
     packet.put_u8(n);
     let mut unknown_origin = None;
     if has_third {
-        let (third, generation) = (take_short(&mut buf)?, buf.try_get_u32()?);
+        let (third, run_number) = (take_short(&mut buf)?, buf.try_get_u32()?);
         let index = match roster.index_of_short(&third) {
             Some(index) => index,
             None if tag == INDIRECT_PING => {
@@ -193,33 +193,33 @@ fn decode_swim(
             }
             None => return Ok(None),
         };
-        put_identity(&mut packet, MemberIdentity { index, generation });
+        put_identity(&mut packet, MemberIdentity { index, run_number });
         packet.put_bytes(0, HEADER_WITH_THIRD - HEADER - 8);
     }
     let header = packet.len();
-    let mut own_generation = decode_members(buf, roster, me, &mut packet)?;
+    let mut own_run_number = decode_members(buf, roster, me, &mut packet)?;
     if tag == ANNOUNCE {
         // This version announces without members, and foca accepts none.
         packet.truncate(header);
-        own_generation = 0;
+        own_run_number = 0;
     }
     Ok(Some(Swim {
         packet,
-        own_generation: own_generation.max(preamble.to_generation),
+        own_run_number: own_run_number.max(preamble.to_run_number),
         is_announce: tag == ANNOUNCE,
         unknown_origin,
     }))
 }
 
 /// Appends the members that the roster holds, except those in an unknown state and those whose
-/// generation only they could claim. Returns the highest generation of ours among them. Older
-/// generations of ours are dropped: they are obsolete.
+/// run number only they could claim. Returns the highest run number of ours among them. Older
+/// run numbers of ours are dropped: they are obsolete.
 fn decode_members(
     mut buf: &[u8],
     roster: &Roster,
     me: MemberIdentity,
     packet: &mut Vec<u8>,
-) -> Result<Generation, DatagramError> {
+) -> Result<RunNumber, DatagramError> {
     let (count, length) = (buf.try_get_u16()?, buf.try_get_u8()?);
     if length < MIN_ENTRY {
         return Err(DatagramError::Malformed);
@@ -228,28 +228,28 @@ fn decode_members(
     let at = packet.len();
     packet.put_u16(0);
     let mut kept: u16 = 0;
-    let mut own_generation = 0;
+    let mut own_run_number = 0;
     for mut entry in entries.chunks_exact(length.into()) {
-        let (node, generation) = (take_short(&mut entry)?, entry.try_get_u32()?);
+        let (node, run_number) = (take_short(&mut entry)?, entry.try_get_u32()?);
         let (incarnation, state) = (entry.try_get_u16()?, entry.try_get_u8()?);
         let Some(index) = roster.index_of_short(&node) else { continue };
-        if state > state_byte(State::Down) || generation > MAX_CLAIMED_GENERATION {
+        if state > state_byte(State::Down) || run_number > MAX_CLAIMED_RUN_NUMBER {
             continue;
         }
         if index == me.index {
-            own_generation = own_generation.max(generation);
-            if generation != me.generation {
+            own_run_number = own_run_number.max(run_number);
+            if run_number != me.run_number {
                 continue;
             }
         }
-        put_identity(packet, MemberIdentity { index, generation });
+        put_identity(packet, MemberIdentity { index, run_number });
         packet.put_u16(incarnation);
         packet.put_u8(state);
         packet.put_bytes(0, MEMBER - 11);
         kept += 1;
     }
     packet[at..at + 2].copy_from_slice(&kept.to_be_bytes());
-    Ok(own_generation)
+    Ok(own_run_number)
 }
 
 /// Returns the next `length` bytes and advances past them.
@@ -269,9 +269,9 @@ fn start_datagram(kind: u8, preamble: &Preamble, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(2 + usize::from(PREAMBLE) + capacity);
     out.put_u8(kind);
     out.put_u8(PREAMBLE);
-    out.put_u32(preamble.generation);
+    out.put_u32(preamble.run_number);
     out.put_u16(preamble.incarnation);
-    out.put_u32(preamble.to_generation);
+    out.put_u32(preamble.to_run_number);
     out.put_u32(preamble.meta_version);
     out
 }
@@ -285,11 +285,11 @@ pub(crate) fn encode_swim(
     meta_version: u32,
 ) -> Option<(Bytes, u16)> {
     packet.advance(4);
-    let generation = packet.get_u32();
+    let run_number = packet.get_u32();
     let incarnation = packet.get_u16();
     packet.advance(4);
-    let to_generation = packet.get_u32();
-    let preamble = Preamble { generation, incarnation, to_generation, meta_version };
+    let to_run_number = packet.get_u32();
+    let preamble = Preamble { run_number, incarnation, to_run_number, meta_version };
     let mut out = start_datagram(SWIM, &preamble, 25 + packet.len());
     let tag = packet.get_u8();
     out.put_u8(tag);

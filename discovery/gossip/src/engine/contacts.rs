@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
 use super::probe::RINGS;
-use crate::identity::{Generation, MAX_CLAIMED_GENERATION, MemberIdentity, gossip_to, is_gossip};
+use crate::identity::{MAX_CLAIMED_RUN_NUMBER, MemberIdentity, RunNumber, gossip_to, is_gossip};
 use crate::roster::MemberIndex;
 
 /// Number of members that updates go to, in turn.
@@ -14,7 +14,7 @@ const MAX_RECENT: usize = 2 * RINGS;
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     last_heard: HashMap<MemberIndex, Instant>,
-    /// Members whose generation was above [`MAX_CLAIMED_GENERATION`], because of false claims.
+    /// Members whose run number was above [`MAX_CLAIMED_RUN_NUMBER`], because of false claims.
     above_claims: BTreeSet<MemberIndex>,
     /// The members that sent last, in any order.
     recent: Vec<MemberIdentity>,
@@ -36,10 +36,10 @@ impl Contacts {
         self.recent.push(from);
     }
 
-    /// Notes the generation that a member has by its own word. Returns true if it has restarted below
+    /// Notes the run number that a member has by its own word. Returns true if it has restarted below
     /// one that no member can correct: then forget the earlier one.
-    pub(super) fn on_generation(&mut self, index: MemberIndex, generation: Generation) -> bool {
-        if generation > MAX_CLAIMED_GENERATION {
+    pub(super) fn on_run_number(&mut self, index: MemberIndex, run_number: RunNumber) -> bool {
+        if run_number > MAX_CLAIMED_RUN_NUMBER {
             self.above_claims.insert(index);
             return false;
         }

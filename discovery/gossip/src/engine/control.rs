@@ -17,14 +17,14 @@ impl Engine {
         preamble: &Preamble,
         control: ControlMessage,
     ) {
-        let sender = MemberIdentity { index, generation: preamble.generation };
+        let sender = MemberIdentity { index, run_number: preamble.run_number };
         let lives = Member::new(sender, preamble.incarnation, foca::State::Alive);
         self.call_foca(now, |foca, out| foca.apply_many(std::iter::once(lives), true, out));
         self.refute_stale(index, preamble);
         match control {
             ControlMessage::Suspect { incarnation } => {
                 let me = *self.foca.identity();
-                if preamble.to_generation == me.generation {
+                if preamble.to_run_number == me.run_number {
                     if incarnation >= self.incarnation {
                         let suspected = Member::new(me, incarnation, foca::State::Suspect);
                         let suspected = std::iter::once(suspected);
@@ -42,16 +42,16 @@ impl Engine {
     }
 
     pub(super) fn send_control(&mut self, index: MemberIndex, control: &ControlMessage) {
-        let to_generation = self.known(index).map_or(0, |id| id.generation);
-        self.send_control_to(MemberIdentity { index, generation: to_generation }, control);
+        let to_run_number = self.known(index).map_or(0, |id| id.run_number);
+        self.send_control_to(MemberIdentity { index, run_number: to_run_number }, control);
     }
 
     pub(super) fn send_control_to(&mut self, to: MemberIdentity, control: &ControlMessage) {
         let Some(receiver) = self.roster.node(to.index) else { return };
         let preamble = Preamble {
-            generation: self.generation(),
+            run_number: self.run_number(),
             incarnation: self.incarnation,
-            to_generation: to.generation,
+            to_run_number: to.run_number,
             meta_version: self.metadata.version(),
         };
         let datagram = wire::encode(&preamble, control);

@@ -21,7 +21,7 @@ fn engine(number: u8, now: Instant) -> Engine {
     let members: BTreeSet<_> = (1..=4).map(member).collect();
     let start = EngineParams {
         me: member(number),
-        generation: 5,
+        run_number: 5,
         settings: GossipSettings::default(),
         roster: Arc::new(Roster::default().with_members(&members)),
         rng: StdRng::seed_from_u64(u64::from(number)),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use muster_transport::limits::RateLimiter;
 
 use super::Engine;
-use crate::identity::Generation;
+use crate::identity::RunNumber;
 use crate::outbox::Task;
 use crate::roster::MemberIndex;
 use crate::wire::{self, ControlMessage, NodeMeta, Preamble};
@@ -26,7 +26,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Known {
-    version: (Generation, u32),
+    version: (RunNumber, u32),
     meta: Option<Arc<NodeMeta>>,
     requested: Option<Instant>,
 }
@@ -78,7 +78,7 @@ impl MetadataStore {
     ) -> bool {
         let meta = Arc::new(meta);
         let known = self.known.entry(index).or_default();
-        let version = (preamble.generation, preamble.meta_version);
+        let version = (preamble.run_number, preamble.meta_version);
         let is_newer = version > known.version;
         let is_change = known.meta.as_ref().is_some_and(|known| *known != meta);
         if !is_newer || is_change && !self.changes.try_acquire(index, now) {
@@ -145,7 +145,7 @@ impl Engine {
     ) {
         let known = self.metadata.known.entry(index).or_default();
         let newer = preamble.meta_version > 0
-            && (preamble.generation, preamble.meta_version) > known.version;
+            && (preamble.run_number, preamble.meta_version) > known.version;
         let requested =
             known.requested.is_some_and(|at| now.saturating_duration_since(at) < REQUEST_INTERVAL);
         if newer && !requested {

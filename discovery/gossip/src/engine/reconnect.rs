@@ -95,7 +95,7 @@ impl Engine {
                 break;
             }
             let Some(index) = self.reconnect.next() else { break };
-            let target = self.known(index).unwrap_or(MemberIdentity { index, generation: 0 });
+            let target = self.known(index).unwrap_or(MemberIdentity { index, run_number: 0 });
             self.call_foca(now, |foca, out| foca.announce(target, out));
         }
         self.schedule_reconnect(now);

@@ -20,7 +20,7 @@ fn roster(numbers: &[u8]) -> Arc<Roster> {
 fn engine(n: u8, members: &[u8], now: Instant) -> Engine {
     let start = EngineParams {
         me: id(n),
-        generation: 1,
+        run_number: 1,
         settings: GossipSettings::default(),
         roster: roster(members),
         rng: StdRng::seed_from_u64(u64::from(n)),
@@ -68,7 +68,7 @@ fn a_node_outside_the_directory_is_ignored() {
     let now = Instant::now();
     let start = EngineParams {
         me: id(9),
-        generation: 1,
+        run_number: 1,
         settings: GossipSettings::default(),
         roster: roster(&[1, 2]),
         rng: StdRng::seed_from_u64(0),
@@ -167,7 +167,7 @@ fn metadata_is_accepted_from_its_owner_only_once_per_version() {
     assert_eq!(b.view(now)[&id(1)].meta, Some(Arc::new(meta(1))));
     assert!(b.take_changed());
     // An old one that comes late.
-    let preamble = Preamble { generation: 1, incarnation: 0, to_generation: 1, meta_version: 1 };
+    let preamble = Preamble { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 1 };
     let late = wire::encode(&preamble, &ControlMessage::Meta(meta(9)));
     b.receive(now, id(1), &late).unwrap();
     assert_eq!(b.view(now)[&id(1)].meta, Some(Arc::new(meta(1))));
@@ -195,21 +195,21 @@ fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
 }
 
 /// A datagram of a member with one entry about another.
-fn claim(about: u8, generation: Generation, state: foca::State) -> Vec<u8> {
-    let preamble = Preamble { generation: 1, incarnation: 0, to_generation: 1, meta_version: 0 };
+fn claim(about: u8, run_number: RunNumber, state: foca::State) -> Vec<u8> {
+    let preamble = Preamble { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 0 };
     let mut datagram = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     datagram[0] = 0x10;
     datagram.extend([8, 0, 0, 1, 23]); // updates only: one entry of 23 bytes
     datagram.extend([about; 16]);
-    datagram.extend(generation.to_be_bytes());
+    datagram.extend(run_number.to_be_bytes());
     datagram.extend([0, 0, crate::identity::state_byte(state)]);
     datagram
 }
 
 /// The bug: one datagram of a compromised worker said that a member was down in the highest
-/// generation. The member could take no higher one and stayed down for every node.
+/// run number. The member could take no higher one and stayed down for every node.
 #[test]
-fn no_claim_of_a_generation_holds_a_member_down() {
+fn no_claim_of_a_run_number_holds_a_member_down() {
     let mut now = Instant::now();
     let (mut a, mut b) = (engine(1, &[1, 2, 3], now), engine(2, &[1, 2, 3], now));
     let settle = |a: &mut Engine, b: &mut Engine, now: &mut Instant| {
@@ -219,32 +219,32 @@ fn no_claim_of_a_generation_holds_a_member_down() {
         assert_eq!(seen, (LivenessState::Alive, LivenessState::Alive));
     };
     settle(&mut a, &mut b, &mut now);
-    for generation in [Generation::MAX, Generation::MAX - 1, MAX_CLAIMED_GENERATION] {
-        a.receive(now, id(3), &claim(2, generation, foca::State::Down)).unwrap();
-        b.receive(now, id(3), &claim(2, generation, foca::State::Down)).unwrap();
+    for run_number in [RunNumber::MAX, RunNumber::MAX - 1, MAX_CLAIMED_RUN_NUMBER] {
+        a.receive(now, id(3), &claim(2, run_number, foca::State::Down)).unwrap();
+        b.receive(now, id(3), &claim(2, run_number, foca::State::Down)).unwrap();
         let preamble =
-            Preamble { generation: 1, incarnation: 0, to_generation: generation, meta_version: 0 };
+            Preamble { run_number: 1, incarnation: 0, to_run_number: run_number, meta_version: 0 };
         b.receive(now, id(3), &wire::encode(&preamble, &ControlMessage::Refute)).unwrap();
         settle(&mut a, &mut b, &mut now);
     }
-    assert_eq!(b.generation(), MAX_CLAIMED_GENERATION + 1);
+    assert_eq!(b.run_number(), MAX_CLAIMED_RUN_NUMBER + 1);
     // It restarts with its start time, which is lower.
     let mut b = engine(2, &[1, 2, 3], now);
     settle(&mut a, &mut b, &mut now);
-    assert_eq!(a.view(now)[&id(2)].generation, 1);
+    assert_eq!(a.view(now)[&id(2)].run_number, 1);
 }
 
 #[test]
-fn a_sender_with_an_earlier_generation_is_corrected() {
+fn a_sender_with_an_earlier_run_number_is_corrected() {
     let now = Instant::now();
     let mut b = engine(2, &[1, 2], now);
     b.take_effects();
-    let earlier = Preamble { generation: 1, incarnation: 0, to_generation: 0, meta_version: 0 };
+    let earlier = Preamble { run_number: 1, incarnation: 0, to_run_number: 0, meta_version: 0 };
     b.receive(now, id(1), &wire::encode(&earlier, &ControlMessage::Refute)).unwrap();
     let roster = roster(&[1, 2]);
     let sent = b.take_effects().into_iter().filter_map(|effect| match effect {
         Effect::Send { to, datagram, .. } if to == id(1) => {
-            let me = MemberIdentity { index: roster.index(&id(1)).unwrap(), generation: 1 };
+            let me = MemberIdentity { index: roster.index(&id(1)).unwrap(), run_number: 1 };
             wire::decode(&datagram, &roster, me.index, me).unwrap()
         }
         _ => None,
@@ -252,7 +252,7 @@ fn a_sender_with_an_earlier_generation_is_corrected() {
     let answers: Vec<_> =
         sent.filter(|(_, body)| *body == Body::Control(ControlMessage::Refute)).collect();
     assert_eq!(answers.len(), 1);
-    assert_eq!((answers[0].0.generation, answers[0].0.to_generation), (1, 1));
+    assert_eq!((answers[0].0.run_number, answers[0].0.to_run_number), (1, 1));
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn an_unknown_datagram_is_counted_apart_and_changes_nothing() {
     let mut a = engine(1, &[1, 2], now);
     a.take_effects();
     let before = a.view(now);
-    let preamble = Preamble { generation: 9, incarnation: 0, to_generation: 9, meta_version: 9 };
+    let preamble = Preamble { run_number: 9, incarnation: 0, to_run_number: 9, meta_version: 9 };
     let mut unknown = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     unknown[0] = 0x15;
     assert_eq!(a.receive(now, id(2), &unknown), Err(DatagramError::UnknownKind(0x15)));
@@ -321,7 +321,7 @@ fn an_unknown_datagram_is_counted_apart_and_changes_nothing() {
     assert_eq!(a.receive(now, id(2), &[0x10]), Err(DatagramError::Malformed));
     assert_eq!(a.rejected(), RejectedDatagrams { malformed: 1, unknown: 2 });
     assert_eq!((a.take_effects(), a.view(now)), (Vec::new(), before));
-    assert_eq!(a.generation(), 1);
+    assert_eq!(a.run_number(), 1);
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn cluster(members: u8) -> Vec<Node> {
         let counts: Arc<Counts> = Arc::default();
         let params = GossipParams {
             me: id(peer),
-            generation: 1,
+            run_number: 1,
             settings: GossipSettings::default(),
             datagrams: Wires {
                 me: id(peer),

@@ -78,7 +78,7 @@ fn a_fifth_of_all_datagrams_lost_raises_no_false_alarm() {
         s.until(10 * SECOND, Simulation::converged).expect("all see all");
         s.run_for(180 * SECOND);
         assert_eq!(downs(&mut s), 0, "seed {seed}");
-        let bumped = s.running().filter(|index| s.engine(*index).unwrap().generation() > 1).count();
+        let bumped = s.running().filter(|index| s.engine(*index).unwrap().run_number() > 1).count();
         assert_eq!(bumped, 0, "seed {seed}: no member was declared down");
         s.kill(7);
         let took = s.until(30 * SECOND, Simulation::converged).expect("a real death is noticed");
@@ -136,7 +136,7 @@ fn a_broken_link_between_two_members_is_not_a_death() {
 }
 
 #[test]
-fn a_restarted_member_is_the_same_member_in_a_new_generation() {
+fn a_restarted_member_is_the_same_member_in_a_new_run_number() {
     let mut s = settled(10, 3);
     s.kill(4);
     s.run_for(SECOND / 2);
@@ -145,22 +145,22 @@ fn a_restarted_member_is_the_same_member_in_a_new_generation() {
     s.run_for(5 * SECOND);
     assert_eq!(downs(&mut s), 0, "back before its absence was noticed");
     let view = s.engine(0).unwrap().view(s.now);
-    assert_eq!(view[&s.ids[4]].generation, 2);
+    assert_eq!(view[&s.ids[4]].run_number, 2);
 }
 
 #[test]
 fn a_clock_set_back_does_not_keep_a_restarted_member_out() {
-    for (seed, generation) in [(0, 1_000_000), (1, 5), (2, 1)] {
+    for (seed, run_number) in [(0, 1_000_000), (1, 5), (2, 1)] {
         let mut s = settled(10, seed);
         s.kill(4);
         s.start(4, 1_000_000);
         s.run_for(10 * SECOND);
         s.kill(4);
         s.until(20 * SECOND, Simulation::converged).expect("noticed");
-        s.start(4, generation);
+        s.start(4, run_number);
         s.until(10 * SECOND, Simulation::converged).expect("seen again");
-        let now = s.engine(4).unwrap().generation();
-        assert!(now > 1_000_000, "above the generation that the others remember: {now}");
+        let now = s.engine(4).unwrap().run_number();
+        assert!(now > 1_000_000, "above the run number that the others remember: {now}");
     }
 }
 

@@ -46,7 +46,7 @@ fn extend_swim(later: &mut Vec<u8>, body: &[u8]) {
 }
 
 const PREAMBLE_OF_1: Preamble =
-    Preamble { generation: 11, incarnation: 5, to_generation: 22, meta_version: 3 };
+    Preamble { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 };
 
 /// Checks that 2 reads the sample, and the same from a later version, as `expected`.
 fn read_as(name: &str, encoded: &[u8], roster: &Roster, expected: &Body) {
@@ -78,8 +78,8 @@ fn every_swim_message_is_read_from_its_sample_and_from_a_later_version() {
         ("turn-undead", Message::TurnUndead),
     ];
     let states = [(1, 11, State::Alive), (2, 22, State::Suspect), (3, 33, State::Down)];
-    let all = states.map(|(n, generation, state)| {
-        Member::new(at(&roster, n, generation), u16::from(n) + 3, state)
+    let all = states.map(|(n, run_number, state)| {
+        Member::new(at(&roster, n, run_number), u16::from(n) + 3, state)
     });
     for (name, message) in messages {
         // foca adds members to all others.
@@ -92,7 +92,7 @@ fn every_swim_message_is_read_from_its_sample_and_from_a_later_version() {
         if is_bare && !is_announce {
             received.put_u16(0);
         }
-        let body = Swim { packet: received, own_generation: 22, is_announce, unknown_origin: None };
+        let body = Swim { packet: received, own_run_number: 22, is_announce, unknown_origin: None };
         let (datagram, incarnation) = encode_swim(&sent, &roster, None, 3).unwrap();
         assert_eq!(incarnation, 5);
         read_as(name, &datagram, &roster, &Body::Swim(body));

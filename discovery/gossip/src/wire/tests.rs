@@ -24,8 +24,8 @@ pub(super) fn rosters() -> (Roster, Roster) {
     (a, b)
 }
 
-pub(super) fn at(roster: &Roster, n: u8, generation: Generation) -> MemberIdentity {
-    MemberIdentity { index: roster.index(&id(n)).unwrap(), generation }
+pub(super) fn at(roster: &Roster, n: u8, run_number: RunNumber) -> MemberIdentity {
+    MemberIdentity { index: roster.index(&id(n)).unwrap(), run_number }
 }
 
 pub(super) fn packet(
@@ -73,14 +73,14 @@ fn a_packet_means_the_same_in_another_members_indices() {
             decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
         assert_eq!(
             preamble,
-            Preamble { generation: 11, incarnation: 5, to_generation: 22, meta_version: 3 }
+            Preamble { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 }
         );
         let received = packet(&header(&b), &members(&b));
         assert_eq!(
             body,
             Body::Swim(Swim {
                 packet: received,
-                own_generation: 22,
+                own_run_number: 22,
                 is_announce: false,
                 unknown_origin: None
             })
@@ -115,7 +115,7 @@ fn nodes_outside_the_receivers_directory_are_dropped() {
 }
 
 #[test]
-fn an_update_about_an_earlier_own_generation_is_recognised() {
+fn an_update_about_an_earlier_own_run_number_is_recognised() {
     let (a, b) = rosters();
     let header = Header {
         src: at(&a, 1, 11),
@@ -123,13 +123,13 @@ fn an_update_about_an_earlier_own_generation_is_recognised() {
         dst: at(&a, 2, 22),
         message: Message::Gossip,
     };
-    for (generation, kept) in [(21, 0), (22, 1), (23, 0)] {
-        let news = [Member::new(at(&a, 2, generation), 0, State::Down)];
+    for (run_number, kept) in [(21, 0), (22, 1), (23, 0)] {
+        let news = [Member::new(at(&a, 2, run_number), 0, State::Down)];
         let (datagram, _) = encode_swim(&packet(&header, &news), &a, None, 0).unwrap();
         let me = at(&b, 2, 22);
         let (_, body) = decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
-        let Body::Swim(Swim { packet, own_generation, .. }) = body else { panic!("{body:?}") };
-        assert_eq!(own_generation, generation.max(22));
+        let Body::Swim(Swim { packet, own_run_number, .. }) = body else { panic!("{body:?}") };
+        assert_eq!(own_run_number, run_number.max(22));
         assert_eq!(packet[HEADER + 1], kept);
     }
 }
@@ -138,7 +138,7 @@ fn an_update_about_an_earlier_own_generation_is_recognised() {
 fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
     let (a, _) = rosters();
     let me = at(&a, 2, 22);
-    let preamble = Preamble { generation: 1, incarnation: 2, to_generation: 3, meta_version: 4 };
+    let preamble = Preamble { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
     let big = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 1).into(); 20],
         version: format!("1.2 {}", "x".repeat(100)),
@@ -176,7 +176,7 @@ fn the_largest_metadata_fits_into_a_datagram() {
         version: "x".repeat(32),
         config_version: ConfigVersion(u64::MAX),
     };
-    let preamble = Preamble { generation: 1, incarnation: 2, to_generation: 3, meta_version: 4 };
+    let preamble = Preamble { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
     let (a, _) = rosters();
     let datagram = encode(&preamble, &ControlMessage::Meta(meta.clone()));
     let decoded = decode(&datagram, &a, 0, at(&a, 2, 22)).unwrap().unwrap();

@@ -23,7 +23,7 @@ impl Member {
         let stop = CancellationToken::new();
         let params = GossipParams {
             me: node.id(),
-            generation: 1,
+            run_number: 1,
             settings: GossipSettings::default(),
             datagrams: node.endpoint.clone(),
             inbox: node.endpoint.datagrams(),
