@@ -1,5 +1,5 @@
-//! Checks of the source tree: module cycles, crate layers, licences, prose, file sizes, references to files
-//! and headings, and the contract in the `.proto` files. It reads the tree only, so it needs no
+//! Checks of the source tree: module cycles, crate layers, type names, licences, prose, file sizes, references
+//! to files and headings, and the contract in the `.proto` files. It reads the tree only, so it needs no
 //! root and no built binary. It does not check behaviour.
 
 pub mod contract;
@@ -10,6 +10,7 @@ pub mod licences;
 mod modules;
 pub mod prose;
 pub mod references;
+pub mod type_names;
 
 use std::path::{Path, PathBuf};
 

@@ -8,3 +8,4 @@ mod layers;
 mod licences;
 mod prose;
 mod references;
+mod type_names;
