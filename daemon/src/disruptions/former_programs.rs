@@ -86,7 +86,7 @@ pub(super) fn link(
             fs::hard_link(release.join(name), directory.join(name))?;
         }
     }
-    sync_directory(&directory)
+    Ok(sync_directory(&directory)?)
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ mod tests {
     fn a_peer_that_was_never_heard_has_no_time_of_silence() {
         let now = tokio::time::Instant::now().into_std();
         let mut seen =
-            Liveness { state: LivenessState::Unknown, last_heard: None, generation: 0, meta: None };
+            Liveness { state: LivenessState::Unknown, last_heard: None, run_number: 0, meta: None };
         assert_eq!(
             peer_liveness(&seen, now),
             PeerLiveness { state: State::Unknown, silent_for: None }

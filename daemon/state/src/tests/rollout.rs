@@ -205,7 +205,7 @@ fn canaries_pause_a_rollout_once() {
     replica.done(grant(&replica, 1));
     replica.done(settle(&replica, 1, None));
     assert_eq!(last(&replica).phase, RolloutPhase::Paused(Pause::Canaries));
-    assert!(crate::rollout::view::rollout(&replica.state, last(&replica)).is_paused_after_canaries);
+    assert!(view::rollout(&replica.state, last(&replica)).is_paused_after_canaries);
     replica.done(control(&replica, RolloutAction::Resume));
     replica.done(grant(&replica, 2));
     replica.done(settle(&replica, 2, None));
