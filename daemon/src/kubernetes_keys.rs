@@ -17,9 +17,7 @@ use muster_state::rotation::RotatedKey;
 use muster_state::{Authorities, ClusterState, Member};
 use muster_types::NodeId;
 use muster_types::error::chain;
-use muster_types::kubernetes::{
-    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, KUBELET, PROXY, SCHEDULER,
-};
+use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY, UNITS};
 
 use crate::certificate::ips;
 use crate::etcd_clients;
@@ -157,23 +155,14 @@ impl<'a> Issuer<'a> {
             common_name: etcd_clients::common_name(API_SERVER),
             lifetime: NODE_LIFETIME,
         };
-        for (file, profile) in [
+        let profiles = [
             (KeyFile::ApiServer, server(API_SERVER, self.api_names.iter().cloned().chain(own))),
             (KeyFile::ApiServerToEtcd, to_etcd),
             (KeyFile::ApiServerToKubelet, client(API_SERVER.to_owned(), Some(rbac::API_SERVERS))),
             (KeyFile::FrontProxyClient, Profile::FrontProxyClient),
-            (
-                KeyFile::ControllerManagerServer,
-                server(CONTROLLER_MANAGER, [CONTROLLER_NAME.to_owned()]),
-            ),
-            (
-                KeyFile::ControllerManagerClient,
-                client(format!("system:{CONTROLLER_MANAGER}"), None),
-            ),
-            (KeyFile::SchedulerServer, server(SCHEDULER, [CONTROLLER_NAME.to_owned()])),
-            (KeyFile::SchedulerClient, client(format!("system:{SCHEDULER}"), None)),
             (KeyFile::AdminClient, client(format!("musterd:{name}"), Some("system:masters"))),
-        ] {
+        ];
+        for (file, profile) in profiles.into_iter().chain(controller_profiles()) {
             let key = KeyPair::generate();
             all.add(file, profile.authority(), self.issue(&profile, &key.public())?, &key);
         }
@@ -206,6 +195,17 @@ impl<'a> Issuer<'a> {
         leaf::issue(self.authorities.get(profile.authority()), profile, key, self.now)
             .map_err(|error| chain(&error))
     }
+}
+
+/// Returns the certificates of each unit whose row has an identity.
+fn controller_profiles() -> impl Iterator<Item = (KeyFile, Profile)> {
+    let controllers = UNITS.iter().filter_map(|row| Some((row.name, row.identity?)));
+    controllers.flat_map(|(unit, own)| {
+        [
+            (KeyFile::Controller(own.server_file), server(unit, [CONTROLLER_NAME.to_owned()])),
+            (KeyFile::Controller(own.client_file), client(own.api_user.to_owned(), None)),
+        ]
+    })
 }
 
 fn client(user: String, group: Option<&'static str>) -> Profile {
@@ -298,6 +298,18 @@ mod tests {
                 [is_kept, false]
             );
         }
+    }
+
+    #[test]
+    fn a_control_plane_node_has_every_key_of_its_units() {
+        let state = with_worker("worker", &["192.0.2.7"]);
+        let all = Issuer::new(&state, &id(1), &[], START.into()).unwrap().control_plane().unwrap();
+        for unit in muster_kubernetes::units::of_node(Role::ControlPlane, &all.network) {
+            assert!(unit.keys.iter().all(|file| !all.keys.get(*file).is_empty()), "{}", unit.name);
+        }
+        let (_, leaf) = &all.leaves[&KeyFile::Controller("scheduler-client")];
+        let subject = muster_pki::inspect::describe(&leaf.chain[0]).unwrap().subject;
+        assert_eq!(subject, "CN=system:kube-scheduler");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use muster_types::kubernetes::{ClusterNetwork, Flags};
+use muster_types::kubernetes::{ClusterNetwork, Flags, UnitRow};
 use muster_types::{NodeName, Role};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -78,10 +78,8 @@ pub enum KeyFile {
     ApiServerToEtcd,
     ApiServerToKubelet,
     FrontProxyClient,
-    ControllerManagerServer,
-    ControllerManagerClient,
-    SchedulerServer,
-    SchedulerClient,
+    /// A certificate of a controller, by the name of the file in its [`UnitRow`].
+    Controller(&'static str),
     KubeletServer,
     KubeletClient,
     ProxyClient,
@@ -90,6 +88,12 @@ pub enum KeyFile {
 }
 
 impl KeyFile {
+    /// Returns the server's and the client's certificate of a controller, for constants.
+    pub(crate) const fn of_controller(unit: &str) -> [Self; 2] {
+        let identity = UnitRow::of(unit).identity.expect("a controller's row needs `controller`");
+        [Self::Controller(identity.server_file), Self::Controller(identity.client_file)]
+    }
+
     /// Name of the file, without `.pem`.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -105,10 +109,7 @@ impl KeyFile {
             Self::ApiServerToEtcd => "apiserver-etcd-client",
             Self::ApiServerToKubelet => "apiserver-kubelet-client",
             Self::FrontProxyClient => "front-proxy-client",
-            Self::ControllerManagerServer => "controller-manager-server",
-            Self::ControllerManagerClient => "controller-manager-client",
-            Self::SchedulerServer => "scheduler-server",
-            Self::SchedulerClient => "scheduler-client",
+            Self::Controller(name) => name,
             Self::KubeletServer => "kubelet-server",
             Self::KubeletClient => "kubelet-client",
             Self::ProxyClient => "proxy-client",

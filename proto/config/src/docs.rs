@@ -44,7 +44,7 @@ fn change(disturbs: Disturbs) -> &'static str {
         Disturbs::Live => "live",
         Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
         Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
-        Disturbs::Restart(RestartTarget::Kubernetes) => "at the next start",
+        Disturbs::Restart(RestartTarget::Kubernetes(_)) => "at the next start",
         Disturbs::Reboot => "reboots",
         Disturbs::BirthOnly => "fixed",
     }

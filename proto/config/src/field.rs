@@ -115,8 +115,8 @@ pub enum Disturbs {
 pub enum RestartTarget {
     Musterd,
     Etcd,
-    /// The component of Kubernetes that the field is about. An operator starts the rollout.
-    Kubernetes,
+    /// The unit of Kubernetes with this name. The field has its flags. An operator starts the rollout.
+    Kubernetes(&'static str),
 }
 
 impl Entry {
@@ -148,6 +148,11 @@ impl Entry {
     /// Path from the list item, or from the document.
     pub(super) fn local_path(&self) -> &'static str {
         self.path.rfind("[].").map_or(self.path, |at| &self.path[at + 3..])
+    }
+
+    /// The value of a field that [`Field::table`] has made, in a document.
+    pub(super) fn find_table<T: Any + Clone>(&self, within: &YamlNode) -> BTreeMap<String, T> {
+        read_table(within.at(self.local_path()))
     }
 
     pub(super) const fn content(&self) -> Content {

@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use muster_types::kubernetes::{
-    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, Flags, KUBELET, PROXY, SCHEDULER,
-    SecondarySubnets,
-};
+use muster_types::kubernetes::{ClusterNetwork, Flags, SecondarySubnets};
 
 use super::SecretText;
 use super::checked::CheckedDocument;
-use super::field::Field;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
 use super::problem::Problems;
@@ -64,20 +60,11 @@ pub struct KubernetesSettings {
     pub mirrors: BTreeMap<String, Vec<String>>,
 }
 
-static FLAG_FIELDS: [(&str, &Field<Flags>); 5] = [
-    (KUBELET, &settings::KUBELET_FLAGS),
-    (PROXY, &settings::PROXY_FLAGS),
-    (API_SERVER, &settings::API_SERVER_FLAGS),
-    (CONTROLLER_MANAGER, &settings::CONTROLLER_MANAGER_FLAGS),
-    (SCHEDULER, &settings::SCHEDULER_FLAGS),
-];
-
 /// Reports an address at which `musterd` or the other nodes could not reach a unit.
 pub(super) fn check_bind_addresses(root: &YamlNode, problems: &mut Problems) {
-    for (_, field) in FLAG_FIELDS {
+    for (_, field) in settings::flag_fields() {
         if field
-            .find(root)
-            .unwrap_or_default()
+            .find_table::<String>(root)
             .get("bind-address")
             .is_some_and(|value| value != "0.0.0.0")
         {
@@ -106,7 +93,8 @@ impl KubernetesSettings {
     }
 
     pub(super) fn read(tree: &YamlNode) -> Self {
-        let flags = FLAG_FIELDS.iter().filter_map(|(unit, field)| Some((*unit, field.find(tree)?)));
+        let flags =
+            settings::flag_fields().map(|(unit, field)| (unit, field.find_table::<String>(tree)));
         Self {
             flags: flags.filter(|(_, flags)| !flags.is_empty()).collect(),
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
@@ -118,13 +106,15 @@ impl KubernetesSettings {
 
     /// Returns the unit that must restart for the setting at this path; `None` for one that needs no restart.
     pub fn unit_of(path: &str) -> Option<&'static str> {
-        FLAG_FIELDS.iter().find(|(_, field)| path.starts_with(field.path())).map(|(unit, _)| *unit)
+        settings::flag_fields()
+            .find(|(_, field)| path.starts_with(field.path()))
+            .map(|(unit, _)| unit)
     }
 
     /// Every setting that differs from its default, as text, by its path in the document.
     pub fn values(&self) -> BTreeMap<String, String> {
         let mut values = BTreeMap::new();
-        for (unit, field) in FLAG_FIELDS {
+        for (unit, field) in settings::flag_fields() {
             let flags = self.flags.get(unit).into_iter().flatten();
             values
                 .extend(flags.map(|(flag, value)| (child_path(field.path(), flag), value.clone())));

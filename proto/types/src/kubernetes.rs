@@ -19,11 +19,124 @@ pub const API_SERVER: &str = "kube-apiserver";
 pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 pub const SCHEDULER: &str = "kube-scheduler";
 
-/// Units that workers run too.
-pub const WORKER_UNITS: [&str; 3] = [CONTAINERD, KUBELET, PROXY];
+/// The first user of the control plane's units. Debian and systemd assign none from here to 61183.
+const FIRST_USER: u32 = 60_800;
 
-/// Programs of Kubernetes itself. A release has all of them, or none.
-pub const PROGRAMS: [&str; 5] = [API_SERVER, CONTROLLER_MANAGER, SCHEDULER, KUBELET, PROXY];
+/// All units of Kubernetes. CONTRIBUTING.md has the steps for a new one.
+pub const UNITS: &[UnitRow] = &[
+    UnitRow::control_plane(API_SERVER, UpgradeStage::ApiServers, FIRST_USER),
+    UnitRow::control_plane(CONTROLLER_MANAGER, UpgradeStage::Controllers, FIRST_USER + 1)
+        .controller(
+            "system:kube-controller-manager",
+            "controller-manager-server",
+            "controller-manager-client",
+        ),
+    UnitRow::control_plane(SCHEDULER, UpgradeStage::Controllers, FIRST_USER + 2).controller(
+        "system:kube-scheduler",
+        "scheduler-server",
+        "scheduler-client",
+    ),
+    UnitRow::every_node(CONTAINERD, None),
+    UnitRow::every_node(KUBELET, Some(UpgradeStage::Kubelets)),
+    UnitRow::every_node(PROXY, Some(UpgradeStage::Kubelets)),
+];
+
+/// Programs of Kubernetes itself: those of the units with a stage. A release has all of them, or none.
+pub const PROGRAMS: [&str; program_count()] = {
+    let (mut names, mut count, mut rest) = ([""; program_count()], 0, UNITS);
+    while let [row, others @ ..] = rest {
+        if row.stage.is_some() {
+            names[count] = row.name;
+            count += 1;
+        }
+        rest = others;
+    }
+    names
+};
+
+const fn program_count() -> usize {
+    let (mut count, mut rest) = (0, UNITS);
+    while let [row, others @ ..] = rest {
+        if row.stage.is_some() {
+            count += 1;
+        }
+        rest = others;
+    }
+    count
+}
+
+/// The properties of a unit that several crates need. Its flags and probes are in `muster-kubernetes`.
+#[derive(Debug, Clone, Copy)]
+pub struct UnitRow {
+    pub name: &'static str,
+    /// Workers run it too.
+    pub is_on_workers: bool,
+    /// The stage that changes its program; `None` for a program that is in no release.
+    pub stage: Option<UpgradeStage>,
+    /// Its own user of the machine; `None` for root.
+    pub user: Option<u32>,
+    pub identity: Option<ControllerIdentity>,
+}
+
+/// The two certificates that each control-plane node issues for a controller.
+#[derive(Debug, Clone, Copy)]
+pub struct ControllerIdentity {
+    /// Its user in Kubernetes.
+    pub api_user: &'static str,
+    /// Names of the files, without `.pem`.
+    pub server_file: &'static str,
+    pub client_file: &'static str,
+}
+
+impl UnitRow {
+    const fn every_node(name: &'static str, stage: Option<UpgradeStage>) -> Self {
+        Self { name, is_on_workers: true, stage, user: None, identity: None }
+    }
+
+    const fn control_plane(name: &'static str, stage: UpgradeStage, user: u32) -> Self {
+        Self { name, is_on_workers: false, stage: Some(stage), user: Some(user), identity: None }
+    }
+
+    const fn controller(
+        self,
+        api_user: &'static str,
+        server_file: &'static str,
+        client_file: &'static str,
+    ) -> Self {
+        Self { identity: Some(ControllerIdentity { api_user, server_file, client_file }), ..self }
+    }
+
+    /// Returns `None` for a unit that is not of Kubernetes, such as etcd.
+    pub const fn find(name: &str) -> Option<&'static Self> {
+        let mut rest = UNITS;
+        while let [row, others @ ..] = rest {
+            if is_same(row.name.as_bytes(), name.as_bytes()) {
+                return Some(row);
+            }
+            rest = others;
+        }
+        None
+    }
+
+    /// Returns the row of a unit, for constants. A missing one does not compile.
+    pub const fn of(name: &str) -> &'static Self {
+        Self::find(name).expect("a unit needs a row in `UNITS`")
+    }
+}
+
+/// Compares like `==`, which constants cannot use.
+const fn is_same(one: &[u8], other: &[u8]) -> bool {
+    let mut at = 0;
+    while at < one.len() && at < other.len() && one[at] == other[at] {
+        at += 1;
+    }
+    at == one.len() && at == other.len()
+}
+
+/// Returns true for a unit that workers run too.
+pub fn is_worker_unit(name: &str) -> bool {
+    UnitRow::find(name).is_some_and(|row| row.is_on_workers)
+}
 
 /// Time limit for a node to pull an image: some gigabytes on a slow link.
 pub const PULL_TIMEOUT: Duration = Duration::from_mins(30);
@@ -57,11 +170,7 @@ impl UpgradeStage {
 
     /// Returns the stage that changes the program of this unit.
     pub fn of_unit(unit: &str) -> Self {
-        match unit {
-            CONTROLLER_MANAGER | SCHEDULER => Self::Controllers,
-            KUBELET | PROXY => Self::Kubelets,
-            _ => Self::ApiServers,
-        }
+        UnitRow::find(unit).and_then(|row| row.stage).unwrap_or(Self::ApiServers)
     }
 
     /// Its name in files.
@@ -155,5 +264,43 @@ pub struct ManifestObject {
 impl fmt::Debug for ManifestObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_download_script_gets_kubectl_and_every_program() {
+        let script = include_str!("../../../deploy/kubernetes/download.sh");
+        let list = script.lines().find_map(|line| line.strip_prefix("programs=(")).unwrap();
+        let found: BTreeSet<_> = list.split(' ').filter(|word| !word.starts_with('"')).collect();
+        let expected: BTreeSet<_> = PROGRAMS.into_iter().chain(["kubectl"]).collect();
+        assert_eq!(found, expected, "change `programs` in deploy/kubernetes/download.sh");
+    }
+
+    /// A unit could read the keys of another one with the same user or file.
+    #[test]
+    fn no_two_units_share_a_name_a_user_or_a_certificate() {
+        let mut taken = BTreeSet::new();
+        for row in UNITS {
+            let of_identity = row
+                .identity
+                .iter()
+                .flat_map(|own| [own.api_user, own.server_file, own.client_file]);
+            let names = of_identity.chain([row.name]).map(str::to_owned);
+            for name in names.chain(row.user.map(|user| user.to_string())) {
+                assert!(taken.insert(name.clone()), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_unit_is_found_by_its_whole_name_only() {
+        assert!(is_worker_unit(KUBELET));
+        assert!(![SCHEDULER, "etcd", "kube", "kubelets", ""].into_iter().any(is_worker_unit));
     }
 }

@@ -96,7 +96,7 @@ const fn change(disturbs: Disturbs) -> &'static str {
         Disturbs::Live => "is applied while the node runs",
         Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
         Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
-        Disturbs::Restart(RestartTarget::Kubernetes) => {
+        Disturbs::Restart(RestartTarget::Kubernetes(_)) => {
             "takes effect with `musterctl config rollout`"
         }
         Disturbs::Reboot => "reboots the machine",

@@ -9,7 +9,7 @@ use muster_config::{ClusterConfig, KubernetesSettings, NodeSettings, redact};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{Actor, AuditAction, ClusterState, Command, Outcome, Revision};
-use muster_types::kubernetes::WORKER_UNITS;
+use muster_types::kubernetes::is_worker_unit;
 use muster_types::text::sanitize;
 use muster_types::time::whole_millis;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
@@ -346,7 +346,7 @@ fn changes(
         let applies = |change: &wire::ConfigChange| {
             *role == Role::ControlPlane
                 || change.restarts.is_empty()
-                || WORKER_UNITS.contains(&change.restarts.as_str())
+                || is_worker_unit(&change.restarts)
         };
         let changes: Vec<_> = changes.filter(applies).collect();
         match found.iter_mut().find(|known| known.changes == changes) {

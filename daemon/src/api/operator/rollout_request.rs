@@ -15,7 +15,7 @@ use muster_state::rollout::{Disruption, DrainPolicy, MaintenanceWindow, RolloutO
 use muster_state::rotation::{Replacement, RotatedKey, RotationPhase};
 use muster_state::{Actor, ClusterState, PowerAction, Refusal, RefusalKind};
 use muster_types::error::chain;
-use muster_types::kubernetes::WORKER_UNITS;
+use muster_types::kubernetes::is_worker_unit;
 use muster_types::text::sanitize;
 use muster_types::{DurationMillis, NodeId, NodeSelector};
 
@@ -77,9 +77,7 @@ pub(super) fn parse_start(
         return Err(invalid("a shutdown or a reset must name its nodes"));
     }
     let all = match &disruption {
-        Disruption::RestartUnit { unit } if !WORKER_UNITS.contains(&unit.as_str()) => {
-            "role=control-plane"
-        }
+        Disruption::RestartUnit { unit } if !is_worker_unit(unit) => "role=control-plane",
         _ => "all",
     };
     let mut nodes = select(state, &request.nodes, all)?;

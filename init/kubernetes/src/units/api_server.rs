@@ -2,13 +2,12 @@
 
 use std::net::SocketAddr;
 
-use muster_init::supervisor::Privileges;
 use muster_init::units::{UnitName, etcd};
 use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, Flags};
 use serde_json::json;
 
-use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
+use super::definition::{Definition, Dependency, Renderer, UnitProbe, own_user};
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
     ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKeys, EtcdAuthority,
@@ -33,7 +32,7 @@ pub(super) static UNIT: Definition = Definition {
         FrontProxyClient,
     ],
     ports: &[API_SERVER_PORT],
-    privileges: Privileges::User(FIRST_USER),
+    privileges: own_user(API_SERVER),
     check: UnitProbe::ApiServer,
     render,
 };

@@ -1,14 +1,13 @@
 //! kube-controller-manager and kube-scheduler. Each runs on every control-plane node, and elects a leader.
 
-use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::kubernetes::{CONTROLLER_MANAGER, SCHEDULER};
 
-use super::definition::{Definition, Dependency, FIRST_USER, Renderer, UnitProbe};
-use crate::spec::KeyFile::{
-    self, Authority, AuthorityKey, ControllerManagerClient, ControllerManagerServer,
-    SchedulerClient, SchedulerServer, ServiceAccountKey, SigningAuthority,
-};
+use super::definition::{Definition, Dependency, Renderer, UnitProbe, own_user};
+use crate::spec::KeyFile::{self, Authority, AuthorityKey, ServiceAccountKey, SigningAuthority};
+
+const MANAGER_KEYS: [KeyFile; 2] = KeyFile::of_controller(CONTROLLER_MANAGER);
+const SCHEDULER_KEYS: [KeyFile; 2] = KeyFile::of_controller(SCHEDULER);
 
 pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
     name: UnitName::new(CONTROLLER_MANAGER),
@@ -18,11 +17,11 @@ pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
         SigningAuthority,
         AuthorityKey,
         ServiceAccountKey,
-        ControllerManagerServer,
-        ControllerManagerClient,
+        MANAGER_KEYS[0],
+        MANAGER_KEYS[1],
     ],
     ports: &[10257],
-    privileges: Privileges::User(FIRST_USER + 1),
+    privileges: own_user(CONTROLLER_MANAGER),
     check: UnitProbe::Controller,
     render: render_controller_manager,
 };
@@ -30,14 +29,14 @@ pub(super) static CONTROLLER_MANAGER_UNIT: Definition = Definition {
 pub(super) static SCHEDULER_UNIT: Definition = Definition {
     name: UnitName::new(SCHEDULER),
     after: Dependency::Api,
-    keys: &[Authority, SchedulerServer, SchedulerClient],
+    keys: &[Authority, SCHEDULER_KEYS[0], SCHEDULER_KEYS[1]],
     ports: &[10259],
-    privileges: Privileges::User(FIRST_USER + 2),
+    privileges: own_user(SCHEDULER),
     check: UnitProbe::Controller,
-    render: |unit| render_common(unit, SchedulerServer, SchedulerClient),
+    render: |unit| render_common(unit, SCHEDULER_KEYS),
 };
 
-fn render_common(unit: &mut Renderer<'_>, server: KeyFile, client: KeyFile) {
+fn render_common(unit: &mut Renderer<'_>, [server, client]: [KeyFile; 2]) {
     unit.secure_serving(server);
     unit.flag("bind-address", "127.0.0.1");
     unit.kubeconfig(
@@ -53,7 +52,7 @@ fn render_common(unit: &mut Renderer<'_>, server: KeyFile, client: KeyFile) {
 }
 
 fn render_controller_manager(unit: &mut Renderer<'_>) {
-    render_common(unit, ControllerManagerServer, ControllerManagerClient);
+    render_common(unit, MANAGER_KEYS);
     unit.key(&["root-ca-file"], Authority);
     unit.key(&["cluster-signing-cert-file"], SigningAuthority);
     unit.key(&["cluster-signing-key-file"], AuthorityKey);

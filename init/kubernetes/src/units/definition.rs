@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_init::units::Version;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::{Flags, UnitRow};
 use serde_json::json;
 use zeroize::Zeroizing;
 
@@ -23,9 +23,6 @@ pub(super) const CIPHER_SUITES: [&str; 3] = [
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
 ];
-
-/// The first user of the control plane's units. Debian and systemd assign none from here to 61183.
-pub(super) const FIRST_USER: u32 = 60_800;
 
 /// The user that owns no file.
 const UNPRIVILEGED_USER: u32 = 65_534;
@@ -68,6 +65,11 @@ pub(super) enum UnitProbe {
     Controller,
     /// `/readyz`, and the role bindings exist.
     ApiServer,
+}
+
+/// Returns the privileges of a unit whose row has a user, for constants.
+pub(super) const fn own_user(unit: &str) -> Privileges {
+    Privileges::User(UnitRow::of(unit).user.expect("the unit's row needs a user"))
 }
 
 /// Returns the addresses that flags make a component listen on. Other flags with a port name that of a peer.

@@ -1,5 +1,5 @@
-//! The supervised processes of Kubernetes. A unit is one file with its [`Definition`], and a line in
-//! [`of_node`].
+//! The supervised processes of Kubernetes. A unit is a row in [`muster_types::kubernetes::UNITS`], a file
+//! with its [`Definition`], and a line in `DEFINITIONS`.
 
 mod api_server;
 mod cgroup;
@@ -20,7 +20,7 @@ use std::path::PathBuf;
 
 use muster_init::units::Version;
 use muster_types::Role;
-use muster_types::kubernetes::ClusterNetwork;
+use muster_types::kubernetes::{ClusterNetwork, PROXY, is_worker_unit};
 
 use crate::host::Host;
 
@@ -29,21 +29,25 @@ pub use unit::Unit;
 pub(crate) use version::skew_problems;
 pub use version::{RunningUnit, check_rollout, needs_stages, skew_warnings};
 
+static DEFINITIONS: &[&Definition] = &[
+    &containerd::UNIT,
+    &kubelet::UNIT,
+    &proxy::UNIT,
+    &api_server::UNIT,
+    &controllers::CONTROLLER_MANAGER_UNIT,
+    &controllers::SCHEDULER_UNIT,
+];
+
 /// Returns the units of a node.
 pub fn of_node(
     role: Role,
     network: &ClusterNetwork,
 ) -> impl Iterator<Item = &'static Definition> + use<> {
-    let is_control_plane = role == Role::ControlPlane;
-    let all = [
-        (&containerd::UNIT, true),
-        (&kubelet::UNIT, true),
-        (&proxy::UNIT, network.has_proxy),
-        (&api_server::UNIT, is_control_plane),
-        (&controllers::CONTROLLER_MANAGER_UNIT, is_control_plane),
-        (&controllers::SCHEDULER_UNIT, is_control_plane),
-    ];
-    all.into_iter().filter_map(|(unit, runs)| runs.then_some(unit))
+    let has_proxy = network.has_proxy;
+    DEFINITIONS.iter().copied().filter(move |unit| {
+        let name = unit.name.as_str();
+        (role == Role::ControlPlane || is_worker_unit(name)) && (has_proxy || name != PROXY)
+    })
 }
 
 /// Returns the version of the programs in the directory of a release. Without one, that of the installed programs.

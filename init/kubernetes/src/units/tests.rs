@@ -1,7 +1,8 @@
 use std::fmt::Write as _;
 
+use muster_init::supervisor::Privileges;
 use muster_types::Role;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER, UNITS};
 
 use super::version::{
     MINORS, RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems,
@@ -39,6 +40,19 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
         }
     }
     lines
+}
+
+#[test]
+fn every_row_has_its_definition_and_workers_run_no_unit_of_the_control_plane() {
+    assert_eq!(super::DEFINITIONS.len(), UNITS.len());
+    for row in UNITS {
+        let unit = super::DEFINITIONS.iter().find(|unit| unit.name.as_str() == row.name);
+        let privileges = unit.expect(row.name).privileges;
+        assert!(row.user.is_none_or(|user| privileges == Privileges::User(user)), "{}", row.name);
+    }
+    let of_worker = super::of_node(Role::Worker, &NodeSpec::example().network);
+    let names: Vec<_> = of_worker.map(|unit| unit.name.as_str()).collect();
+    assert_eq!(names, [CONTAINERD, KUBELET, PROXY]);
 }
 
 /// The snapshot has the oldest version in full, then what each one adds and removes.

@@ -11,17 +11,25 @@ use super::super::kind;
 use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS, MAX_MANIFESTS, MAX_MIRRORS, MAX_REGISTRIES};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::{API_SERVER, CONTROLLER_MANAGER, Flags, KUBELET, PROXY, SCHEDULER};
 
 /// The field of each registry in `machine.registries.mirrors`.
 static ENDPOINTS: Field<Vec<String>> =
     Field::list("endpoints", &kind::MIRROR, MAX_MIRRORS, "").set();
 
+/// Returns the fields with the flags of a unit, each with the name of that unit.
+pub(in super::super) fn flag_fields() -> impl Iterator<Item = (&'static str, &'static Entry)> {
+    ALL.iter().filter_map(|entry| match entry.disturbs() {
+        Disturbs::Restart(Kubernetes(unit)) => Some((unit, *entry)),
+        _ => None,
+    })
+}
+
 table! {
     KUBELET_FLAGS: Flags =
         Field::table("machine.kubelet.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(Always)
-        .disturbs(Disturbs::Restart(Kubernetes))
+        .disturbs(Disturbs::Restart(Kubernetes(KUBELET)))
         .doc("Additional flags of kubelet.")
         .example("{max-pods: 200}");
 
@@ -35,7 +43,7 @@ table! {
     API_SERVER_FLAGS: Flags =
         Field::table("cluster.apiServer.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes))
+        .disturbs(Disturbs::Restart(Kubernetes(API_SERVER)))
         .doc("Additional flags of kube-apiserver.")
         .example("{event-ttl: 6h}");
 
@@ -50,21 +58,21 @@ table! {
     CONTROLLER_MANAGER_FLAGS: Flags =
         Field::table("cluster.controllerManager.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes))
+        .disturbs(Disturbs::Restart(Kubernetes(CONTROLLER_MANAGER)))
         .doc("Additional flags of kube-controller-manager.")
         .example("{node-monitor-grace-period: 30s}");
 
     SCHEDULER_FLAGS: Flags =
         Field::table("cluster.scheduler.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes))
+        .disturbs(Disturbs::Restart(Kubernetes(SCHEDULER)))
         .doc("Additional flags of kube-scheduler.")
         .example("{v: 2}");
 
     PROXY_FLAGS: Flags =
         Field::table("cluster.proxy.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes))
+        .disturbs(Disturbs::Restart(Kubernetes(PROXY)))
         .doc("Additional flags of kube-proxy.")
         .example("{masquerade-all: true}");
 
