@@ -1,5 +1,6 @@
 //! `upgrade --kubernetes`. The next minor version is the present one with another label, unless
-//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. Then the cluster has three control-plane nodes too.
+//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. With that or with `MUSTER_UPGRADE_UNDER_LOAD`, three
+//! control-plane nodes are upgraded while a client writes, and the longest gap is printed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -115,7 +116,8 @@ fn ensure_refused(cluster: &Cluster, options: &str, reason: &str) -> Result<()> 
 fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
     exclusive_scenario("kubernetes-upgrade", |lab| {
         let real = std::env::var_os("MUSTER_KUBERNETES_NEXT");
-        let control_planes = if real.is_some() { 3 } else { 1 };
+        let has_load = real.is_some() || std::env::var_os("MUSTER_UPGRADE_UNDER_LOAD").is_some();
+        let control_planes = if has_load { 3 } else { 1 };
         let mut cluster = Cluster::plan(lab, &Plan::of(control_planes).workers(1).kubernetes())?;
         start_with_slots(&mut cluster)?;
         let kubectl = Kubectl::new(&cluster, &["--embed"])?;
@@ -133,9 +135,12 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
                 std::os::unix::fs::symlink(Path::new(&programs).join(name), to)?;
             }
             import_script(&cluster, "0.2.0", "", Version::default())?;
-            in_order(&cluster, next, || under_load(&cluster, &kubectl, &upgrade)?.success())?;
         } else {
             wrong_plans_are_refused(&cluster, next)?;
+        }
+        if has_load {
+            in_order(&cluster, next, || under_load(&cluster, &kubectl, &upgrade)?.success())?;
+        } else {
             cluster.run(&format!("{upgrade} --allow-outage --canary 1"))?.success()?;
             // The new release has started twice by now, so the stage is on the node's disk.
             until_minors(&cluster, [&[next], &[present], &[present]])?;
