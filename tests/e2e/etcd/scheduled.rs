@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_init::units::etcd::client::snapshot;
 use muster_tests::ctl::output_of;
 use muster_tests::machines::in_workspace;
 use muster_tests::{Cluster, Plan, eventually, scenario};
@@ -15,6 +16,19 @@ fn saved_on(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let mut names: Vec<_> = names.filter(|name| name.ends_with("Z.db")).collect();
     names.sort();
     Ok(names)
+}
+
+/// Checks that the disk of this node alone has whole snapshots with a value. The node must be off.
+fn ensure_own_snapshots(cluster: &Cluster, name: &str, value: &[u8]) -> Result<()> {
+    let saved = saved_on(cluster, name)?;
+    ensure!(!saved.is_empty(), "{name} has no snapshot");
+    for file in saved {
+        let path = cluster.node(name).host.dir().join("state/snapshots").join(&file);
+        snapshot::verify(&path)?;
+        let has_value = fs::read(&path)?.windows(value.len()).any(|bytes| bytes == value);
+        ensure!(has_value, "{file} of {name} lacks the value");
+    }
+    Ok(())
 }
 
 /// Runs a line of the shell next to `node.yaml`.
@@ -74,6 +88,9 @@ fn snapshots_are_saved_uploaded_and_pruned_and_one_restores_a_lost_cluster() {
             Ok(())
         })?;
         cluster.kill("cp-1")?;
+        for name in cluster.names() {
+            ensure_own_snapshots(&cluster, &name, b"hunter2")?;
+        }
 
         ensure!(shell(&cluster, "cat store/* | grep -ac hunter2 || true")?.trim() == "0");
         shell(&cluster, "age -d -i key -o restored.db \"$(ls store/cp-1-* | tail -n 1)\"")?;
