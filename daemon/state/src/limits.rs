@@ -58,7 +58,8 @@ pub const MAX_IMAGE_ARCHIVE_BYTES: u64 = 4 << 30;
 pub const MAX_IMAGE_NAMES: usize = 8 << 10;
 /// Removed nodes listed in the view of the cluster, the latest first.
 pub const MAX_VIEW_REMOVED: usize = 1024;
-/// Rollouts that are kept after their end, and the nodes in all of them.
+/// Rollouts that are kept after their end, and the nodes in all of them. Since feature level 3, the last
+/// restart by an updater is kept in addition.
 pub const MAX_ROLLOUTS: usize = 20;
 pub const MAX_ROLLOUT_NODES: usize = 20_000;
 /// The longest time that a rollout waits for one node.

@@ -283,6 +283,11 @@ fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
         until_allowed(&cluster, "worker-1", "pre-reboot")?;
         until_allowed(&cluster, "worker-1", "steady-state")?;
         ensure!(last_rollout(&cluster)?["rollout"]["phase"] == "finished", "the slot is not free");
+        // Such a copy replaced the one from before the last upgrade.
+        for node in cluster.nodes.values() {
+            let copy = node.host.dir().join("state/etcd-before-rollout.snapshot");
+            ensure!(!copy.exists(), "{} was saved", copy.display());
+        }
         Ok(())
     });
 }

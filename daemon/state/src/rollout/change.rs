@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use muster_messages::OperatorMethod;
 use muster_types::text::sanitize_within;
-use muster_types::{LogIndex, NodeId, UnixMillis};
+use muster_types::{FeatureLevel, LogIndex, NodeId, UnixMillis};
 
 use super::{
     Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, Pause, Rollout, RolloutNode,
     RolloutOptions, RolloutPhase, Rollouts,
 };
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+use crate::feature_level::NEWER_ROLLOUTS;
 use crate::{Actor, ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
 
 fn refuse(kind: RefusalKind, message: impl Into<String>) -> Refusal {
@@ -124,9 +125,7 @@ impl ClusterState {
             return Err(refuse(RefusalKind::NotAMember, message));
         }
         let by_itself = matches!(start.by, Actor::Node(node) if start.nodes == [node]);
-        if by_itself
-            != matches!(start.disruption, Disruption::RestartMachine | Disruption::RestartKubelet)
-        {
+        if by_itself != start.disruption.is_routine() {
             return Err(refuse(
                 RefusalKind::NotAllowed,
                 "a node may announce the restart of its own machine or kubelet, and nobody else may",
@@ -263,7 +262,8 @@ impl ClusterState {
                 changed.phase = RolloutPhase::Finished;
                 self.continue_rotation(at, &changed);
             }
-            self.rollouts.end(changed);
+            let level = self.feature_level();
+            self.rollouts.end(changed, level);
         } else {
             self.rollouts.current = Some(Arc::new(changed));
         }
@@ -273,19 +273,28 @@ impl ClusterState {
 
 impl Rollouts {
     /// Adds a rollout to the ended ones, and drops the oldest beyond the limits.
-    fn end(&mut self, rollout: Rollout) {
+    fn end(&mut self, rollout: Rollout, level: FeatureLevel) {
         // Each node has one a month. They would displace the upgrade that a rollback needs.
         if rollout.disruption == Disruption::RestartKubelet
             && rollout.phase == RolloutPhase::Finished
         {
             return;
         }
+        // So would the restarts by updaters. The last one is kept for `rollout status`, and does not count.
+        let is_extra = |ended: &Rollout| {
+            level >= NEWER_ROLLOUTS && ended.disruption == Disruption::RestartMachine
+        };
+        if is_extra(&rollout) {
+            self.ended.retain(|ended| !is_extra(ended));
+        }
         self.ended.push_back(Arc::new(rollout));
-        let nodes =
-            |ended: &VecDeque<Arc<Rollout>>| ended.iter().map(|r| r.nodes.len()).sum::<usize>();
-        while self.ended.len() > limits::MAX_ROLLOUTS
-            || self.ended.len() > 1 && nodes(&self.ended) > limits::MAX_ROLLOUT_NODES
-        {
+        let is_too_long = |ended: &VecDeque<Arc<Rollout>>| {
+            let counted = ended.iter().filter(|one| !is_extra(one));
+            let (count, nodes) =
+                counted.fold((0, 0), |(count, nodes), one| (count + 1, nodes + one.nodes.len()));
+            count > limits::MAX_ROLLOUTS || count > 1 && nodes > limits::MAX_ROLLOUT_NODES
+        };
+        while is_too_long(&self.ended) {
             self.ended.pop_front();
         }
     }

@@ -72,6 +72,11 @@ impl Disruption {
         )
     }
 
+    /// Returns true if a node starts it for itself, again and again, and no person does.
+    pub const fn is_routine(&self) -> bool {
+        matches!(self, Self::RestartMachine | Self::RestartKubelet)
+    }
+
     /// Returns true if the node changes its release.
     pub const fn is_switch(&self) -> bool {
         matches!(self, Self::Upgrade { .. } | Self::Rollback { .. })

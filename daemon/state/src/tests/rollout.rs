@@ -160,6 +160,34 @@ fn a_node_announces_the_restart_of_its_own_machine_only() {
     replica.done(restart(itself, 4, machine));
 }
 
+/// The bug: after one update of twenty machines, `rollback` found no upgrade.
+#[test]
+fn the_restarts_of_machines_displace_no_other_rollout_since_level_3() {
+    let max = limits::MAX_ROLLOUTS;
+    // Level 2 keeps its rule, so that older versions compute the same state.
+    for (level, expected) in [(3, [max, 1]), (2, [0, max])] {
+        let mut replica = Replica::founded(1);
+        let feature_level = Some(FeatureLevel(level));
+        replica.done(Command::Report(crate::Report { feature_level, ..report(1) }));
+        for nonce in 1..=30 {
+            replica.done(start(nonce, &[1], options()));
+            replica.done(control(&replica, RolloutAction::Abort { force: false }));
+        }
+        for nonce in 31..=60 {
+            let (machine, itself) = (Disruption::RestartMachine, crate::Actor::Node(id(1)));
+            let restart = StartRollout::new(nonce, machine, options(), vec![id(1)], itself);
+            replica.done(Command::StartRollout(Box::new(restart)));
+            replica.done(grant(&replica, 1));
+            replica.done(settle(&replica, 1, None));
+        }
+        let count = |is_routine: bool| {
+            replica.state.rollouts().filter(|one| one.disruption.is_routine() == is_routine).count()
+        };
+        assert_eq!([false, true].map(count), expected, "level {level}");
+        assert_eq!((last(&replica).nonce, &last(&replica).phase), (60, &RolloutPhase::Finished));
+    }
+}
+
 #[test]
 fn the_restarts_of_kubelets_take_turns_and_displace_no_other_rollout() {
     let mut replica = cluster();
