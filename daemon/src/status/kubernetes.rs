@@ -20,6 +20,8 @@ pub enum KubernetesPart {
     Certificates,
     PodNetwork,
     Dns,
+    /// The first list of services. Unlike the other parts, it depends on the units.
+    DnsZone,
 }
 
 /// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_init::units::{UnitHealth, UnitName, UnitPhase, UnitStatus};
 use muster_types::Role;
 
-use super::{NodeStatus, PublishedUnit, Stage};
+use super::{KubernetesPart, NodeStatus, PublishedUnit, Stage};
 use crate::raft::Group;
 
 /// State of this node's Raft, as far as readiness depends on it.
@@ -87,10 +87,12 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
         return Some((*words).to_owned());
     }
     let of_unit = node.units.iter().find_map(|(name, unit)| unit_reason(*name, unit));
-    let of_kubernetes = || node.kubernetes.waiting_for.values().next().cloned();
+    let first = node.kubernetes.waiting_for.first_key_value();
+    let of_kubernetes = || first.map(|(_, condition)| condition.clone());
+    let needs_units = first.is_some_and(|(part, _)| *part == KubernetesPart::DnsZone);
     // Kubernetes starts after etcd. Once it runs, its units depend on its other parts.
     of_kubernetes()
-        .filter(|_| node.kubernetes.specs.is_some())
+        .filter(|_| node.kubernetes.specs.is_some() && !needs_units)
         .or(of_unit)
         .or_else(of_kubernetes)
         .or_else(|| node.audit_problem.clone())

@@ -118,8 +118,20 @@ pub(super) async fn serve_dns(specs: SpecReceiver, status: StatusWriter) {
         let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
         status.set_kubernetes_waiting(KubernetesPart::Dns, problem.as_deref());
         match listening {
-            Ok(server) => return server.serve().await,
+            Ok(server) => return Box::pin(serve_and_report(server, &status)).await,
             Err(_) => sleep(BIND_INTERVAL).await,
         }
     }
+}
+
+/// Serves DNS. The node is not ready until the server knows the services.
+async fn serve_and_report(server: DnsServer, status: &StatusWriter) {
+    let condition = "DNS for pods to read the services from the API";
+    status.set_kubernetes_waiting(KubernetesPart::DnsZone, Some(condition));
+    let synced = server.first_sync();
+    let report = async {
+        synced.await;
+        status.set_kubernetes_waiting(KubernetesPart::DnsZone, None);
+    };
+    tokio::join!(server.serve(), report);
 }

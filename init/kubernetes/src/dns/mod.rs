@@ -68,6 +68,14 @@ impl DnsServer {
         Ok(Self { udp, tcp, specs: specs.clone(), zone, upstreams: Sender::default() })
     }
 
+    /// Returns a future that ends once the server knows the services. Until then it answers SERVFAIL for them.
+    pub fn first_sync(&self) -> impl Future<Output = ()> + use<> {
+        let mut zone = self.zone.subscribe();
+        async move {
+            zone.changed().await.ok(); // it fails only after the server has ended
+        }
+    }
+
     /// Serves until the future is dropped.
     pub async fn serve(self) {
         let this = Arc::new(self);
