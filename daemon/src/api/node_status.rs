@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use super::instances::Instances;
 use super::port_probes::PortProber;
 use crate::clock;
-use crate::status::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
+use crate::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
 use crate::status::{
-    ConfigStatus, NodeStatus, OtherClusterContact, ReleaseStatus, SnapshotStatus, StatusReader,
-    UnitLeaf,
+    ConfigStatus, NodeStatus, OtherClusterContact, PublishedUnit, ReleaseStatus, SnapshotStatus,
+    StatusReader, UnitLeaf,
 };
 
 /// Provides this node's status.
@@ -114,7 +114,7 @@ impl NodeStatusProvider {
             waiting_for: waiting_for.unwrap_or_default(),
             unreachable: String::new(),
             version: VERSION.to_owned(),
-            units: units.iter().map(|(name, unit)| unit_message(*name, &unit.status)).collect(),
+            units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
             clock_ms: clock::now_millis().as_millis(),
             clock_offset_ms: 0,
             leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
@@ -213,6 +213,12 @@ pub(super) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
         last_exit: last_exit.unwrap_or_default(),
         ..wire::Unit::default()
     }
+}
+
+/// Returns the message of a unit, with the condition that it waits for.
+pub(super) fn unit_with_reason(name: UnitName, unit: &PublishedUnit) -> wire::Unit {
+    let waiting_for = unit_reason(name, unit).unwrap_or_default();
+    wire::Unit { waiting_for, ..unit_message(name, &unit.status) }
 }
 
 const fn unit_phase(phase: UnitPhase) -> wire::unit::Phase {

@@ -11,9 +11,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::NodeCalls;
-use crate::api::node_status::unit_message;
+use crate::api::node_status::unit_with_reason;
 use crate::status::PublishedUnit;
-use crate::status::readiness::unit_reason;
 
 /// Name of `musterd` among the units.
 pub(super) const MUSTERD: &str = "musterd";
@@ -98,9 +97,7 @@ impl NodeCalls {
 }
 
 fn describe(name: UnitName, unit: &PublishedUnit) -> wire::Unit {
-    let waiting_for = unit_reason(name, unit).unwrap_or_default();
-    let last_lines = unit.status.last_lines.clone();
-    wire::Unit { waiting_for, last_lines, ..unit_message(name, &unit.status) }
+    wire::Unit { last_lines: unit.status.last_lines.clone(), ..unit_with_reason(name, unit) }
 }
 
 /// Adds the resources of the unit's process. Reading /proc blocks only for as long as the kernel computes.

@@ -1,6 +1,6 @@
 //! Operator calls about etcd.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -91,6 +91,30 @@ impl OperatorContext {
             (!matches!(answer, Ok(Ok(_)))).then_some(node)
         });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the ids of the members as each member lists them, by the name of its node. One that does not answer
+    /// in time is left out.
+    pub(super) async fn etcd_member_lists(
+        &self,
+        state: &ClusterState,
+        limit: Duration,
+    ) -> Vec<(String, BTreeSet<String>)> {
+        let mut asked = Vec::new();
+        for (node, _) in etcd_clients::members(state) {
+            asked.push(timeout(limit, self.one_list(state, node)));
+        }
+        join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn one_list(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+    ) -> Option<(String, BTreeSet<String>)> {
+        let client = self.with_etcd(|clients| clients.member(state, &node, clock::now())).ok()?;
+        let listed = client.members().await.ok()?;
+        Some((self.name(&node), listed.iter().map(|found| found.id.to_string()).collect()))
     }
 
     async fn one_status(

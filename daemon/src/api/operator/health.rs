@@ -1,16 +1,18 @@
 //! The checks of `musterctl health`: each is one condition, with the findings that violate it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_messages::operator as wire;
+use muster_types::kubernetes::{UNITS, UnitRow};
+use muster_types::text::sanitize;
 use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::blocked_ports::{blocked_ports, mtu_holes};
 use super::context::CallContext;
-use super::warnings::HealthInputs;
+use super::warnings::{HealthInputs, MAX_FINDINGS};
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
@@ -40,14 +42,16 @@ impl OperatorContext {
             None => Ok(findings),
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
-        let (nodes, ports, etcd, listed, alarms, evidence) = tokio::join!(
+        let (nodes, ports, etcd, listed, views, alarms, evidence) = tokio::join!(
             self.status_of_all(&caller.key),
             self.port_probes(&caller.key),
             with_etcd_timeout(self.status_of_etcd()),
             with_etcd_timeout(self.etcd_members(caller, wire::EtcdMembersRequest {})),
+            Box::pin(self.etcd_member_lists(&state, ETCD_TIMEOUT)),
             self.etcd_alarms_of_all(),
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
+        let [open_ports, large_packets] = connectivity(&ports);
         let mut checks = vec![
             check("raft has a leader and a majority", "status", Ok(leaderless.clone())),
             check(
@@ -56,16 +60,8 @@ impl OperatorContext {
                 confirmed(self.without_vote(&state)),
             ),
             check("every member is reachable", "status", Ok(unreachable(&nodes))),
-            check(
-                "control-plane nodes reach each other's ports",
-                "probe ADDRESS:PORT -n NODE",
-                Ok(blocked_ports(&ports)),
-            ),
-            check(
-                "large packets reach every control-plane node",
-                "interfaces -n all",
-                Ok(mtu_holes(&ports)),
-            ),
+            open_ports,
+            large_packets,
             check("every member is one machine", "members", Ok(copied_identities(&state, &nodes))),
             check("every member is ready", "describe NODE", Ok(waiting(&nodes))),
             check(
@@ -79,7 +75,9 @@ impl OperatorContext {
                 etcd.clone().map(etcd_unreachable),
             ),
             check("etcd has no alarm", "etcd alarms", alarms),
+            check("etcd's members list the same members", "etcd status", differing_lists(&views)),
         ];
+        checks.extend(UNITS.iter().filter_map(|row| unit_check(row, &state, &nodes)));
         checks.extend(consistency(&state, &nodes, confirmed(diverged(&state))));
         let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
         let answers = |name: String| {
@@ -114,6 +112,22 @@ impl OperatorContext {
         };
         Ok(reply.alarms.into_iter().map(finding).collect())
     }
+}
+
+/// The checks of the paths between control-plane nodes. `ports` has the probes of each.
+fn connectivity(ports: &[wire::NodeStatusReply]) -> [wire::Check; 2] {
+    [
+        check(
+            "control-plane nodes reach each other's ports",
+            "probe ADDRESS:PORT -n NODE",
+            Ok(blocked_ports(ports)),
+        ),
+        check(
+            "large packets reach every control-plane node",
+            "interfaces -n all",
+            Ok(mtu_holes(ports)),
+        ),
+    ]
 }
 
 /// The checks that all nodes have one time, one cluster, one state and one set of operators.
@@ -180,6 +194,50 @@ fn unreachable(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
 fn waiting(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
     let waiting = nodes.iter().filter(|node| node.unreachable.is_empty() && !node.ready);
     waiting.map(|node| format!("{} waits for {}", node.name, node.waiting_for)).collect()
+}
+
+/// Returns the check of a unit of Kubernetes; `None` if no node has that unit. A node's own condition is only the
+/// first of its problems.
+fn unit_check(
+    row: &UnitRow,
+    state: &ClusterState,
+    nodes: &[wire::NodeStatusReply],
+) -> Option<wire::Check> {
+    let servers = state.members().filter(|member| member.is_control_plane());
+    let servers: BTreeSet<_> = servers.map(|member| member.name.as_str()).collect();
+    let (mut is_used, mut findings, mut unexamined) = (false, Vec::new(), None);
+    for node in
+        nodes.iter().filter(|node| row.is_on_workers || servers.contains(node.name.as_str()))
+    {
+        let unit = node.units.iter().find(|unit| unit.name == row.name);
+        is_used |= unit.is_some();
+        if let Some(unit) = unit.filter(|unit| !unit.waiting_for.is_empty()) {
+            findings.push(format!("{} waits for {}", node.name, sanitize(&unit.waiting_for)));
+        }
+        // A ready node without any such unit runs no Kubernetes.
+        if !node.ready && node.units.iter().all(|other| UnitRow::find(&other.name).is_none()) {
+            unexamined = unexamined.or(Some(&node.name));
+        }
+    }
+    findings.truncate(MAX_FINDINGS);
+    let result = match unexamined {
+        Some(name) if findings.is_empty() => Err(format!("{name} reports no unit of Kubernetes")),
+        _ => Ok(findings),
+    };
+    let unit = row.name;
+    is_used.then(|| check(&format!("{unit} is ready"), &format!("logs {unit} -n NODE"), result))
+}
+
+/// Compares the ids that the members of etcd list. Another check names a member that does not answer.
+fn differing_lists(views: &[(String, BTreeSet<String>)]) -> Result<Vec<String>, String> {
+    let (_, first) = views.first().ok_or("no member answers")?;
+    if views.iter().all(|(_, ids)| ids == first) {
+        return Ok(Vec::new());
+    }
+    let findings = views.iter().map(|(node, ids)| {
+        format!("{node} lists {}", ids.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
+    });
+    Ok(findings.collect())
 }
 
 fn outside_etcd(state: &ClusterState) -> Vec<String> {
@@ -280,7 +338,60 @@ fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<
 
 #[cfg(test)]
 mod tests {
+    use muster_state::fixtures::Replica;
+    use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
+
     use super::*;
+
+    /// The bug: only the first problem of a node was named.
+    #[test]
+    fn each_unit_of_kubernetes_has_its_own_check() {
+        let state = Replica::with_etcd(1).state;
+        let node = |name: &str, units: &[(&str, &str)]| wire::NodeStatusReply {
+            name: name.to_owned(),
+            units: units
+                .iter()
+                .map(|&(unit, why)| wire::Unit {
+                    name: unit.to_owned(),
+                    waiting_for: why.to_owned(),
+                    ..Default::default()
+                })
+                .collect(),
+            ..Default::default()
+        };
+        let shown = |nodes: &[wire::NodeStatusReply]| -> Vec<String> {
+            let checks = UNITS.iter().filter_map(|row| unit_check(row, &state, nodes));
+            checks.map(|check| format!("{}: {}", check.name, check.detail)).collect()
+        };
+        let broken = node("node-1", &[(API_SERVER, "etcd"), (KUBELET, "a lease"), (PROXY, "")]);
+        assert_eq!(
+            shown(&[broken]),
+            [
+                "kube-apiserver is ready: node-1 waits for etcd",
+                "kubelet is ready: node-1 waits for a lease",
+                "kube-proxy is ready: "
+            ]
+        );
+        let sound = node("node-1", &[(API_SERVER, ""), (KUBELET, "")]);
+        assert_eq!(
+            shown(&[sound, node("worker", &[])]),
+            [
+                "kube-apiserver is ready: ",
+                "kubelet is ready: unknown: worker reports no unit of Kubernetes"
+            ]
+        );
+    }
+
+    #[test]
+    fn members_of_etcd_that_list_different_members_are_named() {
+        let view = |node: &str, ids: &str| -> (String, BTreeSet<String>) {
+            (node.to_owned(), ids.split(' ').map(str::to_owned).collect())
+        };
+        assert!(differing_lists(&[view("a", "1 2"), view("b", "2 1")]).unwrap().is_empty());
+        let findings = differing_lists(&[view("a", "1 2"), view("b", "2")]).unwrap();
+        assert_eq!(findings, ["a lists 1, 2", "b lists 2"]);
+        assert!(differing_lists(&[]).is_err());
+    }
 
     /// Regression: an etcd that did not answer was an alarm, and "ok" was reported without a leader.
     #[test]

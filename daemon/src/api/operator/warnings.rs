@@ -26,7 +26,7 @@ const RENEWAL_SLACK: i64 = 10 * 60 * 1000;
 const MIN_MEMORY: u64 = 1_700 << 20;
 
 /// Findings that one check lists.
-const MAX_FINDINGS: usize = 10;
+pub(super) const MAX_FINDINGS: usize = 10;
 
 /// Answers of the nodes and of etcd.
 #[derive(Debug, Default)]
@@ -194,7 +194,9 @@ fn expiring(state: &ClusterState, nodes: &[wire::NodeStatusReply], now: UnixMill
 
 /// kubelet evicts pods below 15 %.
 fn filling_disk(node: &wire::NodeStatusReply) -> Option<String> {
-    let wire::NodeResources { disk, disk_free, .. } = node.resources?;
+    let Some(wire::NodeResources { disk, disk_free, .. }) = node.resources else {
+        return Some(format!("{} cannot read the sizes of its disk and memory", node.name));
+    };
     let percent = disk_free.saturating_mul(100).checked_div(disk)?;
     (percent < 20 || disk_free < 1 << 30)
         .then(|| format!("{} has {} MiB ({percent} %)", node.name, disk_free >> 20))
@@ -289,6 +291,11 @@ mod tests {
         let checks = HealthInputs { nodes, ..Default::default() }.warnings(&state, state.now());
         let check = checks.iter().find(|check| check.name == "etcd accepts changes of its members");
         assert_eq!(check.unwrap().detail, "node-1: denied");
+    }
+
+    #[test]
+    fn a_disk_that_cannot_be_examined_is_reported() {
+        assert!(filling_disk(&wire::NodeStatusReply::default()).is_some());
     }
 
     #[test]
