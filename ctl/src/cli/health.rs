@@ -31,6 +31,7 @@ const MAX_MEMBERS: u32 = 10_000;
     musterctl health\n  \
     musterctl health --wait --timeout 10m            after a start or a change\n  \
     musterctl health --wait --members 4              until a new machine has joined\n  \
+    musterctl health --strict                        in a pipeline: a warning fails too\n  \
     musterctl health -o json | jq .failureTolerance")]
 pub(crate) struct Health {
     /// Wait until the cluster is healthy, at most for --timeout
@@ -39,6 +40,9 @@ pub(crate) struct Health {
     /// Require at least this number of members. A machine that has not joined yet fails no other check
     #[arg(long, value_name = "N", value_parser = member_count, allow_negative_numbers = true)]
     members: Option<u32>,
+    /// Let a check with a warning fail. The failure tolerance is no check
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     watch: Watch,
 }
@@ -67,6 +71,9 @@ impl Health {
         }
         let mut reply = api.check_health().await?;
         reply.checks.extend(counted);
+        if self.strict {
+            fail_on_warnings(&mut reply);
+        }
         Ok(reply.into())
     }
 
@@ -122,6 +129,13 @@ impl Health {
         };
         progress.finish();
         report(&outcome?, out)
+    }
+}
+
+/// Applies `--strict`.
+fn fail_on_warnings(reply: &mut HealthReply) {
+    for check in &mut reply.checks {
+        check.passed &= !check.warning;
     }
 }
 
@@ -196,7 +210,7 @@ struct CheckView {
     passed: bool,
     /// The condition could not be checked.
     unknown: bool,
-    /// It has passed with findings.
+    /// It has findings that fail it only with `--strict`.
     warning: bool,
     detail: String,
     /// The command to try.
@@ -317,6 +331,19 @@ mod tests {
         insta::assert_snapshot!(all_formats(&view));
         assert!(HealthView::from(reply(true)).healthy);
         assert!(!HealthView::from(HealthReply::default()).healthy);
+    }
+
+    #[test]
+    fn a_warning_is_ill_health_only_with_strict() {
+        let mut warned = reply(true);
+        fail_on_warnings(&mut warned);
+        assert!(HealthView::from(warned.clone()).healthy, "the failure tolerance is no check");
+        warned.checks[1].warning = true;
+        assert!(HealthView::from(warned.clone()).healthy);
+        fail_on_warnings(&mut warned);
+        let view = HealthView::from(warned);
+        assert!(!view.healthy);
+        assert_eq!(view.failed_checks(), "not healthy: etcd: cp-2 does not answer");
     }
 
     /// Regression: each check printed a line because a count of seconds changed.
