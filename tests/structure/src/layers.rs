@@ -17,6 +17,8 @@ pub struct Package {
     pub roots: Vec<PathBuf>,
     /// Crates named as normal dependencies.
     pub dependencies: BTreeSet<String>,
+    /// Dependencies of any kind that have neither a version nor a path.
+    pub wildcards: BTreeSet<String>,
 }
 
 /// Runs Cargo in the workspace and returns its output.
@@ -53,11 +55,14 @@ fn package(value: &Value) -> Result<Package> {
         |target: &&Value| list(&target["kind"]).iter().any(|kind| kind == "lib" || kind == "bin");
     let roots = list(&value["targets"]).iter().filter(is_root);
     let normal = list(&value["dependencies"]).iter().filter(|one| one["kind"].is_null());
+    let is_wildcard = |one: &&Value| one["req"] == "*" && one["path"].is_null();
+    let wildcards = list(&value["dependencies"]).iter().filter(is_wildcard);
     Ok(Package {
         name: text(&value["name"])?,
         folder: Path::new(&text(&value["manifest_path"])?).parent().context("no folder")?.into(),
         roots: roots.map(|one| text(&one["src_path"]).map(Into::into)).collect::<Result<_>>()?,
         dependencies: normal.map(|one| text(&one["name"])).collect::<Result<_>>()?,
+        wildcards: wildcards.map(|one| text(&one["name"])).collect::<Result<_>>()?,
     })
 }
 

@@ -2,6 +2,7 @@
 //! to files and headings, and the contract in the `.proto` files. It reads the tree only, so it needs no
 //! root and no built binary. It does not check behaviour.
 
+pub mod bans;
 pub mod contract;
 pub mod cycles;
 mod imports;

@@ -1,8 +1,7 @@
 //! Crates are layers: what each may link, and which may name a library that belongs to one place.
 
-use std::collections::BTreeSet;
-
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use muster_structure::bans::{Bans, dependents};
 use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
@@ -40,19 +39,6 @@ const DAEMON_ONLY: [&str; 13] = [
     "musterd",
 ];
 
-/// Libraries that belong to one place, and the crates that may name them. Test crates may always.
-const OWNED: [(&str, &[&str]); 8] = [
-    ("openraft", &["musterd", "muster-storage"]),
-    ("sled", &["muster-storage"]),
-    ("foca", &["muster-gossip"]),
-    ("mdns-sd", &["muster-sources"]),
-    ("hickory-resolver", &["muster-sources"]),
-    ("rcgen", &["muster-pki"]),
-    ("clap", &["musterd", "musterctl"]),
-    // Private keys of releases are never on a node.
-    ("minisign", &["musterctl"]),
-];
-
 /// Returns true for a crate that only tests use.
 fn is_for_tests(package: &Package) -> bool {
     package.folder.starts_with(workspace().join("tests"))
@@ -85,20 +71,28 @@ fn the_command_line_links_nothing_of_the_daemon() -> Result<()> {
 }
 
 #[test]
-fn a_library_with_one_home_is_named_nowhere_else() -> Result<()> {
-    let packages = packages()?;
-    for (library, homes) in OWNED {
-        let naming: BTreeSet<_> = packages
-            .values()
-            .filter(|package| !is_for_tests(package) && package.dependencies.contains(library))
-            .map(|package| package.name.as_str())
-            .collect();
-        ensure!(
-            naming.iter().all(|name| homes.contains(name)),
-            "{library} belongs to {homes:?}, and is named by {naming:?}"
-        );
-        ensure!(!naming.is_empty(), "{library} is not used; remove it from this table");
-    }
+fn the_bans_of_deny_toml_hold() -> Result<()> {
+    let problems = Bans::read()?.problems(&dependents()?, &packages()?);
+    ensure!(problems.is_empty(), "see [bans] in deny.toml:\n  {}", problems.join("\n  "));
+    Ok(())
+}
+
+#[test]
+fn each_kind_of_broken_ban_is_reported() -> Result<()> {
+    let (mut graph, mut packages) = (dependents()?, packages()?);
+    graph.insert("openssl-sys".to_owned(), ["quinn".to_owned()].into());
+    graph.insert("foca".to_owned(), ["musterd".to_owned()].into());
+    let daemon = packages.get_mut("musterd").context("no musterd")?;
+    daemon.dependencies.insert("sled".to_owned());
+    daemon.wildcards.insert("rand".to_owned());
+    let expected = [
+        "musterd may not depend on foca",
+        "muster-gossip does not use foca; remove the wrapper",
+        "quinn may not depend on openssl-sys",
+        "musterd may use sled only in its tests",
+        "musterd accepts any version of rand",
+    ];
+    assert_eq!(Bans::read()?.problems(&graph, &packages), expected);
     Ok(())
 }
 
