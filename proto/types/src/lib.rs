@@ -4,6 +4,7 @@
 pub mod address;
 mod audit_action;
 pub mod backoff;
+pub mod concurrency;
 pub mod error;
 pub mod etcd;
 pub mod format;

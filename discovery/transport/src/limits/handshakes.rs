@@ -4,7 +4,8 @@
 //! A handshake takes a permit when it begins. It returns the permit when it ends, becomes a session
 //! of a member, or proves the token.
 
-use super::concurrency::{ConcurrencyLimiter, Permit};
+use muster_types::concurrency::{ConcurrencyLimiter, Permit};
+
 use super::source::SourceAddress;
 
 /// Permits for the addresses of members, and as many for all other sources, so that other sources

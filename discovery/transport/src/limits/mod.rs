@@ -5,11 +5,10 @@
 //! - [`ConcurrencyLimiter`]: permits held at the same time, in total and per key.
 //! - [`SourceAddress`]: the key of unauthenticated peers.
 
-mod concurrency;
 pub(crate) mod handshakes;
 mod rate;
 mod source;
 
-pub use concurrency::{ConcurrencyLimiter, Permit};
+pub use muster_types::concurrency::{ConcurrencyLimiter, Permit};
 pub use rate::RateLimiter;
 pub use source::SourceAddress;

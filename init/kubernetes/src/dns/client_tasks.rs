@@ -1,42 +1,36 @@
 //! A bounded set of tasks that no single client can fill.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 
+use muster_types::concurrency::{ConcurrencyLimiter, Permit};
 use tokio::task::JoinSet;
 
 /// Tasks that serve clients. One client gets at most a quarter of them.
 #[derive(Debug)]
 pub(super) struct ClientTasks {
-    limit: usize,
-    tasks: JoinSet<IpAddr>,
-    counts: HashMap<IpAddr, usize>,
+    limiter: ConcurrencyLimiter<IpAddr>,
+    tasks: JoinSet<()>,
 }
 
 impl ClientTasks {
     pub(super) fn new(limit: usize) -> Self {
-        Self { limit, tasks: JoinSet::new(), counts: HashMap::new() }
+        Self { limiter: ConcurrencyLimiter::new(limit, limit / 4), tasks: JoinSet::new() }
     }
 
-    pub(super) fn has_room_for(&mut self, client: IpAddr) -> bool {
-        while let Some(Ok(served)) = self.tasks.try_join_next() {
-            if let Some(count @ 2..) = self.counts.remove(&served) {
-                self.counts.insert(served, count - 1);
-            }
-        }
-        self.tasks.len() < self.limit
-            && self.counts.get(&client).is_none_or(|count| *count < self.limit / 4)
+    pub(super) fn try_acquire(&self, client: IpAddr) -> Option<Permit<IpAddr>> {
+        self.limiter.try_acquire(client)
     }
 
+    /// Starts a task that holds the permit until it ends.
     pub(super) fn spawn(
         &mut self,
-        client: IpAddr,
+        permit: Permit<IpAddr>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        *self.counts.entry(client).or_default() += 1;
+        while self.tasks.try_join_next().is_some() {}
         self.tasks.spawn(async move {
             task.await;
-            client
+            drop(permit);
         });
     }
 }

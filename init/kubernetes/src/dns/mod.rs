@@ -158,9 +158,11 @@ impl DnsServer {
                 continue;
             };
             let Some(reply) = self.reply(&buffer[..length], Protocol::Udp) else { continue };
-            if reply.upstream.is_some() && forwards.has_room_for(client.ip()) {
+            if reply.upstream.is_some()
+                && let Some(permit) = forwards.try_acquire(client.ip())
+            {
                 let this = Arc::clone(self);
-                forwards.spawn(client.ip(), async move {
+                forwards.spawn(permit, async move {
                     if let Ok(bytes) = this.finish(reply, Protocol::Udp).await {
                         this.udp.send_to(&bytes, client).await.ok();
                     }
@@ -179,9 +181,11 @@ impl DnsServer {
                 sleep(PAUSE).await;
                 continue;
             };
-            if self.is_client(client.ip()) && connections.has_room_for(client.ip()) {
+            if self.is_client(client.ip())
+                && let Some(permit) = connections.try_acquire(client.ip())
+            {
                 let this = Arc::clone(self);
-                connections.spawn(client.ip(), async move {
+                connections.spawn(permit, async move {
                     while let Ok(Ok(())) = timeout(TCP_TIMEOUT, this.answer_next(&mut stream)).await
                     {
                     }

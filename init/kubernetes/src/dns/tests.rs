@@ -137,8 +137,8 @@ fn one_namespace_cannot_fill_the_zone() {
 async fn one_pod_cannot_take_all_tasks() {
     let mut tasks = super::client_tasks::ClientTasks::new(8);
     let [greedy, other] = [2, 3].map(|n| [10, 244, 0, n].into());
-    while tasks.has_room_for(greedy) {
-        tasks.spawn(greedy, std::future::pending());
+    while let Some(permit) = tasks.try_acquire(greedy) {
+        tasks.spawn(permit, std::future::pending());
     }
-    assert!(tasks.has_room_for(other));
+    assert!(tasks.try_acquire(other).is_some());
 }
