@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{Check, HealthReply};
+use muster_types::limits::MAX_MEMBERS;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -21,9 +22,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Interval between two checks while waiting.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Largest value of `--members`: no cluster has more.
-const MAX_MEMBERS: u32 = 10_000;
 
 /// Check the cluster; exit code 3 if a check fails
 #[derive(Debug, Args)]
@@ -48,7 +46,7 @@ pub(crate) struct Health {
 }
 
 fn member_count(text: &str) -> Result<u32, String> {
-    parse::number(text, 1..=MAX_MEMBERS, 4)
+    parse::number(text, 1..=u32::try_from(MAX_MEMBERS).unwrap_or(u32::MAX), 4)
 }
 
 impl Health {

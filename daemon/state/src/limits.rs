@@ -5,11 +5,9 @@ use std::time::Duration;
 
 pub use muster_types::limits::{
     MAX_ADDRESSES, MAX_BIRTH_CERTIFICATE, MAX_BLOCKED, MAX_DESCRIPTION, MAX_FOUNDERS,
-    MAX_FOUNDING_OPERATORS, MAX_NAME, MAX_VERSION,
+    MAX_FOUNDING_OPERATORS, MAX_MEMBERS, MAX_NAME, MAX_VERSION,
 };
 
-/// Members at one time.
-pub const MAX_MEMBERS: usize = 10_000;
 /// Identities ever admitted: members and removed nodes together. This bounds the tombstones, which
 /// are kept indefinitely.
 pub const MAX_IDENTITIES: usize = 100_000;

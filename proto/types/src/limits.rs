@@ -8,6 +8,9 @@
 /// is odd, because an even number survives no more failures.
 pub const MAX_FOUNDERS: usize = 7;
 
+/// Members of a cluster at one time.
+pub const MAX_MEMBERS: usize = 10_000;
+
 /// Addresses of one node, in a message, a proposal, the registry or a certificate.
 pub const MAX_ADDRESSES: usize = 16;
 
@@ -63,7 +66,7 @@ pub const MAX_BIRTH_CERTIFICATE: usize = 64 << 10;
 /// pieces.
 pub const MAX_MESSAGE: usize = 4 << 20;
 
-/// Bytes of the cluster view, the one larger message: 10,000 members, each with the longest name and
+/// Bytes of the cluster view, the one larger message: [`MAX_MEMBERS`], each with the longest name and
 /// [`MAX_ADDRESSES`].
 pub const MAX_VIEW: usize = 16 << 20;
 
