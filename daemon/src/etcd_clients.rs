@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use muster_init::units::etcd::client::{
-    Deadlines, EtcdClient, EtcdMember, EtcdTls, EtcdTlsError, MemberClient,
+    Deadlines, EtcdClient, EtcdTls, EtcdTlsError, MemberClient,
 };
 use muster_init::units::etcd::{Credential, TrustedAuthorities};
 use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
 use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
+use muster_types::etcd::EtcdMember;
 use muster_types::{ETCD_CLIENT_PORT, NodeId};
 use ring::digest;
 

@@ -55,6 +55,18 @@ impl FromStr for EtcdMemberId {
     }
 }
 
+/// A member in etcd's member list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdMember {
+    pub id: EtcdMemberId,
+    /// Empty until the member has started once.
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    /// Empty until the member has started once.
+    pub client_urls: Vec<String>,
+    pub learner: bool,
+}
+
 /// etcd's `--initial-cluster-state`: bootstrap a cluster or join one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use muster_init::units::etcd::client::{
-    CallErrorKind, EtcdCallError, EtcdClient, EtcdMember, MemberClient, snapshot,
+    CallErrorKind, EtcdCallError, EtcdClient, MemberClient, snapshot,
 };
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, Profile};
 use muster_services::BoxStream;
 use muster_state::rotation::RotatedKey;
-use muster_types::etcd::{EtcdMemberId, url};
+use muster_types::etcd::{EtcdMember, EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
 use tokio::time::timeout;
 use tonic::Status;

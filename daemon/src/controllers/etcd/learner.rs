@@ -1,10 +1,11 @@
 //! The turn of etcd's learner: it ends when the learner's etcd does not answer for too long.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use muster_state::etcd::{EtcdPlan, ObservedMember};
+use muster_state::etcd::EtcdPlan;
 use muster_types::NodeId;
-use muster_types::etcd::EtcdGeneration;
+use muster_types::etcd::{EtcdGeneration, EtcdMemberId};
 
 /// Time without an answer after which another waiting node may take the learner's place. etcd
 /// starts within seconds, also on a slow disk.
@@ -21,13 +22,12 @@ impl LearnerWatch {
     pub(super) fn is_stalled(
         &mut self,
         plan: &EtcdPlan,
-        members: &[ObservedMember],
+        healthy: &BTreeSet<EtcdMemberId>,
         now: Instant,
     ) -> bool {
         let learner = plan.learner().and_then(|node| Some((*node, plan.node(node)?)));
         let silent = learner.filter(|(_, node_plan)| {
-            let is_its = |m: &&ObservedMember| Some(m.member_id) == node_plan.phase.member_id();
-            !members.iter().find(is_its).is_some_and(|member| member.healthy)
+            node_plan.phase.member_id().is_none_or(|id| !healthy.contains(&id))
         });
         let Some((node, generation)) = silent.map(|(node, plan)| (node, plan.generation)) else {
             self.silent = None;
@@ -53,21 +53,18 @@ mod tests {
         replica.done(Command::Admit(admit(2, Role::ControlPlane)));
         let mut watch = LearnerWatch::default();
         let start = Instant::now();
-        assert!(!watch.is_stalled(replica.state.etcd(), &[], start + TURN), "there is none");
+        assert!(
+            !watch.is_stalled(replica.state.etcd(), &BTreeSet::new(), start + TURN),
+            "there is none"
+        );
         replica.done(Command::Etcd(EtcdChange::Added {
             node: id(2),
             generation: EtcdGeneration::FIRST,
             member_id: etcd_id(2),
         }));
-        let member = |healthy| ObservedMember {
-            member_id: etcd_id(2),
-            name: String::new(),
-            peer_urls: Vec::new(),
-            learner: true,
-            healthy,
-        };
-        let mut is_stalled = |healthy, turns| {
-            watch.is_stalled(replica.state.etcd(), &[member(healthy)], start + TURN * turns)
+        let mut is_stalled = |answers: bool, turns| {
+            let healthy: BTreeSet<_> = answers.then_some(etcd_id(2)).into_iter().collect();
+            watch.is_stalled(replica.state.etcd(), &healthy, start + TURN * turns)
         };
         assert!(!is_stalled(false, 0));
         assert!(!is_stalled(true, 1), "it answers in time");

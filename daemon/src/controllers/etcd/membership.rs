@@ -15,10 +15,11 @@ use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::raft::Group;
 use crate::status::StatusWriter;
-use muster_state::etcd::{EtcdMemberPhase, EtcdObservation, ObservedMember, Step, next_step};
+use muster_state::etcd::{EtcdMemberPhase, EtcdObservation, Step, next_step};
 use muster_state::{ClusterState, Command, EtcdChange};
 use muster_types::NodeId;
 use muster_types::error::chain;
+use muster_types::etcd::{EtcdMember, EtcdMemberId};
 
 /// Polling interval while etcd differs from the plan.
 const CONVERGING_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,10 +82,10 @@ async fn reconcile(
 ) -> Result<Option<EtcdCallError>, String> {
     let state = group.catch_up().await.map_err(|error| chain(&error))?;
     let client = clients.client(&state, clock::now()).map_err(|error| chain(&error))?;
-    let members = observe(&client).await.map_err(|error| chain(&error))?;
-    let is_learner_stalled = learner.is_stalled(state.etcd(), &members, Instant::now());
+    let (members, healthy) = observe(&client).await.map_err(|error| chain(&error))?;
+    let is_learner_stalled = learner.is_stalled(state.etcd(), &healthy, Instant::now());
     let answering = group.recent_evidence().answering();
-    let observed = EtcdObservation { members, answering, is_learner_stalled };
+    let observed = EtcdObservation { members, healthy, answering, is_learner_stalled };
     let Some(step) = next_step(&state, &observed) else { return Ok(None) };
     // The observation is valid only if the plan was the same before and after it. Another leader
     // may have performed and recorded steps while this one was not running.
@@ -126,23 +127,19 @@ fn describe(state: &ClusterState, step: &Step) -> String {
 }
 
 /// Reads etcd's member list from an up-to-date member, and probes which members answer.
-async fn observe(client: &EtcdClient) -> Result<Vec<ObservedMember>, EtcdCallError> {
+async fn observe(
+    client: &EtcdClient,
+) -> Result<(Vec<EtcdMember>, BTreeSet<EtcdMemberId>), EtcdCallError> {
     let listed = client.current_members().await?;
     let healths = client.member_clients().iter().map(async |member| {
         let answered = member.health().await.is_ok();
         answered.then(|| muster_types::etcd::url(member.endpoint()))
     });
     let answered: BTreeSet<String> = join_all(healths).await.into_iter().flatten().collect();
-    Ok(listed
-        .into_iter()
-        .map(|member| ObservedMember {
-            member_id: member.id,
-            healthy: member.client_urls.iter().any(|url| answered.contains(url)),
-            name: member.name,
-            peer_urls: member.peer_urls,
-            learner: member.learner,
-        })
-        .collect())
+    let is_healthy =
+        |member: &&EtcdMember| member.client_urls.iter().any(|url| answered.contains(url));
+    let ids = listed.iter().filter(is_healthy).map(|member| member.id).collect();
+    Ok((listed, ids))
 }
 
 /// Performs a step and returns the change to record. A step that etcd has already done succeeds.

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
 pub use report::EtcdReport;
-pub use step::{EtcdObservation, ObservedMember, Step, next_step};
+pub use step::{EtcdObservation, Step, next_step};
 
 use super::quorum::Voters;
 use super::{ApplyContext, ClusterState, Member};

@@ -10,13 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
+use muster_types::etcd::{DataState, EtcdGeneration, EtcdMember, EtcdMemberId};
 use muster_types::{ETCD_PEER_PORT, NodeId, Role};
 use proptest::prelude::*;
 
-use super::{
-    EtcdChange, EtcdMemberPhase, EtcdObservation, EtcdReport, ObservedMember, Step, next_step,
-};
+use super::{EtcdChange, EtcdMemberPhase, EtcdObservation, EtcdReport, Step, next_step};
 use crate::command::Remove;
 use crate::fixtures::*;
 use crate::{Command, Outcome};
@@ -30,9 +28,11 @@ const fn majority(voters: usize) -> usize {
 #[derive(Debug)]
 struct World {
     replica: Replica,
-    members: Vec<ObservedMember>,
+    members: Vec<EtcdMember>,
+    /// Members that answer.
+    healthy: BTreeSet<EtcdMemberId>,
     /// Every member list so far, oldest first.
-    lists: Vec<Vec<ObservedMember>>,
+    lists: Vec<Vec<EtcdMember>>,
     next_member: u64,
     next_node: u8,
     next_address: u16,
@@ -75,16 +75,17 @@ enum Event {
 impl World {
     /// Founders whose etcd has started.
     fn new(founders: u8) -> Self {
-        let members = (1..=founders).map(|n| ObservedMember {
-            member_id: EtcdMemberId(u64::from(n)),
+        let members = (1..=founders).map(|n| EtcdMember {
+            id: EtcdMemberId(u64::from(n)),
             name: name(n).to_string(),
             peer_urls: vec![etcd_peer(n, EtcdGeneration::FIRST).url],
+            client_urls: Vec::new(),
             learner: false,
-            healthy: true,
         });
         let members: Vec<_> = members.collect();
         Self {
             replica: Replica::founded(founders),
+            healthy: members.iter().map(|m| m.id).collect(),
             lists: vec![members.clone()],
             members,
             next_member: 100,
@@ -109,9 +110,9 @@ impl World {
     }
 
     /// The node that an etcd member runs on, according to the plan.
-    fn owner(&self, member: &ObservedMember) -> Option<NodeId> {
+    fn owner(&self, member: &EtcdMember) -> Option<NodeId> {
         let plan = self.replica.state.etcd();
-        let of_id = |id: Option<EtcdMemberId>| id == Some(member.member_id);
+        let of_id = |id: Option<EtcdMemberId>| id == Some(member.id);
         plan.nodes()
             .find(|(_, r)| {
                 of_id(r.phase.member_id())
@@ -137,53 +138,57 @@ impl World {
         let owners: Vec<_> = self.members.iter().map(|m| self.owner(m)).collect();
         let reached: Vec<_> =
             self.members.iter().zip(&owners).map(|m| self.is_reached(m)).collect();
+        self.healthy.clear();
         for ((member, owner), reached) in self.members.iter_mut().zip(owners).zip(reached) {
             let up = reached && owner.is_some_and(|node| !self.down.contains(&node));
-            member.healthy = up && !self.broken.contains(&member.member_id);
+            let answers = up && !self.broken.contains(&member.id);
             if let Some(record) = owner.and_then(|node| self.replica.state.etcd().node(&node))
                 && member.learner
-                && member.healthy
+                && answers
             {
                 member.name = record.peer.name.to_string();
             }
-            member.healthy &= !member.name.is_empty();
+            if answers && !member.name.is_empty() {
+                self.healthy.insert(member.id);
+            }
         }
     }
 
     /// Returns whether the other members connect to this one's address. At another member's they
     /// are rejected.
-    fn is_reached(&self, (member, owner): (&ObservedMember, &Option<NodeId>)) -> bool {
+    fn is_reached(&self, (member, owner): (&EtcdMember, &Option<NodeId>)) -> bool {
         let port = |address: &SocketAddr| SocketAddr::new(address.ip(), ETCD_PEER_PORT);
         let address = owner.and_then(|node| self.addresses.get(&node)).map(port);
         address.is_some() && self.routes.get(&member.peer_urls[0]).copied() == address
     }
 
-    fn voters(&self) -> impl Iterator<Item = &ObservedMember> {
+    fn voters(&self) -> impl Iterator<Item = &EtcdMember> {
         self.members.iter().filter(|m| !m.learner)
     }
 
     fn has_quorum(&self) -> bool {
-        self.voters().filter(|m| m.healthy).count() >= majority(self.voters().count())
+        let healthy = self.voters().filter(|m| self.healthy.contains(&m.id));
+        healthy.count() >= majority(self.voters().count())
     }
 
     /// Returns whether etcd keeps its quorum if this node's member never answers again, and the
     /// remaining nodes can repair it. Anything worse needs a restore from a snapshot.
     fn survives_without(&self, node: NodeId) -> bool {
         let state = &self.replica.state;
-        let stays = |m: &ObservedMember, owner: &NodeId| {
+        let stays = |m: &EtcdMember, owner: &NodeId| {
             let lost = |p: EtcdMemberPhase| matches!(p, EtcdMemberPhase::Lost { .. });
             *owner != node
-                && !self.broken.contains(&m.member_id)
+                && !self.broken.contains(&m.id)
                 && state.etcd().node(owner).is_some_and(|r| !lost(r.phase))
         };
-        let answers = |m: &ObservedMember, owner: &NodeId| {
+        let answers = |m: &EtcdMember, owner: &NodeId| {
             let is_member = state.member(owner).is_some();
             *owner != node
-                && !self.broken.contains(&m.member_id)
+                && !self.broken.contains(&m.id)
                 && (is_member
                     || (!self.down.contains(owner) && self.is_reached((m, &Some(*owner)))))
         };
-        let count = |who: &dyn Fn(&ObservedMember, &NodeId) -> bool| {
+        let count = |who: &dyn Fn(&EtcdMember, &NodeId) -> bool| {
             self.voters().filter(|m| self.owner(m).is_some_and(|owner| who(m, &owner))).count()
         };
         let voters = self.voters().count();
@@ -196,8 +201,10 @@ impl World {
         }
         let nodes = self.replica.state.control_plane_ids();
         let answering = nodes.difference(&self.down).copied().collect();
-        let is_learner_stalled = self.members.iter().any(|m| m.learner && !m.healthy);
-        EtcdObservation { members: self.members.clone(), answering, is_learner_stalled }
+        let is_learner_stalled =
+            self.members.iter().any(|m| m.learner && !self.healthy.contains(&m.id));
+        let (members, healthy) = (self.members.clone(), self.healthy.clone());
+        EtcdObservation { members, healthy, answering, is_learner_stalled }
     }
 
     fn tick(&mut self, crashes: bool) -> Option<Step> {
@@ -220,12 +227,7 @@ impl World {
             return;
         }
         let list = self.lists.iter().rev().nth(age % self.lists.len()).unwrap();
-        let answers: BTreeSet<_> =
-            self.members.iter().filter(|m| m.healthy).map(|m| m.member_id).collect();
-        observed.members = list
-            .iter()
-            .map(|m| ObservedMember { healthy: answers.contains(&m.member_id), ..m.clone() })
-            .collect();
+        observed.members.clone_from(list);
         let Some(step) = next_step(&self.replica.state, &observed) else { return };
         // A node stops a member that is recorded as removed, also on a removed node. If that loses
         // etcd's quorum, nothing can recover it.
@@ -241,8 +243,8 @@ impl World {
 
     /// Performs a step as etcd would, or refuses it.
     fn perform(&mut self, step: &Step) -> Result<Option<EtcdChange>, &'static str> {
-        let position = |members: &[ObservedMember], id| {
-            members.iter().position(|m| m.member_id == id).ok_or("member not found")
+        let position = |members: &[EtcdMember], id| {
+            members.iter().position(|m| m.id == id).ok_or("member not found")
         };
         let before = self.members.clone();
         let record = match step.clone() {
@@ -257,25 +259,25 @@ impl World {
             }
             Step::Promote { node, generation, member_id } => {
                 let at = position(&self.members, member_id)?;
-                if self.members[at].learner && !self.members[at].healthy {
+                if self.members[at].learner && !self.healthy.contains(&member_id) {
                     return Err("the learner is not in sync");
                 }
                 self.members[at].learner = false;
                 Some(EtcdChange::Promoted { node, generation, member_id })
             }
             Step::Add { node, generation, peer_url } => {
-                let taken = |m: &ObservedMember| m.learner || m.peer_urls.contains(&peer_url);
+                let taken = |m: &EtcdMember| m.learner || m.peer_urls.contains(&peer_url);
                 if self.members.iter().any(taken) {
                     return Err("too many learners, or peer URLs already exist");
                 }
                 let member_id = EtcdMemberId(self.next_member);
                 self.next_member += 1;
-                self.members.push(ObservedMember {
-                    member_id,
+                self.members.push(EtcdMember {
+                    id: member_id,
                     name: String::new(),
                     peer_urls: vec![peer_url],
+                    client_urls: Vec::new(),
                     learner: true,
-                    healthy: false,
                 });
                 Some(EtcdChange::Added { node, generation, member_id })
             }
@@ -296,7 +298,7 @@ impl World {
             return;
         }
         let Some(record) = self.replica.state.etcd().node(&node).cloned() else { return };
-        let owned = self.members.iter().find(|m| self.owner(m) == Some(node)).map(|m| m.member_id);
+        let owned = self.members.iter().find(|m| self.owner(m) == Some(node)).map(|m| m.id);
         self.broken.extend(owned);
         let mut report = report(1);
         report.node = node;
@@ -426,7 +428,7 @@ fn run_events(founders: u8, events: &[Event]) -> Result<(), TestCaseError> {
         let EtcdMemberPhase::Voter { member_id } = record.phase else {
             panic!("{record:?} does not vote; etcd: {:#?}", world.members);
         };
-        let member = world.members.iter().find(|m| m.member_id == member_id).unwrap();
+        let member = world.members.iter().find(|m| m.id == member_id).unwrap();
         prop_assert_eq!(&member.peer_urls[0], &record.peer.url);
     }
     prop_assert_eq!(world.members.len(), plan.nodes().len());

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer};
+use muster_types::etcd::{EtcdGeneration, EtcdMember, EtcdMemberId, EtcdPeer};
 use muster_types::{NodeId, NodeName};
 
 use super::{EtcdChange, EtcdMemberPhase, EtcdPlan, NodePlan};
@@ -20,23 +20,13 @@ use crate::quorum::Voters;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EtcdObservation {
     /// etcd's own list.
-    pub members: Vec<ObservedMember>,
+    pub members: Vec<EtcdMember>,
+    /// Members whose client endpoint answered the last probe.
+    pub healthy: BTreeSet<EtcdMemberId>,
     /// Nodes that answer Raft's leader ([`crate::QuorumEvidence`]). Any other is silent.
     pub answering: BTreeSet<NodeId>,
     /// The learner's etcd has not answered for a while.
     pub is_learner_stalled: bool,
-}
-
-/// One entry of etcd's list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObservedMember {
-    pub member_id: EtcdMemberId,
-    /// Empty until the member has started.
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub learner: bool,
-    /// True if its client endpoint answered the last probe.
-    pub healthy: bool,
 }
 
 /// One step. The caller observes etcd again before the next one.
@@ -97,17 +87,17 @@ impl Planner<'_> {
         let removed = EtcdChange::Removed { node, generation };
         match node_plan.phase {
             EtcdMemberPhase::Founding => Some(match self.unassigned(&node_plan.peer.name) {
-                Some(seen) => EtcdChange::Started { node, generation, member_id: seen.member_id },
+                Some(seen) => EtcdChange::Started { node, generation, member_id: seen.id },
                 None => removed,
             }),
             EtcdMemberPhase::Waiting => {
                 if self.plan.learner().is_some() {
                     return None;
                 }
-                let unstarted = |m: &&ObservedMember| m.learner && m.name.is_empty();
+                let unstarted = |m: &&EtcdMember| m.learner && m.name.is_empty();
                 let mut unknown_members = self.unknown_members().filter(unstarted);
                 let seen = unknown_members.find(|m| m.peer_urls.contains(&node_plan.peer.url))?;
-                Some(EtcdChange::Added { node, generation, member_id: seen.member_id })
+                Some(EtcdChange::Added { node, generation, member_id: seen.id })
             }
             EtcdMemberPhase::Learner { member_id } => match self.member(member_id) {
                 None => Some(removed),
@@ -129,7 +119,7 @@ impl Planner<'_> {
     /// Corrects a peer URL that was changed by hand: other members could not reach it.
     fn update(&self) -> Option<Step> {
         self.plan.nodes().find_map(|(_, node_plan)| {
-            let member_id = self.member(node_plan.phase.member_id()?)?.member_id;
+            let member_id = self.member(node_plan.phase.member_id()?)?.id;
             let peer_url = node_plan.peer.url.clone();
             let is_missing = !self.observed.members.iter().any(|m| m.peer_urls.contains(&peer_url));
             is_missing.then_some(Step::Update { member_id, peer_url })
@@ -141,16 +131,16 @@ impl Planner<'_> {
         let removal = self.plan.leftover_members().filter_map(|(node, removal)| {
             let member_id = match removal.member_id {
                 Some(member_id) => member_id,
-                None => self.unassigned(&removal.peer.name)?.member_id,
+                None => self.unassigned(&removal.peer.name)?.id,
             };
             Some((member_id, Some((*node, removal.generation))))
         });
         let lost = self.plan.nodes().filter_map(|(node, node_plan)| {
             let EtcdMemberPhase::Lost { member_id } = node_plan.phase else { return None };
-            let seen = || self.unassigned(&node_plan.peer.name).map(|m| m.member_id);
+            let seen = || self.unassigned(&node_plan.peer.name).map(|m| m.id);
             Some((member_id.or_else(seen)?, Some((*node, node_plan.generation))))
         });
-        let unknown_members = self.unknown_members().map(|m| (m.member_id, None));
+        let unknown_members = self.unknown_members().map(|m| (m.id, None));
         removal
             .chain(lost)
             .chain(unknown_members)
@@ -175,7 +165,8 @@ impl Planner<'_> {
         let seen = self.member(member_id)?;
         let generation = node_plan.generation;
         let safe = self.voters().with(member_id).has_quorum();
-        (seen.healthy && !seen.name.is_empty() && safe).then_some(Step::Promote {
+        let is_healthy = self.observed.healthy.contains(&member_id);
+        (is_healthy && !seen.name.is_empty() && safe).then_some(Step::Promote {
             node,
             generation,
             member_id,
@@ -205,29 +196,28 @@ impl Planner<'_> {
             .min_by_key(|(_, r)| r.since_index)
     }
 
-    fn member(&self, member_id: EtcdMemberId) -> Option<&ObservedMember> {
-        self.observed.members.iter().find(|m| m.member_id == member_id)
+    fn member(&self, member_id: EtcdMemberId) -> Option<&EtcdMember> {
+        self.observed.members.iter().find(|m| m.id == member_id)
     }
 
     /// A voter of this name that the plan has assigned to no node yet.
-    fn unassigned(&self, name: &NodeName) -> Option<&ObservedMember> {
+    fn unassigned(&self, name: &NodeName) -> Option<&EtcdMember> {
         self.observed
             .members
             .iter()
-            .find(|m| !m.learner && m.name == name.as_str() && !self.is_assigned(m.member_id))
+            .find(|m| !m.learner && m.name == name.as_str() && !self.is_assigned(m.id))
     }
 
     /// Members that are not in the plan. A learner that never started was added by a leader that
     /// died before recording it. Any other was wrongly recorded as removed: its node has stopped it
     /// and waits to be added again, which the old member's name prevents.
-    fn unknown_members(&self) -> impl Iterator<Item = &ObservedMember> {
-        let unknown =
-            |m: &&ObservedMember| !self.is_assigned(m.member_id) && !self.is_known_by_name(m);
+    fn unknown_members(&self) -> impl Iterator<Item = &EtcdMember> {
+        let unknown = |m: &&EtcdMember| !self.is_assigned(m.id) && !self.is_known_by_name(m);
         self.observed.members.iter().filter(unknown)
     }
 
     /// Returns whether this is a voter that the plan knows by its name only.
-    fn is_known_by_name(&self, member: &ObservedMember) -> bool {
+    fn is_known_by_name(&self, member: &EtcdMember) -> bool {
         let named = |peer: &EtcdPeer| peer.name.as_str() == member.name;
         let by_name = |phase: EtcdMemberPhase| {
             matches!(phase, EtcdMemberPhase::Founding | EtcdMemberPhase::Lost { member_id: None })
@@ -248,21 +238,23 @@ impl Planner<'_> {
     /// The voters by etcd's list. One that is about to be removed counts as silent.
     fn voters(&self) -> Voters<EtcdMemberId> {
         let voters = self.observed.members.iter().filter(|m| !m.learner);
-        voters.map(|m| (m.member_id, m.healthy && !self.is_leaving(m))).collect()
+        voters
+            .map(|m| (m.id, self.observed.healthy.contains(&m.id) && !self.is_leaving(m)))
+            .collect()
     }
 
-    fn is_leaving(&self, member: &ObservedMember) -> bool {
-        if self.unknown_members().any(|unknown| unknown.member_id == member.member_id) {
+    fn is_leaving(&self, member: &EtcdMember) -> bool {
+        if self.unknown_members().any(|unknown| unknown.id == member.id) {
             return true;
         }
         let lost = self.plan.nodes().any(|(_, r)| match r.phase {
-            EtcdMemberPhase::Lost { member_id: Some(member_id) } => member_id == member.member_id,
+            EtcdMemberPhase::Lost { member_id: Some(member_id) } => member_id == member.id,
             EtcdMemberPhase::Lost { member_id: None } => r.peer.name.as_str() == member.name,
             _ => false,
         });
         lost || self.plan.leftover_members().any(|(_, d)| match d.member_id {
-            Some(member_id) => member_id == member.member_id,
-            None => d.peer.name.as_str() == member.name && !self.is_assigned(member.member_id),
+            Some(member_id) => member_id == member.id,
+            None => d.peer.name.as_str() == member.name && !self.is_assigned(member.id),
         })
     }
 

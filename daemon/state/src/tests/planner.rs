@@ -1,31 +1,41 @@
 use muster_types::Role;
-use muster_types::etcd::EtcdGeneration;
+use muster_types::etcd::{EtcdGeneration, EtcdMember};
 
 use super::*;
 use crate::EtcdChange;
-use crate::etcd::{EtcdObservation, ObservedMember, Step, next_step};
+use crate::etcd::{EtcdObservation, Step, next_step};
 
 const FIRST: EtcdGeneration = EtcdGeneration::FIRST;
 const SECOND: EtcdGeneration = EtcdGeneration(1);
 
-fn member(number: u8) -> ObservedMember {
-    ObservedMember {
-        member_id: etcd_id(number.into()),
+fn member(number: u8) -> EtcdMember {
+    EtcdMember {
+        id: etcd_id(number.into()),
         name: name(number).to_string(),
         peer_urls: vec![etcd_peer(number, FIRST).url],
+        client_urls: Vec::new(),
         learner: false,
-        healthy: true,
     }
 }
 
-fn learner(number: u8) -> ObservedMember {
-    ObservedMember { learner: true, ..member(number) }
+fn learner(number: u8) -> EtcdMember {
+    EtcdMember { learner: true, ..member(number) }
 }
 
-/// All nodes answer.
-fn observed(members: impl IntoIterator<Item = ObservedMember>) -> EtcdObservation {
+/// All nodes and all members answer.
+fn observed(members: impl IntoIterator<Item = EtcdMember>) -> EtcdObservation {
     let (members, answering) = (members.into_iter().collect(), (1..=9).map(id).collect());
-    EtcdObservation { members, answering, is_learner_stalled: false }
+    let healthy = (1..=9).map(etcd_id).collect();
+    EtcdObservation { members, healthy, answering, is_learner_stalled: false }
+}
+
+/// All nodes answer, but the members with these numbers do not.
+fn with_silent(members: impl IntoIterator<Item = EtcdMember>, silent: &[u64]) -> EtcdObservation {
+    let mut found = observed(members);
+    for number in silent {
+        assert!(found.healthy.remove(&etcd_id(*number)));
+    }
+    found
 }
 
 fn change(change: EtcdChange) -> Command {
@@ -90,11 +100,11 @@ fn no_node_is_added_next_to_a_learner_which_is_promoted_once_it_answers() {
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
     replica.done(Command::Admit(admit(5, Role::ControlPlane)));
     add(&mut replica, 4);
-    let with = |learner| observed([member(1), member(2), member(3), learner]);
-    let starting = ObservedMember { name: String::new(), healthy: false, ..learner(4) };
-    assert_eq!(next_step(&replica.state, &with(starting)), None);
+    let with = |learner| [member(1), member(2), member(3), learner];
+    let starting = EtcdMember { name: String::new(), ..learner(4) };
+    assert_eq!(next_step(&replica.state, &with_silent(with(starting), &[4])), None);
     let promote = Step::Promote { node: id(4), generation: FIRST, member_id: etcd_id(4) };
-    assert_eq!(next_step(&replica.state, &with(learner(4))), Some(promote));
+    assert_eq!(next_step(&replica.state, &observed(with(learner(4)))), Some(promote));
 }
 
 #[test]
@@ -102,8 +112,7 @@ fn a_learner_whose_etcd_stays_silent_is_replaced_by_a_node_that_answers() {
     let mut replica = three_voters();
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
     add(&mut replica, 4);
-    let silent = ObservedMember { healthy: false, ..learner(4) };
-    let mut observed = observed([member(1), member(2), member(3), silent]);
+    let mut observed = with_silent([member(1), member(2), member(3), learner(4)], &[4]);
     observed.is_learner_stalled = true;
     assert_eq!(next_step(&replica.state, &observed), None, "no other node waits");
     replica.done(Command::Admit(admit(5, Role::ControlPlane)));
@@ -118,13 +127,13 @@ fn a_learner_whose_etcd_stays_silent_is_replaced_by_a_node_that_answers() {
 fn a_leader_that_died_after_adding_is_made_up_for() {
     let mut replica = three_voters();
     replica.done(Command::Admit(admit(4, Role::ControlPlane)));
-    let stray = ObservedMember { name: String::new(), healthy: false, ..learner(4) };
+    let stray = EtcdMember { name: String::new(), ..learner(4) };
     let members = [member(1), member(2), member(3), stray];
     let added = EtcdChange::Added { node: id(4), generation: FIRST, member_id: etcd_id(4) };
-    let step = next_step(&replica.state, &observed(members.clone()));
+    let step = next_step(&replica.state, &with_silent(members.clone(), &[4]));
     assert_eq!(step, Some(Step::Record(added)));
     replica.done(remove(4));
-    let step = next_step(&replica.state, &observed(members));
+    let step = next_step(&replica.state, &with_silent(members, &[4]));
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(4), of: None }));
 }
 
@@ -132,9 +141,7 @@ fn a_leader_that_died_after_adding_is_made_up_for() {
 fn a_voter_is_not_removed_at_the_cost_of_the_quorum() {
     let mut replica = three_voters();
     replica.done(remove(3));
-    let silent = ObservedMember { healthy: false, ..member(2) };
-    let members = [member(1), silent, member(3)];
-    assert_eq!(next_step(&replica.state, &observed(members)), None);
+    assert_eq!(next_step(&replica.state, &with_silent([1, 2, 3].map(member), &[2])), None);
     let step = next_step(&replica.state, &observed([1, 2, 3].map(member)));
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) }));
 }
@@ -144,7 +151,7 @@ fn a_voter_is_not_removed_at_the_cost_of_the_quorum() {
 #[test]
 fn a_peer_url_that_was_changed_by_hand_is_corrected() {
     let replica = three_voters();
-    let changed = ObservedMember { peer_urls: vec!["https://10.0.0.2:2380".into()], ..member(2) };
+    let changed = EtcdMember { peer_urls: vec!["https://10.0.0.2:2380".into()], ..member(2) };
     let step = next_step(&replica.state, &observed([member(1), changed, member(3)]));
     let peer_url = etcd_peer(2, FIRST).url;
     assert_eq!(step, Some(Step::Update { member_id: etcd_id(2), peer_url }));
@@ -156,22 +163,20 @@ fn a_peer_url_that_was_changed_by_hand_is_corrected() {
 fn a_voter_wrongly_recorded_as_removed_is_removed_for_the_next() {
     let mut replica = three_voters();
     replica.done(change(EtcdChange::Removed { node: id(3), generation: FIRST }));
-    let stopped = ObservedMember { healthy: false, ..member(3) };
-    let step = next_step(&replica.state, &observed([member(1), member(2), stopped.clone()]));
+    let stopped = with_silent([1, 2, 3].map(member), &[3]);
+    let step = next_step(&replica.state, &stopped);
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: None }));
-    let silent = ObservedMember { healthy: false, ..member(2) };
-    let step = next_step(&replica.state, &observed([member(1), silent, stopped.clone()]));
+    let step = next_step(&replica.state, &with_silent([1, 2, 3].map(member), &[2, 3]));
     assert_eq!(step, None, "it would cost the quorum");
     let peer_url = etcd_peer(3, SECOND).url;
     let step = next_step(&replica.state, &observed([member(1), member(2)]));
     assert_eq!(step, Some(Step::Add { node: id(3), generation: SECOND, peer_url }));
     // The same with a learner that has started: its data is not reused.
-    let learner = ObservedMember { healthy: false, ..learner(3) };
-    let step = next_step(&replica.state, &observed([member(1), member(2), learner]));
+    let step = next_step(&replica.state, &with_silent([member(1), member(2), learner(3)], &[3]));
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: None }));
     // If its node is removed meanwhile, it is found by its name.
     replica.done(remove(3));
-    let step = next_step(&replica.state, &observed([member(1), member(2), stopped]));
+    let step = next_step(&replica.state, &stopped);
     assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), SECOND)) }));
 }
 
@@ -192,7 +197,7 @@ fn a_new_node_of_the_same_name_is_not_taken_for_the_old_ones_member() {
     add(&mut replica, 4);
     let promoted = EtcdChange::Promoted { node: id(4), generation: FIRST, member_id: etcd_id(4) };
     replica.done(change(promoted));
-    let new = ObservedMember { name: name(3).to_string(), ..member(4) };
+    let new = EtcdMember { name: name(3).to_string(), ..member(4) };
     let step = next_step(&replica.state, &observed([member(1), member(2), new.clone()]));
     let forgotten = EtcdChange::Removed { node: id(3), generation: FIRST };
     assert_eq!(step, Some(Step::Record(forgotten)));

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use muster_types::etcd::EtcdMemberId;
+use muster_types::etcd::{EtcdMember, EtcdMemberId};
 
 use super::connect::EtcdTls;
 use super::error::{CallErrorKind, EtcdCallError};
-use super::member::{Alarm, Deadlines, EtcdMember, MemberClient};
+use super::member::{Alarm, Deadlines, MemberClient};
 
 /// Client that uses the first member that answers. A call may be executed twice. etcd reports a
 /// repeated add, promote or remove ([`CallErrorKind::MemberExists`], [`CallErrorKind::NotLearner`],

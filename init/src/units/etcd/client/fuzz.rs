@@ -1,11 +1,12 @@
 //! Fuzz targets of etcd's responses and snapshots. `muster_fuzz` defines a target.
 
 use muster_fuzz::{Verdict, refused, target};
+use muster_types::etcd::EtcdMember;
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
 
 use super::snapshot::{SnapshotDigest, SnapshotVerifier};
-use super::{EtcdMember, wire};
+use super::wire;
 
 /// etcd's gRPC responses.
 #[test]

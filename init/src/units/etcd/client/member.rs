@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use muster_types::etcd::EtcdMemberId;
+use muster_types::etcd::{EtcdMember, EtcdMemberId};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -18,18 +18,6 @@ use super::wire::maintenance_client::MaintenanceClient;
 
 /// Largest response decoded: members, a status, a few keys. Snapshots come in chunks of 32 KiB.
 const MAX_RESPONSE: usize = 4 << 20;
-
-/// A member in etcd's member list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EtcdMember {
-    pub id: EtcdMemberId,
-    /// Empty until the member has started once.
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    /// Empty until the member has started once.
-    pub client_urls: Vec<String>,
-    pub learner: bool,
-}
 
 impl From<wire::Member> for EtcdMember {
     fn from(member: wire::Member) -> Self {

@@ -12,9 +12,7 @@ pub mod snapshot;
 pub use cluster::EtcdClient;
 pub use connect::{EtcdTls, EtcdTlsError};
 pub use error::{CallErrorKind, EtcdCallError};
-pub use member::{
-    Alarm, AlarmKind, Deadlines, EtcdMember, MemberClient, MemberHealth, MemberStatus,
-};
+pub use member::{Alarm, AlarmKind, Deadlines, MemberClient, MemberHealth, MemberStatus};
 
 /// Generated from Muster's subset of etcd's API.
 mod wire {
