@@ -169,7 +169,7 @@ fn largest_worker() -> ClusterState {
     replica.done(Command::Admit(command::Admit {
         name: "w".repeat(MAX_NAME).parse().unwrap(),
         addresses: (0..MAX_ADDRESSES).map(long_address).collect(),
-        version: "1".repeat(MAX_VERSION),
+        version: "1".repeat(MAX_VERSION).into(),
         ..fixtures::admit(4, Role::Worker)
     }));
     replica.state

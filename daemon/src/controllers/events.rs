@@ -64,7 +64,7 @@ pub async fn run(
 
 /// Queues the changes of this node's status.
 async fn observe(mut status: StatusReader, queue: mpsc::Sender<(Event, Instant)>) {
-    let mut events = vec![Event::NodeStarted { version: VERSION.to_owned() }];
+    let mut events = vec![Event::NodeStarted { version: VERSION.into() }];
     let mut drifts = BTreeMap::new();
     let mut before = status.get_and_update(NodeStatus::clone);
     loop {

@@ -38,7 +38,7 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
         let report = Report {
             node: group.me(),
             addresses: addresses.borrow_and_update().clone(),
-            version: VERSION.to_owned(),
+            version: VERSION.into(),
             feature_level: Some(SUPPORTED),
             config_version: state
                 .config_version_of(&group.me(), own.get(|node| node.config.version)),

@@ -355,7 +355,7 @@ impl Upgrades {
         let switched = spawn_blocking(move || {
             let manifest = stored.signed().manifest();
             let release = InstalledRelease {
-                version: manifest.version.to_string(),
+                version: manifest.version.to_string().into(),
                 digest: order.release,
                 feature_level: manifest.feature_level,
             };
@@ -390,7 +390,7 @@ fn request_switch(
     slots
         .switch(&release.digest, TrialLimits { attempts, deadline: order.deadline })
         .map_err(|error| chain(&error))?;
-    Ok(release.version)
+    Ok(release.version.to_string())
 }
 
 /// Returns the etcd of the running release, and those of both slots.

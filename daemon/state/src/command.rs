@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use muster_types::kubernetes::ClusterNetwork;
 use muster_types::{
     ClusterId, ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeId, NodeName,
-    NodeSelector, OperatorKey, OperatorRole, PublicKey, Role, Timeline, UnixMillis,
+    NodeSelector, OperatorKey, OperatorRole, PublicKey, Role, Timeline, UnixMillis, VersionText,
 };
 use serde::{Deserialize, Serialize};
 
@@ -236,7 +236,7 @@ pub struct Admit {
     pub role: Role,
     /// At least one, preferred first.
     pub addresses: Vec<SocketAddr>,
-    pub version: String,
+    pub version: VersionText,
     /// The highest feature level that the node supports.
     pub feature_level: FeatureLevel,
     /// The token that the node proved.
@@ -277,7 +277,7 @@ pub struct Report {
     pub node: NodeId,
     /// At least one, preferred first.
     pub addresses: Vec<SocketAddr>,
-    pub version: String,
+    pub version: VersionText,
     /// The highest feature level that the member supports; `None` on a worker.
     #[serde(default)]
     pub feature_level: Option<FeatureLevel>,

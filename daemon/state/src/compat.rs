@@ -59,7 +59,7 @@ fn etcd_report() -> EtcdReport {
     EtcdReport {
         generation: EtcdGeneration::FIRST,
         data: DataState::Present,
-        version: "3.4.23".to_owned(),
+        version: "3.4.23".into(),
     }
 }
 
@@ -115,7 +115,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 ..found(1)
             })),
         ),
-        ("admit", Command::Admit(Admit { version: "0.1.0".to_owned(), ..admit(7, Role::Worker) })),
+        ("admit", Command::Admit(Admit { version: "0.1.0".into(), ..admit(7, Role::Worker) })),
         ("remove", Command::Remove(Remove { node, by: Actor::Node(id(1)), force: true })),
         ("report", Command::Report(full_report(1))),
         ("report-of-a-worker", Command::Report(report(7))),

@@ -1,5 +1,6 @@
 //! Observations about nodes. Together with the changes in the audit log they are the events of the cluster.
 
+use muster_types::VersionText;
 use serde::{Deserialize, Serialize};
 
 /// An observation about one member.
@@ -13,7 +14,7 @@ pub enum Event {
     LeaderElected,
     /// Its `musterd` has started.
     NodeStarted {
-        version: String,
+        version: VersionText,
     },
     UnitStarted {
         unit: String,
@@ -40,7 +41,7 @@ impl Event {
             Self::NodeDown => ("node-down", "", ""),
             Self::NodeUp => ("node-up", "", ""),
             Self::LeaderElected => ("leader-elected", "", ""),
-            Self::NodeStarted { version } => ("node-started", version, ""),
+            Self::NodeStarted { version } => ("node-started", version.as_str(), ""),
             Self::UnitStarted { unit } => ("unit-started", unit, ""),
             Self::UnitExited { unit, reason } => ("unit-exited", unit, reason),
             Self::ConfigDrift { path } => ("config-drift", path, ""),

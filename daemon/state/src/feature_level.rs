@@ -158,7 +158,7 @@ impl ClusterState {
         }
         Err(Refusal::new(
             RefusalKind::Outdated,
-            too_old(level, admit.feature_level, &admit.version, self.version_with(level)),
+            too_old(level, admit.feature_level, admit.version.as_str(), self.version_with(level)),
         ))
     }
 

@@ -189,7 +189,7 @@ pub fn admit(number: u8, role: Role) -> Admit {
         name: name(number),
         role,
         addresses: vec![address(number)],
-        version: "0.1.0".to_owned(),
+        version: "0.1.0".into(),
         feature_level: FeatureLevel::FIRST,
         token: founding_token(),
         verified_by: id(1),
@@ -204,7 +204,7 @@ pub fn report(number: u8) -> Report {
     Report {
         node: id(number),
         addresses: vec![address(number)],
-        version: "0.1.0".to_owned(),
+        version: "0.1.0".into(),
         feature_level: None,
         config_version: ConfigVersion::FIRST,
         etcd: None,

@@ -78,7 +78,7 @@ fn founding_member(at: ApplyContext, found: &FoundCluster, founder: &Founder) ->
         name: founder.name.clone(),
         role: muster_types::Role::ControlPlane,
         addresses: founder.addresses.clone(),
-        version: String::new(),
+        version: muster_types::VersionText::default(),
         feature_level: None,
         config_version: ConfigVersion::NONE,
         token: found.token.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use muster_types::{
     ConfigVersion, FeatureLevel, LogIndex, NodeId, NodeName, PublicKey, Role, UnixMillis,
+    VersionText,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ pub struct Member {
     pub addresses: Vec<SocketAddr>,
     /// The Muster version of its last report; empty until a founder has reported.
     #[serde(default)]
-    pub version: String,
+    pub version: VersionText,
     /// The highest feature level that it supports; `None` on a worker, and until a founder has reported.
     #[serde(default)]
     pub feature_level: Option<FeatureLevel>,
@@ -211,8 +212,8 @@ pub(super) fn check_addresses(addresses: &[SocketAddr]) -> Result<(), Refusal> {
 }
 
 /// Refuses a version text that is too long or not plain ASCII.
-pub(super) fn check_version(version: &str) -> Result<(), Refusal> {
-    if version.len() <= limits::MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic()) {
+pub(super) fn check_version(version: &VersionText) -> Result<(), Refusal> {
+    if version.is_valid() {
         return Ok(());
     }
     Err(Refusal::new(

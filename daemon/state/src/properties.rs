@@ -61,7 +61,7 @@ fn any_report() -> impl Strategy<Value = Command> {
         report.etcd = etcd.map(|(generation, data)| EtcdReport {
             generation,
             data,
-            version: "3.4.23".to_owned(),
+            version: "3.4.23".into(),
         });
         Command::Report(report)
     })

@@ -184,7 +184,7 @@ fn member(state: &ClusterState, live: &LiveStatus, member: &Member) -> wire::Mem
         raft_role: raft_role.into(),
         raft_voter,
         etcd: etcd.into(),
-        version: member.version.clone(),
+        version: member.version.to_string(),
         config_version: member.config_version.0,
         last_seen_ms: liveness.silent_for.map(whole_millis),
     }

@@ -92,7 +92,7 @@ async fn a_report_to_a_node_that_lags_behind_is_not_lost() -> Test {
     lab.heal(behind);
     bounded("the report is answered", reports.join_next()).await.unwrap()??;
     let state = lab.group(leader).catch_up().await?;
-    assert_eq!(state.member(&lab.id(3)).unwrap().version, "9.9.9");
+    assert_eq!(state.member(&lab.id(3)).unwrap().version.as_str(), "9.9.9");
     Ok(())
 }
 
@@ -107,7 +107,7 @@ async fn a_report_is_always_about_its_sender() -> Test {
         let (before, after) =
             (before.member(&lab.id(at)).unwrap(), after.member(&lab.id(at)).unwrap());
         if at == 3 {
-            assert_eq!(after.version, "9.9.9");
+            assert_eq!(after.version.as_str(), "9.9.9");
         } else {
             assert_eq!(before, after, "another member changed");
         }
@@ -161,7 +161,7 @@ async fn a_member_that_leaves_the_directory_is_cut_off_at_once() -> Test {
     let code = refused.unwrap_err().code();
     assert!(matches!(code, Code::Unauthenticated | Code::Unavailable), "{code:?}");
     let state = lab.group(0).catch_up().await?;
-    assert_ne!(state.member(&lab.id(3)).unwrap().version, "6.6.6");
+    assert_ne!(state.member(&lab.id(3)).unwrap().version.as_str(), "6.6.6");
     Ok(())
 }
 

@@ -32,7 +32,7 @@ async fn raise_level(lab: &Lab) -> Test {
         let Command::Report(report) = lab.numbered_write(7) else { unreachable!() };
         let report = Report {
             node: lab.id(at),
-            version: "9.0.0".to_owned(),
+            version: "9.0.0".into(),
             feature_level: Some(NEWER),
             ..report
         };

@@ -11,7 +11,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use muster_types::time::whole_millis;
-use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
+use muster_types::{DurationMillis, FeatureLevel, UnixMillis, VersionText};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -70,7 +70,7 @@ impl FromStr for BootSlot {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InstalledRelease {
-    pub version: String,
+    pub version: VersionText,
     /// Identifies the release. Of an installed program: the digest of `musterd`.
     pub digest: Digest,
     /// Highest feature level that it supports.
@@ -133,18 +133,18 @@ pub enum SwitchRefusal {
     #[error("release {} is not installed on this node", .0.short())]
     NotInstalled(Digest),
     #[error("release {0} runs already")]
-    Current(String),
+    Current(VersionText),
     #[error("release {0}, which runs, is not confirmed yet")]
-    OnTrial(String),
+    OnTrial(VersionText),
     #[error(
         "release {version} has failed on this node: {reason}; it is tried again only if that is allowed"
     )]
-    Denied { version: String, reason: String },
+    Denied { version: VersionText, reason: String },
     #[error(
         "release {version} supports feature level {supported}, and this node's data needs {needed}; \
          switch to a newer release"
     )]
-    TooOld { version: String, supported: FeatureLevel, needed: FeatureLevel },
+    TooOld { version: VersionText, supported: FeatureLevel, needed: FeatureLevel },
 }
 
 /// The durable state of the slots of one node.

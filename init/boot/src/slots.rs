@@ -6,7 +6,7 @@ use std::env;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_types::FeatureLevel;
+use muster_types::{FeatureLevel, VersionText};
 
 pub use self::install::{InstallError, Program};
 use crate::MUSTERD;
@@ -63,7 +63,7 @@ pub struct Status {
     pub slot: BootSlot,
     /// The running release. Of an installed program, the digest is that of `musterd`, and absent until a
     /// release was switched to.
-    pub version: String,
+    pub version: VersionText,
     pub digest: Option<Digest>,
     pub phase: BootPhase,
     /// The release that this node has given up since the last requested switch.
@@ -79,7 +79,7 @@ pub struct Status {
 pub struct BootSlots {
     directory: SlotDirectory,
     environment: Environment,
-    version: String,
+    version: VersionText,
     feature_level: FeatureLevel,
 }
 
@@ -111,7 +111,7 @@ impl BootSlots {
             return Err(NoSlots::OtherStateDir { init, musterd });
         }
         let directory = SlotDirectory::of(&environment.state_dir);
-        Ok(Self { directory, environment, version: version.to_owned(), feature_level })
+        Ok(Self { directory, environment, version: version.into(), feature_level })
     }
 
     /// Returns what runs, and how the last switch has ended.

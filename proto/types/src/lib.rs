@@ -32,7 +32,7 @@ pub use operator_key::{OperatorKey, P256Point};
 pub use role::{OperatorRole, Role};
 pub use subnet::Subnet;
 pub use time::{DurationMillis, UnixMillis};
-pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline};
+pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline, VersionText};
 
 /// The files of a cluster's configuration: the text of each by its name.
 pub type ConfigFiles = std::collections::BTreeMap<String, String>;

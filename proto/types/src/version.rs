@@ -1,9 +1,54 @@
 //! Numbers that only increase: versions of the configuration, indices of the Raft log, timelines and feature
-//! levels.
+//! levels. Also the versions of programs, as nodes report them.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+use super::limits::MAX_VERSION;
+
+/// The version of a program as a node reports it; empty if it is not known. Encoded as the bare text.
+///
+/// Any text is decoded, so that a wrong one refuses its command and does not make a log entry unreadable.
+/// A receiver checks it with [`Self::is_valid`]. It has no order: parse it to compare it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct VersionText(String);
+
+impl VersionText {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns true for at most [`MAX_VERSION`] printable ASCII characters without spaces.
+    pub fn is_valid(&self) -> bool {
+        self.0.len() <= MAX_VERSION && self.0.bytes().all(|byte| byte.is_ascii_graphic())
+    }
+
+    /// Returns the version in the program's own scheme. `None` if it is not known, or has another form.
+    pub fn parse<V: FromStr>(&self) -> Option<V> {
+        self.0.parse().ok()
+    }
+}
+
+impl From<String> for VersionText {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl From<&str> for VersionText {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl fmt::Display for VersionText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// A version of the cluster's configuration: 1 for the founding document, 0 for none or an unknown
 /// one. Encoded as the bare number.
@@ -105,6 +150,19 @@ mod tests {
     fn versions_and_indices_are_encoded_as_bare_numbers() {
         assert_eq!(serde_json::to_string(&ConfigVersion::FIRST).unwrap(), "1");
         assert_eq!(serde_json::from_str::<LogIndex>("42").unwrap(), LogIndex(42));
+    }
+
+    #[test]
+    fn a_wrong_version_text_is_decoded_and_is_not_valid() {
+        let (longest, too_long) = ("1".repeat(MAX_VERSION), "1".repeat(MAX_VERSION + 1));
+        let cases =
+            [("", true), (longest.as_str(), true), (too_long.as_str(), false), ("1 2", false)];
+        for (text, is_valid) in cases {
+            let json = format!("\"{text}\"");
+            let version: VersionText = serde_json::from_str(&json).unwrap();
+            assert_eq!((version.as_str(), version.is_valid()), (text, is_valid));
+            assert_eq!(serde_json::to_string(&version).unwrap(), json);
+        }
     }
 
     /// A level beyond the largest one that fits is certainly not supported.

@@ -192,7 +192,7 @@ fn commands() -> Result<Vec<Command>> {
         Command::Report(Report {
             node: node_id(&keys[usize::from(number)]),
             addresses: vec![address(number)],
-            version: muster_types::VERSION.to_owned(),
+            version: muster_types::VERSION.into(),
             feature_level: Some(SUPPORTED),
             config_version: ConfigVersion::FIRST,
             etcd: None,
@@ -206,7 +206,7 @@ fn commands() -> Result<Vec<Command>> {
             name: name(number)?,
             role: Role::Worker,
             addresses: vec![address(number)],
-            version: muster_types::VERSION.to_owned(),
+            version: muster_types::VERSION.into(),
             feature_level: FeatureLevel::FIRST,
             token: id.clone(),
             verified_by: node_id(&keys[0]),

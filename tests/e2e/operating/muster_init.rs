@@ -26,8 +26,7 @@ fn slots(state_dir: &Path, slot: BootSlot) -> Result<BootSlots> {
 /// Installs a program as a release, and asks the installed `musterd` for a switch to it.
 fn switch_to(state_dir: &Path, path: PathBuf) -> Result<()> {
     let digest = Digest::of_file(&path)?;
-    let release =
-        InstalledRelease { version: "9.0.0".to_owned(), digest, feature_level: SUPPORTED };
+    let release = InstalledRelease { version: "9.0.0".into(), digest, feature_level: SUPPORTED };
     let slots = slots(state_dir, BootSlot::Installed)?;
     slots.install(&release, &[Program { name: MUSTERD.to_owned(), path, digest }])?;
     Ok(slots.switch(&digest, TrialLimits::default())?)

@@ -26,7 +26,7 @@ fn main() -> Result<()> {
         let digest = Digest::of_file(&path)?;
         let slots = slots(&dir, SlotDirectory::of(&dir.join("state")).read()?.good())?;
         let release = InstalledRelease {
-            version: number.to_string(),
+            version: number.to_string().into(),
             digest,
             feature_level: FeatureLevel::FIRST,
         };

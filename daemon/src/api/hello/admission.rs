@@ -124,7 +124,7 @@ fn command(
         name,
         role,
         addresses,
-        version: me.version,
+        version: me.version.into(),
         feature_level: request.feature_level.into(),
         token: peer.token.clone(),
         verified_by: group.me(),

@@ -280,7 +280,7 @@ impl Node for NodeService {
         let report = Report {
             node,
             addresses,
-            version,
+            version: version.into(),
             feature_level,
             config_version,
             etcd,

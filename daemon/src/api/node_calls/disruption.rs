@@ -76,16 +76,16 @@ impl NodeCalls {
         let slots = self.disruptions.upgrades.status().await?;
         let (failed_release, failure) = slots
             .fallback
-            .map(|failed| (failed.release.version, failed.reason))
+            .map(|failed| (failed.release.version.to_string(), failed.reason))
             .unwrap_or_default();
         let (attempts_left, next_release) = match slots.phase {
             BootPhase::Good => (None, String::new()),
             BootPhase::OnTrial { attempts_left } => (Some(attempts_left), String::new()),
-            BootPhase::WaitsForRestart { to } => (None, to.version),
+            BootPhase::WaitsForRestart { to } => (None, to.version.to_string()),
         };
         Some(BootStatus {
             slot: slots.slot.to_string(),
-            release: slots.version,
+            release: slots.version.to_string(),
             attempts_left,
             next_release,
             failed_release,

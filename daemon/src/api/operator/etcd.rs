@@ -391,7 +391,7 @@ mod tests {
             name: name.parse().unwrap(),
             role,
             addresses: vec![([192, 0, 2, number], 50_000).into()],
-            version: "0.1.0".to_owned(),
+            version: "0.1.0".into(),
             feature_level: FeatureLevel::FIRST,
             token: "foundingaa".parse().unwrap(),
             verified_by: node_id(&key(1)),

@@ -181,7 +181,7 @@ fn put_operator(founded: &ClusterState, put: PutOperator) -> Result<(), String> 
     let report = muster_state::Report {
         node: by,
         addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
-        version: String::new(),
+        version: muster_types::VersionText::default(),
         feature_level: Some(muster_state::OPERATOR_CHANGES),
         config_version: muster_types::ConfigVersion::FIRST,
         etcd: None,

@@ -15,7 +15,7 @@ use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
 use muster_types::etcd::{DataState, EtcdGeneration, EtcdPeer, InitialClusterState};
 use muster_types::limits::MAX_ADDRESSES;
-use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName};
+use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -206,9 +206,10 @@ impl EtcdUnitController {
         let current = Some(status).filter(|status| status.generation == Some(generation));
         let last_data = || reported.map_or(DataState::Absent, |reported| reported.data);
         let data = current.map_or_else(last_data, |status| status.data);
-        let version = current.and_then(|status| status.version).map(String::from);
+        let version = current.and_then(|status| status.version);
+        let version = version.map(|version| VersionText::from(version.to_string()));
         let version = version.or_else(|| reported.map(|reported| reported.version.clone()));
-        let version = version.unwrap_or_else(|| self.binary.version.to_string());
+        let version = version.unwrap_or_else(|| self.binary.version.to_string().into());
         self.status.set_etcd_report(EtcdReport { generation, data, version });
     }
 
@@ -239,7 +240,7 @@ fn agreed_version(state: &ClusterState) -> Option<Version> {
         let report = state.member(node)?.etcd.as_ref()?;
         let has_run =
             report.generation == node_plan.generation && report.data == DataState::Present;
-        has_run.then(|| report.version.parse().ok()).flatten()
+        has_run.then(|| report.version.parse()).flatten()
     });
     versions.collect::<Option<Vec<Version>>>()?.into_iter().min()
 }

@@ -7,7 +7,7 @@ use muster_types::UnixMillis;
 use super::*;
 
 fn release(number: u8) -> InstalledRelease {
-    let (version, digest) = (format!("0.{number}.0"), Digest::from_bytes([number; 32]));
+    let (version, digest) = (format!("0.{number}.0").into(), Digest::from_bytes([number; 32]));
     InstalledRelease { version, digest, feature_level: FeatureLevel::FIRST }
 }
 

@@ -94,7 +94,7 @@ fn bounded(replica: &Replica) {
     let state = &replica.state;
     for member in state.members() {
         assert!((1..=limits::MAX_ADDRESSES).contains(&member.addresses.len()), "{member:?}");
-        assert!(member.version.len() <= limits::MAX_VERSION, "{member:?}");
+        assert!(member.version.as_str().len() <= limits::MAX_VERSION, "{member:?}");
     }
     // The view and the operators' replies stay within their bounds.
     let seen = view::cluster_view(state).encode_to_vec();
@@ -133,12 +133,12 @@ fn node_report() {
     let etcd = EtcdReport {
         generation: EtcdGeneration::FIRST,
         data: DataState::Present,
-        version: "3.5.9".to_owned(),
+        version: "3.5.9".into(),
     };
     let mine = report(1);
     let request = ReportRequest {
         addresses: mine.addresses.iter().map(ToString::to_string).collect(),
-        version: mine.version,
+        version: mine.version.to_string(),
         etcd: encode(&etcd),
         ..ReportRequest::default()
     };
@@ -157,7 +157,7 @@ fn node_report() {
         };
         let addresses = parse_addresses(&addresses);
         assert!(addresses.len() <= limits::MAX_ADDRESSES);
-        let report = Report { addresses, version, etcd, ..report(1) };
+        let report = Report { addresses, version: version.into(), etcd, ..report(1) };
         let mut replica = founded.clone();
         let would_change = replica.state.would_change(&report);
         let outcome = replica.run(Command::Report(report.clone()));

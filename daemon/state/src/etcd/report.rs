@@ -1,5 +1,6 @@
 //! A node's report about its etcd. Knows neither the plan nor the members.
 
+use muster_types::VersionText;
 use muster_types::etcd::{DataState, EtcdGeneration};
 use serde::{Deserialize, Serialize};
 
@@ -11,5 +12,5 @@ pub struct EtcdReport {
     pub data: DataState,
     /// The version of etcd that was started last, or else of the binary.
     #[serde(default)]
-    pub version: String,
+    pub version: VersionText,
 }

@@ -303,7 +303,7 @@ impl World {
         let mut report = report(1);
         report.node = node;
         report.addresses = self.replica.state.member(&node).unwrap().addresses.clone();
-        let (data, version) = (DataState::Lost, String::new());
+        let (data, version) = (DataState::Lost, "".into());
         report.etcd = Some(EtcdReport { generation: record.generation, data, version });
         self.propose(Command::Report(report));
     }

@@ -101,7 +101,7 @@ fn enter(replica: &mut Replica, number: u8, etcd: Etcd) {
         Etcd::Lost => {
             change(EtcdChange::Started { node, generation: EtcdGeneration::FIRST, member_id });
             let mut report = report(number);
-            let (data, version) = (DataState::Lost, String::new());
+            let (data, version) = (DataState::Lost, "".into());
             report.etcd = Some(EtcdReport { generation: EtcdGeneration::FIRST, data, version });
             replica.done(Command::Report(report));
         }

@@ -31,10 +31,10 @@ impl ClusterState {
             ));
         }
         let members = nodes.iter().filter_map(|node| self.member(node));
-        let is_blocked = |version: &str| {
-            version.parse::<Version>().is_ok_and(|version| !release.may_follow(&version))
+        let is_blocked = |member: &&Member| {
+            member.version.parse::<Version>().is_some_and(|version| !release.may_follow(&version))
         };
-        let blocked = members.filter(|member| is_blocked(&member.version));
+        let blocked = members.filter(is_blocked);
         let blocked: Vec<_> =
             blocked.map(|member| format!("{} ({})", member.name, member.version)).collect();
         if blocked.is_empty() {
@@ -58,7 +58,7 @@ impl ClusterState {
         let Some(release) = release else { return Ok(()) };
         let is_newer = |member: &&Member| {
             let own = member.version.parse::<Version>();
-            own.is_ok_and(|own| own.cmp_precedence(&release.version).is_gt())
+            own.is_some_and(|own| own.cmp_precedence(&release.version).is_gt())
         };
         let newer = nodes.iter().filter_map(|node| self.member(node)).find(is_newer);
         let Some(Member { name, version, .. }) = newer else { return Ok(()) };

@@ -215,7 +215,7 @@ fn addresses_and_versions_are_bounded() {
     );
     for wrong in ["x".repeat(65), "0.1\n".to_owned()] {
         let mut admission = admit(4, Role::Worker);
-        admission.version = wrong;
+        admission.version = wrong.into();
         cannot_admit(
             &replica,
             admission,

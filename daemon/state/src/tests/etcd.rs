@@ -29,7 +29,7 @@ fn promoted(number: u8, generation: EtcdGeneration, member_id: u64) -> Command {
 
 fn lost(number: u8, generation: EtcdGeneration) -> Command {
     let mut report = report(number);
-    let (data, version) = (DataState::Lost, String::new());
+    let (data, version) = (DataState::Lost, "".into());
     report.etcd = Some(EtcdReport { generation, data, version });
     Command::Report(report)
 }

@@ -15,7 +15,7 @@ pub(crate) fn samples() -> [(&'static str, Command); 7] {
         ("event-node-down", Event::NodeDown),
         ("event-node-up", Event::NodeUp),
         ("event-leader-elected", Event::LeaderElected),
-        ("event-node-started", Event::NodeStarted { version: text("0.1.0") }),
+        ("event-node-started", Event::NodeStarted { version: "0.1.0".into() }),
         ("event-unit-started", Event::UnitStarted { unit: text("etcd") }),
         ("event-unit-exited", Event::UnitExited { unit: text("etcd"), reason: text("killed") }),
         ("event-config-drift", Event::ConfigDrift { path: text("/etc/motd") }),

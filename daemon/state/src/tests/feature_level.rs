@@ -13,7 +13,7 @@ const THREE: FeatureLevel = FeatureLevel(3);
 fn supports(replica: &mut Replica, number: u8, level: FeatureLevel) {
     let mut report = report(number);
     report.feature_level = Some(level);
-    report.version = format!("0.{level}.0");
+    report.version = format!("0.{level}.0").into();
     replica.done(Command::Report(report));
 }
 

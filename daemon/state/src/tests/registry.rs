@@ -155,7 +155,7 @@ fn lost_report(number: u8) -> Command {
     lost.etcd = Some(EtcdReport {
         generation: EtcdGeneration::FIRST,
         data: DataState::Lost,
-        version: "3.4.23".to_owned(),
+        version: "3.4.23".into(),
     });
     Command::Report(lost)
 }

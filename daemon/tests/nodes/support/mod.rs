@@ -243,7 +243,7 @@ impl Lab {
             name: plan.name.clone(),
             role: plan.role,
             addresses: vec![plan.address],
-            version: "0.1.0".to_owned(),
+            version: "0.1.0".into(),
             feature_level: FeatureLevel::FIRST,
             token: self.token.id().clone(),
             verified_by: self.id(0),
@@ -276,7 +276,7 @@ impl Lab {
         Command::Report(Report {
             node: self.id(0),
             addresses: vec![plan.address],
-            version: format!("{number:x<60}"),
+            version: format!("{number:x<60}").into(),
             feature_level: Some(FeatureLevel::FIRST),
             config_version: ConfigVersion::FIRST,
             etcd: None,
@@ -287,7 +287,7 @@ impl Lab {
 
     /// The number that the last applied [`Self::numbered_write`] carried.
     pub(crate) fn number(&self, state: &ClusterState) -> Option<u64> {
-        state.member(&self.id(0))?.version.trim_end_matches('x').parse().ok()
+        state.member(&self.id(0))?.version.as_str().trim_end_matches('x').parse().ok()
     }
 }
 

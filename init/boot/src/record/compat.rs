@@ -12,7 +12,7 @@ use crate::record_file::{ParseError, encode, parse, seal, unseal};
 
 pub(super) fn record() -> BootRecord {
     let release = |version: &str| InstalledRelease {
-        version: version.to_owned(),
+        version: version.into(),
         digest: Digest::of(version.as_bytes()),
         feature_level: FeatureLevel(2),
     };

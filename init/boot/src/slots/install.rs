@@ -6,7 +6,6 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use muster_files::{PendingFile, WriteError};
-use muster_types::limits::MAX_VERSION;
 use muster_types::limits::{MAX_COMPONENT_NAME, MAX_COMPONENTS};
 use rustix::fs::{Access, Advice, access, fadvise};
 
@@ -107,8 +106,8 @@ fn check(release: &InstalledRelease, programs: &[Program]) -> Result<(), Install
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
-    let problem = if release.version.is_empty() || release.version.len() > MAX_VERSION {
-        "its version has no text, or too much"
+    let problem = if release.version.as_str().is_empty() || !release.version.is_valid() {
+        "its version is empty, too long or not printable ASCII"
     } else if programs.len() > MAX_COMPONENTS {
         "it has too many programs"
     } else if !programs.iter().all(|program| is_name(&program.name)) {

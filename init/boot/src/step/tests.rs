@@ -11,7 +11,7 @@ fn facts() -> Facts {
 }
 
 fn release(version: &str, level: u8) -> InstalledRelease {
-    let (version, digest) = (version.to_owned(), Digest::of(version.as_bytes()));
+    let (version, digest) = (version.into(), Digest::of(version.as_bytes()));
     InstalledRelease { version, digest, feature_level: FeatureLevel(level) }
 }
 
@@ -65,7 +65,7 @@ fn a_confirmed_release_is_the_good_one_from_then_on() {
     assert_eq!((record.good(), record.idle()), (BootSlot::A, Some(BootSlot::B)));
     assert_eq!(step(&mut record, ended(BootSlot::A, SECOND), &facts()), BootAction::Exit);
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::A));
-    assert_eq!(switch(&mut record, "2", BootSlot::A), Err(SwitchRefusal::Current("2".to_owned())));
+    assert_eq!(switch(&mut record, "2", BootSlot::A), Err(SwitchRefusal::Current("2".into())));
     // Back to the program before it.
     switch(&mut record, "installed", BootSlot::A).unwrap();
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::Installed, 300));

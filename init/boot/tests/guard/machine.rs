@@ -74,7 +74,7 @@ impl Machine {
     pub(crate) fn install_file(&self, running: BootSlot, path: PathBuf) -> Digest {
         let _lock = WRITE_OR_START.lock().unwrap();
         let digest = Digest::of_file(&path).unwrap();
-        let (version, feature_level) = ("0.2.0".to_owned(), FeatureLevel::FIRST);
+        let (version, feature_level) = ("0.2.0".into(), FeatureLevel::FIRST);
         let release = InstalledRelease { version, digest, feature_level };
         let program = Program { name: MUSTERD.to_owned(), path, digest };
         self.slots(running).install(&release, &[program]).unwrap();

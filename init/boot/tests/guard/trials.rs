@@ -172,7 +172,7 @@ fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
     let good = machine.install(BootSlot::Installed, GOOD);
     let slots = machine.slots(BootSlot::Installed);
     let release = InstalledRelease {
-        version: "0.3.0".to_owned(),
+        version: "0.3.0".into(),
         digest: muster_boot::Digest::of(b"three"),
         feature_level: FeatureLevel::FIRST,
     };
