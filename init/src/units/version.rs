@@ -6,6 +6,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// A version of etcd or of a program of Kubernetes.
+///
+/// It has no suffix, because their rules of skew compare the numbers only. In a
+/// [`muster_release::Version`] the suffix counts: a release candidate is older than its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Version {
@@ -43,6 +46,15 @@ impl TryFrom<String> for Version {
     }
 }
 
+/// Drops the suffix. A number that does not fit becomes the largest one.
+impl From<&muster_release::Version> for Version {
+    fn from(version: &muster_release::Version) -> Self {
+        let [major, minor, patch] = [version.major, version.minor, version.patch]
+            .map(|number| u32::try_from(number).unwrap_or(u32::MAX));
+        Self { major, minor, patch }
+    }
+}
+
 impl From<Version> for String {
     fn from(version: Version) -> Self {
         version.to_string()
@@ -61,5 +73,12 @@ mod tests {
         for wrong in ["", "3", "3.4", "x.y.z", "3.4.-1", "99999999999.1.1"] {
             assert!(version(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_version_in_a_manifest_equals_the_one_that_its_program_prints() {
+        let text = "1.35.2-rc.1";
+        let in_manifest: muster_release::Version = text.parse().unwrap();
+        assert_eq!(Version::from(&in_manifest), text.parse::<Version>().unwrap());
     }
 }

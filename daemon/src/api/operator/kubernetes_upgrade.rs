@@ -169,10 +169,7 @@ fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<Version> {
     let Disruption::Upgrade { release } = &plan.disruption else { return None };
     state.kubernetes()?;
     let release = state.releases().iter().find(|known| known.digest == *release)?;
-    let version = release.kubernetes.as_ref()?;
-    let [major, minor, patch] = [version.major, version.minor, version.patch]
-        .map(|number| u32::try_from(number).unwrap_or(u32::MAX));
-    Some(Version { major, minor, patch })
+    release.kubernetes.as_ref().map(Version::from)
 }
 
 #[cfg(test)]
