@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use muster_boot::{BootPhase, BootSlot, BootSlots, Status};
+use muster_init::units::Version;
 use muster_kubernetes::host::Host;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::units::Definition;
@@ -28,9 +29,6 @@ const KEPT: &str = "kubernetes-release";
 
 /// Directory for the copy of a program that is being checked, in that of Kubernetes.
 const CANDIDATE: &str = "candidate";
-
-/// The version of programs that do not print one.
-pub const UNKNOWN_VERSION: &str = "unknown";
 
 /// Makes the units run the programs of the running release, as far as its upgrade has come.
 ///
@@ -125,14 +123,16 @@ impl PreviousPrograms {
     }
 }
 
-/// Returns the version of Kubernetes that a rollback of this release brings, or [`UNKNOWN_VERSION`]. `None` if this node
-/// does not run the release, or cannot leave it.
-pub async fn version_after_rollback(paths: &NodePaths, release: Digest) -> Option<String> {
+/// Returns the version of Kubernetes that a rollback of this release brings, or the error of reading it. `None` if this
+/// node does not run the release, or cannot leave it.
+pub async fn version_after_rollback(
+    paths: &NodePaths,
+    release: Digest,
+) -> Option<io::Result<Version>> {
     let installed = paths.kubernetes.as_ref()?;
     let directory = PreviousPrograms::read(paths, release).await.ok()??.directory;
     let host = Host::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
-    let version = units::version_in(&host, directory).await;
-    Some(version.map_or_else(|_| UNKNOWN_VERSION.to_owned(), String::from))
+    Some(units::version_in(&host, directory).await)
 }
 
 /// Records whether the release that has just become the good one has Kubernetes. Blocks.

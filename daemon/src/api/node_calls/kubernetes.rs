@@ -6,6 +6,7 @@ use muster_kubernetes::api::Client;
 use muster_kubernetes::api::deprecations::removed_apis;
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::operator as wire;
+use muster_messages::operator::kubernetes_node::RollbackTarget;
 use muster_release::Digest;
 use muster_types::Role;
 use tokio::time::timeout;
@@ -44,11 +45,16 @@ impl NodeCalls {
         request: wire::KubernetesStatusRequest,
     ) -> wire::KubernetesNode {
         let upgrade_warnings = self.upgrade_warnings(request.next_minor).await;
-        let rollback_version = match Digest::from_slice(&request.rollback_of) {
+        let after_rollback = match Digest::from_slice(&request.rollback_of) {
             Some(release) => {
                 Box::pin(version_after_rollback(&self.disruptions.paths, release)).await
             }
             None => None,
+        };
+        let (rollback_target, rollback_version) = match after_rollback {
+            None => (RollbackTarget::Unchanged, String::new()),
+            Some(Err(_)) => (RollbackTarget::Unknown, String::new()),
+            Some(Ok(version)) => (RollbackTarget::Known, version.to_string()),
         };
         self.status.status.get(|node| {
             let units = node.kubernetes.versions.iter().filter_map(|(name, version)| {
@@ -70,7 +76,8 @@ impl NodeCalls {
                     .cloned()
                     .unwrap_or_default(),
                 upgrade_warnings,
-                rollback_version: rollback_version.unwrap_or_default(),
+                rollback_version,
+                rollback_target: rollback_target.into(),
                 ..wire::KubernetesNode::default()
             }
         })

@@ -86,8 +86,14 @@ impl OperatorContext {
         let answer: Result<wire::KubernetesNode, _> =
             self.call_node(&caller.key, member.id, call, request).await;
         let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
-        let wire::KubernetesNode { units, waiting_for, upgrade_warnings, rollback_version, .. } =
-            answer.unwrap_or_default();
+        let wire::KubernetesNode {
+            units,
+            waiting_for,
+            upgrade_warnings,
+            rollback_version,
+            rollback_target,
+            ..
+        } = answer.unwrap_or_default();
         let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
         // One node must not make the reply about all too large.
         let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
@@ -104,6 +110,7 @@ impl OperatorContext {
             units: units.collect(),
             object: None,
             rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
+            rollback_target,
             upgrade_warnings: upgrade_warnings
                 .iter()
                 .take(max)

@@ -7,6 +7,7 @@ use muster_init::units::Version;
 use muster_kubernetes::units::{check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
+use muster_messages::operator::kubernetes_node::RollbackTarget;
 use muster_state::rollout::Disruption;
 use muster_state::{ClusterState, Member, Rollout};
 use muster_types::kubernetes::{API_SERVER, UpgradeStage};
@@ -16,7 +17,6 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use super::kubernetes_status::running_units;
-use crate::disruptions::kubernetes::UNKNOWN_VERSION;
 
 impl OperatorContext {
     /// Refuses a plan that would break the skew policy of Kubernetes. Returns warnings: removed APIs that are in use,
@@ -57,7 +57,7 @@ impl OperatorContext {
         warnings.dedup();
         let is_unknown = |node: &&wire::KubernetesNode| {
             !node.unreachable.is_empty()
-                || node.rollback_version == UNKNOWN_VERSION
+                || is_rollback_unknown(node)
                 || node.units.iter().any(|unit| unit.version.is_empty())
         };
         let silent: Vec<_> = nodes.iter().filter(is_unknown).collect();
@@ -93,6 +93,18 @@ impl OperatorContext {
             )));
         }
         Ok((warnings, has_stages.then_some(UpgradeStage::ApiServers)))
+    }
+}
+
+/// Returns true if a rollback takes the node to a version that cannot be checked.
+fn is_rollback_unknown(node: &wire::KubernetesNode) -> bool {
+    let has_version = node.rollback_version.parse::<Version>().is_ok();
+    match RollbackTarget::try_from(node.rollback_target) {
+        Ok(RollbackTarget::Unchanged) => false,
+        Ok(RollbackTarget::Known) => !has_version,
+        // An older node sends a word in place of the version.
+        Ok(RollbackTarget::Unspecified) => !has_version && !node.rollback_version.is_empty(),
+        Ok(RollbackTarget::Unknown) | Err(_) => true,
     }
 }
 
@@ -190,6 +202,20 @@ mod tests {
             rollback_version: after.to_owned(),
             ..wire::KubernetesNode::default()
         }
+    }
+
+    #[test]
+    fn an_unknown_version_after_a_rollback_is_recognised_from_every_sender() {
+        let is_unknown = |rollback_target: i32, after: &str| {
+            let sent = node("worker", KUBELET, "1.35.0", after);
+            is_rollback_unknown(&wire::KubernetesNode { rollback_target, ..sent })
+        };
+        assert!(is_unknown(RollbackTarget::Unknown.into(), ""));
+        assert!(!is_unknown(RollbackTarget::Unchanged.into(), ""));
+        assert!(!is_unknown(RollbackTarget::Known.into(), "1.34.2"));
+        assert!(is_unknown(RollbackTarget::Known.into(), ""));
+        assert!(is_unknown(0, "unknown") && !is_unknown(0, "") && !is_unknown(0, "1.34.2"));
+        assert!(is_unknown(99, ""), "a value of a newer version");
     }
 
     /// The bug: the API servers went back first, and the kubelets were newer than they.
