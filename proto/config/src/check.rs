@@ -395,20 +395,24 @@ const MANAGED_ELSEWHERE: [(&str, &str); 7] = [
 
 #[cfg(test)]
 mod tests {
+    use muster_compat::{append, sample};
+
     use super::*;
 
     #[test]
     fn a_field_that_is_dropped_leaves_instructions() {
-        let listed: Vec<_> =
-            include_str!("../../../tests/compat/config-fields.txt").lines().skip(1).collect();
-        let fields: Vec<_> =
+        let text = String::from_utf8(sample("config-fields.txt")).unwrap();
+        let listed: Vec<_> = text.lines().skip(1).collect();
+        let fields: BTreeSet<_> =
             NODE_FILE.fields().chain(CLUSTER_CONFIG.fields()).map(Entry::path).collect();
         for path in &fields {
-            assert!(listed.contains(path), "add {path} to tests/compat/config-fields.txt");
+            if !listed.contains(path) {
+                append("config-fields.txt", path);
+            }
         }
         for path in listed {
             assert!(
-                fields.contains(&path) || managed_elsewhere(path).is_some(),
+                fields.contains(path) || managed_elsewhere(path).is_some(),
                 "add {path} to MANAGED_ELSEWHERE"
             );
         }

@@ -136,3 +136,20 @@ fn the_keys_of_releases_are_the_same_for_all_nodes_and_enough_for_the_threshold(
     let short = problems(&[("a.yaml", "cluster: {releases: {keys: [RWQf]}}")]);
     assert!(short.contains("is not a release key: 56 characters"), "{short}");
 }
+
+/// With a lower level, older nodes would get files that they reject. With a higher one, a cluster could not
+/// apply the files that it has.
+#[test]
+fn the_feature_level_of_a_field_never_changes() {
+    let text = String::from_utf8(muster_compat::sample("config-levels.txt")).unwrap();
+    for entry in CLUSTER_CONFIG.fields() {
+        let path = entry.path();
+        let mut keys = path.split(['.', '[']);
+        let top = keys.next().zip(keys.next());
+        let level = if top.is_some_and(|top| FIELDS_OF_LEVEL_3.contains(&top)) { "3" } else { "2" };
+        match text.lines().find_map(|line| line.strip_prefix(path)?.strip_prefix(' ')) {
+            Some(recorded) => assert_eq!(level, recorded, "the feature level of {path}"),
+            None => muster_compat::append("config-levels.txt", &format!("{path} {level}")),
+        }
+    }
+}
