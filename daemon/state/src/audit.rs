@@ -3,17 +3,16 @@
 //! that none of them can evict the entries of another. A command adds one entry at most, so its log index
 //! identifies the entry.
 
+mod entries;
 mod events;
 mod export;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
-
 use muster_release::{Digest, Version};
 use muster_types::text::sanitize_within;
-use muster_types::{ConfigVersion, FeatureLevel, LogIndex, UnixMillis};
+use muster_types::{ConfigVersion, FeatureLevel, LogIndex};
 use serde::{Deserialize, Serialize};
 
+use self::entries::Entries;
 use super::codec::is_default;
 use super::command::{ConsentToReset, PutOperator, RecordAudit};
 use super::etcd::EtcdChange;
@@ -22,33 +21,12 @@ use super::{
     Actor, ApplyContext, ClusterState, Command, Consent, OperatorOrigin, Outcome, Refusal,
     RefusalKind, limits, releases,
 };
+pub use entries::AuditEntry;
 pub use export::AuditExport;
 pub use muster_types::AuditAction;
 
 /// The level from which the entry of a revert has its reason.
 const REVERT_REASON: FeatureLevel = FeatureLevel(3);
-
-/// One audit entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditEntry {
-    /// Log index of the command.
-    pub index: LogIndex,
-    #[serde(rename = "time_ms")]
-    pub time: UnixMillis,
-    /// An operator's name, "node NAME", or "cluster".
-    pub actor: String,
-    pub action: String,
-    pub subject: String,
-    /// "ok", the message of a refusal, or "begun" before an action outside of the state. A second entry has the
-    /// result of that: "ok", "failed: …" or "interrupted: …".
-    pub outcome: String,
-    /// The operator's key and address; `None` for other actors.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<OperatorOrigin>,
-}
-
-/// The newest entries of one kind, oldest first.
-type Entries = VecDeque<Arc<AuditEntry>>;
 
 /// The newest entries of each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +39,7 @@ pub(super) struct AuditLog {
     /// Rejected peers and refused joins: anyone who reaches a port can cause them.
     rejections: Entries,
     /// Denied calls of operators.
-    #[serde(skip_serializing_if = "VecDeque::is_empty")]
+    #[serde(skip_serializing_if = "Entries::is_empty")]
     denials: Entries,
     /// The log index of the last entry that was evicted; 0 for none. Entries up to it may be missing.
     #[serde(skip_serializing_if = "is_default")]
@@ -116,22 +94,10 @@ impl AuditLog {
             AuditPart::Denials => (&mut self.denials, limits::MAX_AUDIT_DENIALS),
         };
         while entries.len() >= max {
-            self.evicted_index = self.evicted_index.max(evict(entries));
+            self.evicted_index = self.evicted_index.max(entries.evict());
         }
-        entries.push_back(Arc::new(entry));
+        entries.push(entry);
     }
-}
-
-/// Evicts the oldest entry of the actor with the most entries: a stolen key of a lesser role must not
-/// hide what others did. Returns its index.
-fn evict(entries: &mut Entries) -> LogIndex {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for entry in &*entries {
-        *counts.entry(&entry.actor).or_default() += 1;
-    }
-    let most = counts.values().copied().max();
-    let oldest = entries.iter().position(|entry| counts.get(entry.actor.as_str()).copied() == most);
-    entries.remove(oldest.unwrap_or_default()).map(|entry| entry.index).unwrap_or_default()
 }
 
 /// Makes the text one line of bounded length: untrusted text must not look like two entries.
@@ -165,14 +131,8 @@ impl ClusterState {
     /// The kept entries with a higher log index, oldest first.
     pub fn audit_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
         let AuditLog { operators, nodes, rejections, denials, .. } = &self.audit;
-        let newer = |entries: &'_ Entries| {
-            // The newest are at the end.
-            let older = entries.partition_point(|entry| entry.index <= index);
-            older..entries.len()
-        };
         let parts = [operators, nodes, rejections, denials];
-        let new = parts.into_iter().flat_map(|part| part.range(newer(part)));
-        let mut entries: Vec<_> = new.map(Arc::as_ref).collect();
+        let mut entries: Vec<_> = parts.into_iter().flat_map(|part| part.after(index)).collect();
         entries.sort_by_key(|entry| entry.index);
         entries
     }
@@ -185,7 +145,7 @@ impl ClusterState {
 
     /// The refused joins and rejected peers that are kept, oldest first.
     pub fn rejections(&self) -> impl DoubleEndedIterator<Item = &AuditEntry> {
-        self.audit.rejections.iter().map(Arc::as_ref)
+        self.audit.rejections.after(LogIndex::default())
     }
 
     /// Drafts the entry for this command, before the command changes the names in it.

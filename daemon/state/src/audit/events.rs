@@ -2,13 +2,12 @@
 //! The log index of an event is its cursor, so every replica has the same order.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use muster_types::text::sanitize_within;
 use muster_types::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{AuditEntry, Entries, evict};
+use super::{AuditEntry, Entries};
 use crate::command::RecordEvent;
 use crate::{Actor, ApplyContext, ClusterState, Event, Outcome, limits};
 
@@ -32,9 +31,7 @@ impl ClusterState {
     pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
         let mut events = self.audit_after(index);
         events.retain(|entry| entry.outcome == "ok");
-        let observed = &self.audit.observations.entries;
-        let older = observed.partition_point(|entry| entry.index <= index);
-        events.extend(observed.range(older..).map(Arc::as_ref));
+        events.extend(self.audit.observations.entries.after(index));
         events.sort_by_key(|entry| entry.index);
         events
     }
@@ -66,12 +63,12 @@ impl ClusterState {
         log.nonces.push_front(*nonce);
         log.nonces.truncate(MAX_NONCES);
         if log.entries.len() >= limits::MAX_OBSERVATIONS {
-            log.evicted_index = log.evicted_index.max(evict(&mut log.entries));
+            log.evicted_index = log.evicted_index.max(log.entries.evict());
         }
         let (action, subject, detail) = event.describe();
         let subject =
             if detail.is_empty() { subject.to_owned() } else { format!("{subject}: {detail}") };
-        log.entries.push_back(Arc::new(AuditEntry {
+        log.entries.push(AuditEntry {
             index: at.index,
             time: at.now,
             actor,
@@ -79,7 +76,7 @@ impl ClusterState {
             subject: sanitize_within(&subject, limits::MAX_AUDIT_TEXT),
             outcome: "ok".to_owned(),
             origin: None,
-        }));
+        });
         Outcome::Done
     }
 }
