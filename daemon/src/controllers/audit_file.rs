@@ -41,6 +41,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const FETCH_LEVEL: u32 = 3;
 
+/// Pause after a write, so that a busy cluster does not wake a thread for each command.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+
 /// One line of the file: the fields of `musterctl audit -f -o json`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -245,6 +248,7 @@ async fn copy(path: &Path, source: &AuditSource, status: &StatusWriter) -> io::R
         if status.set_audit_problem(None) {
             info!(path = %path.display(), "the audit log is written to its file");
         }
+        sleep(BATCH_INTERVAL).await;
     }
 }
 

@@ -59,6 +59,7 @@ impl CertificateController {
             let state = Arc::clone(&states.borrow_and_update());
             self.renew_node(&state, &mut issued_for).await;
             self.renew_operator_api(&state, &mut issued_under);
+            drop(state);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,

@@ -81,6 +81,8 @@ pub async fn run(
             trust_store.raise_timeline(state.timeline()).await;
             trust_store.set_directory(directory).await;
         }
+        let removed = state.removed().len();
+        drop(state);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
@@ -88,7 +90,6 @@ pub async fn run(
             Ok(()) = liveness.changed() => {}
         }
         // A removal is applied without delay.
-        let removed = state.removed().len();
         let removal = async {
             states.wait_for(|state| state.removed().len() != removed).await.map(drop).ok()
         };

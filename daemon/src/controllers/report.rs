@@ -56,6 +56,7 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
                 Some(Err(error)) => debug!(%error, "report not committed"),
             }
         }
+        drop(state);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

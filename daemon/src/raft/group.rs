@@ -95,7 +95,8 @@ impl Group {
         Arc::clone(&self.state.borrow())
     }
 
-    /// A watch of the state that changes with every applied command.
+    /// A watch of the state that changes with every applied command. A reader drops its state before it waits
+    /// for the next: while one is held, a command copies the whole state.
     pub(crate) fn watch_state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.state.clone()
     }

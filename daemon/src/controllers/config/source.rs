@@ -44,6 +44,7 @@ pub async fn run(group: Group, current: CurrentConfig, stop: CancellationToken) 
             current.send_replace(Some(Arc::new(reply)));
             last = Some(key);
         }
+        drop(state);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

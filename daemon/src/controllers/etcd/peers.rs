@@ -21,6 +21,7 @@ pub async fn run(group: Group, etcd: EtcdUnit, own: StatusReader, stop: Cancella
         }));
         let source = own.get(|node| node.local_address);
         etcd.set_peers(PeerRoutes { source, members: members.clone() });
+        drop(state);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

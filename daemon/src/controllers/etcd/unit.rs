@@ -118,6 +118,7 @@ impl EtcdUnitController {
             let seen = unit.borrow_and_update().clone();
             self.publish_report(&state, &seen);
             self.publish(seen, blocked(&assignment, problem), leaves.as_ref());
+            drop(state);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
