@@ -44,6 +44,7 @@ impl ClusterState {
         let (node, already_member) = self.check_admission(admit, at.now)?;
         let feature_level = reported_level(admit);
         if already_member {
+            self.record_address_change(at, node, &admit.addresses);
             if let Some(member) = self.members.get_mut(&node) {
                 member.addresses.clone_from(&admit.addresses);
                 member.version.clone_from(&admit.version);

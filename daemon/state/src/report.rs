@@ -31,6 +31,7 @@ impl ClusterState {
         if let Some(checkpoint) = self.new_checkpoint(report) {
             self.record_checkpoint(report.node, checkpoint);
         }
+        self.record_address_change(at, report.node, &report.addresses);
         if let Some(member) = self.members.get_mut(&report.node) {
             member.addresses.clone_from(&report.addresses);
             member.version.clone_from(&report.version);

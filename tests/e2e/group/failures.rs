@@ -190,6 +190,7 @@ fn a_node_whose_address_changes_is_the_same_member() {
         let new = "10.77.0.201".parse()?;
         cluster.node_mut("cp-3").host.change_address(new)?;
         change.assert_followed(&cluster, new, HEALTHY)?;
+        cluster.until_shown("events", &format!("to {new}:50000"))?;
         cluster.until_healthy()
     });
 }

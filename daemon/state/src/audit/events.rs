@@ -2,6 +2,7 @@
 //! The log index of an event is its cursor, so every replica has the same order.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
 
 use muster_types::text::sanitize_within;
 use muster_types::{LogIndex, NodeId};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuditEntry, Entries};
 use crate::command::RecordEvent;
+use crate::feature_level::EVENTS;
 use crate::{Actor, ApplyContext, ClusterState, Event, Outcome, limits};
 
 /// Nonces that are kept. A repetition follows within seconds.
@@ -48,7 +50,6 @@ impl ClusterState {
 
     pub(crate) fn record_event(&mut self, at: ApplyContext, record: &RecordEvent) -> Outcome {
         let RecordEvent { node, event, nonce } = record;
-        let actor = self.actor_name(&Actor::Node(*node));
         let log = &mut self.audit.observations;
         log.down.retain(|node| self.members.get(node).is_some());
         let is_new = match event {
@@ -62,21 +63,43 @@ impl ClusterState {
         }
         log.nonces.push_front(*nonce);
         log.nonces.truncate(MAX_NONCES);
-        if log.entries.len() >= limits::MAX_OBSERVATIONS {
-            log.evicted_index = log.evicted_index.max(log.entries.evict());
-        }
         let (action, subject, detail) = event.describe();
         let subject =
             if detail.is_empty() { subject.to_owned() } else { format!("{subject}: {detail}") };
+        self.push_observation(at, *node, action, &subject);
+        Outcome::Done
+    }
+
+    /// Records an event if a member's first address is about to change to that of `addresses`.
+    pub(crate) fn record_address_change(
+        &mut self,
+        at: ApplyContext,
+        node: NodeId,
+        addresses: &[SocketAddr],
+    ) {
+        let before = self.member(&node).and_then(|member| member.addresses.first().copied());
+        if let (Some(old), Some(&new)) = (before, addresses.first())
+            && old != new
+            && self.feature_level() >= EVENTS
+        {
+            self.push_observation(at, node, "address-changed", &format!("from {old} to {new}"));
+        }
+    }
+
+    fn push_observation(&mut self, at: ApplyContext, node: NodeId, action: &str, subject: &str) {
+        let actor = self.actor_name(&Actor::Node(node));
+        let log = &mut self.audit.observations;
+        if log.entries.len() >= limits::MAX_OBSERVATIONS {
+            log.evicted_index = log.evicted_index.max(log.entries.evict());
+        }
         log.entries.push(AuditEntry {
             index: at.index,
             time: at.now,
             actor,
             action: action.to_owned(),
-            subject: sanitize_within(&subject, limits::MAX_AUDIT_TEXT),
+            subject: sanitize_within(subject, limits::MAX_AUDIT_TEXT),
             outcome: "ok".to_owned(),
             origin: None,
         });
-        Outcome::Done
     }
 }

@@ -1,6 +1,6 @@
-use muster_types::LogIndex;
+use muster_types::{LogIndex, Role};
 
-use crate::command::RecordEvent;
+use crate::command::{Admit, RecordEvent, Report};
 use crate::fixtures::*;
 use crate::{Command, Event, Outcome, limits, view};
 
@@ -63,4 +63,29 @@ fn a_slow_reader_misses_nothing_until_the_ring_wraps_and_is_notified_then() {
     assert!(view::events_after(&replica.state, first, 3).unwrap().is_incomplete);
     let kept = replica.state.events_after(LogIndex(first.0 - 1));
     assert_eq!((kept.len(), kept[0].action.as_str()), (limits::MAX_OBSERVATIONS, "node-down"));
+}
+
+/// Only the log of the node itself showed that it had moved.
+#[test]
+fn a_change_of_address_is_an_event_from_the_third_level_on() {
+    let events_of_moves = |mut replica: Replica| -> Vec<String> {
+        replica.run(Command::Admit(admit(4, Role::Worker)));
+        let cursor = replica.state.index();
+        // The second report changes only a later address.
+        for addresses in [vec![address(14), address(4)], vec![address(14)]] {
+            replica.done(Command::Report(Report { addresses, ..report(4) }));
+        }
+        replica
+            .run(Command::Admit(Admit { addresses: vec![address(24)], ..admit(4, Role::Worker) }));
+        let events = replica.state.events_after(cursor);
+        events.iter().map(|e| format!("{}: {} {}", e.actor, e.action, e.subject)).collect()
+    };
+    assert_eq!(
+        events_of_moves(Replica::with_etcd(3)),
+        [
+            "node node-4: address-changed from 10.0.0.4:50000 to 10.0.0.14:50000",
+            "node node-4: address-changed from 10.0.0.14:50000 to 10.0.0.24:50000",
+        ]
+    );
+    assert_eq!(events_of_moves(Replica::founded(3)), [""; 0]);
 }
