@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_formation::planner::without_address_count;
 use muster_formation::{self, Formed};
 use muster_sources::Sources;
 use muster_transport::endpoint::Endpoint;
@@ -137,11 +138,16 @@ impl MemberRuntime {
         let mut candidate = formation.candidate();
         let (formed, closing) = (formation.formed(), self.close_operators());
         tokio::pin!(formed, closing);
+        let mut logged = String::new();
         loop {
             let words = candidate.borrow_and_update().waiting_for.clone();
+            let sources = self.failing_sources();
+            let reason = format!("{}{sources}", without_address_count(&words));
+            let is_news = reason != logged;
+            logged = reason;
             let waiting_for = Some(words).filter(|words| !words.is_empty());
-            let waiting_for = waiting_for.map(|words| words + &self.failing_sources());
-            let is_news = self.status.set_waiting_for(waiting_for.clone());
+            let waiting_for = waiting_for.map(|words| words + &sources);
+            self.status.set_waiting_for(waiting_for.clone());
             if let Some(waiting_for) = waiting_for.filter(|_| is_news) {
                 info!(waiting_for, "not a member yet");
             }

@@ -142,9 +142,9 @@ impl StatusWriter {
         StatusReader { node: self.node.subscribe(), addresses: self.addresses.subscribe() }
     }
 
-    /// Sets the condition that formation waits for. Returns true if it has changed.
-    pub fn set_waiting_for(&self, waiting_for: Option<String>) -> bool {
-        self.set(|node| &mut node.stage, Stage::Forming { waiting_for })
+    /// Sets the condition that formation waits for.
+    pub fn set_waiting_for(&self, waiting_for: Option<String>) {
+        self.set(|node| &mut node.stage, Stage::Forming { waiting_for });
     }
 
     pub fn set_cluster(&self, cluster: ClusterId) {

@@ -141,9 +141,9 @@ fn readers_are_notified_of_changes_only() {
     let mut reader = status.reader();
     etcd.publish(PublishedUnit::STOPPED);
     status.set_connected(false);
-    assert!(!status.set_waiting_for(Some("its tasks to start".to_owned())));
+    status.set_waiting_for(Some("its tasks to start".to_owned()));
     assert!(!reader.node.has_changed().unwrap());
-    assert!(status.set_waiting_for(None));
+    status.set_waiting_for(None);
     assert!(reader.node.has_changed().unwrap());
     reader.get_and_update(|_| ());
     etcd.publish(running(UnitHealth::Unknown));

@@ -216,11 +216,43 @@ impl FormationPlanner {
             .filter(|entry| entry.node.is_none())
             .filter_map(|entry| entry.failure.as_deref())
             .collect();
-        match silent.as_slice() {
-            [] => String::new(),
-            [only] => format!("; {only}"),
-            [first, _] => format!("; {first} (and one more address)"),
-            [first, rest @ ..] => format!("; {first} (and {} more addresses)", rest.len()),
+        describe_failures(&silent)
+    }
+}
+
+/// Names the first failure and counts the others.
+fn describe_failures(failures: &[&str]) -> String {
+    match failures {
+        [] => String::new(),
+        [only] => format!("; {only}"),
+        [first, _] => format!("; {first} (and one more address)"),
+        [first, rest @ ..] => format!("; {first} (and {} more addresses)", rest.len()),
+    }
+}
+
+/// Removes the count of further silent addresses from the end of a reason to wait. It changes with each
+/// dial that fails, which is no news for a log.
+pub fn without_address_count(reason: &str) -> &str {
+    match reason.rsplit_once(" (and ") {
+        Some((rest, count)) if count.contains(" more address") => rest,
+        _ => reason,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Six silent addresses gave six nearly equal lines in the log.
+    #[test]
+    fn further_silent_addresses_are_no_new_reason_to_wait() {
+        let failures = ["10.0.0.1 is silent (and has been)"; 6];
+        for count in 1..=failures.len() {
+            let reason = format!("a cluster to join{}", describe_failures(&failures[..count]));
+            assert_eq!(
+                without_address_count(&reason),
+                "a cluster to join; 10.0.0.1 is silent (and has been)"
+            );
         }
     }
 }

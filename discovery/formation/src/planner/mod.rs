@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 
+pub use self::addresses::without_address_count;
 use super::candidate::{Candidate, CandidateCommitment};
 use crate::birth::Founder;
 
