@@ -53,6 +53,6 @@ mod tests {
     #[test]
     fn zero_is_never() {
         assert_eq!(rfc3339(0), None);
-        assert_eq!(rfc3339(1_000).as_deref(), Some("1970-01-01T00:00:01Z"));
+        assert_eq!(rfc3339(1_000).as_deref(), Some("1970-01-01T00:00:01.000Z"));
     }
 }

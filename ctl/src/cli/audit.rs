@@ -184,7 +184,7 @@ mod tests {
         let entry = entry(1_700_000_000_000, "alice", "revoke-token");
         insta::assert_snapshot!(all_formats(&AuditView { entries: vec![entry.clone().into()] }));
         let line = EntryView::from(entry).text();
-        assert!(line.starts_with("2023-11-14T22:13:20Z      alice         10.0.0.9 "), "{line}");
+        assert!(line.starts_with("2023-11-14T22:13:20.000Z  alice         10.0.0.9 "), "{line}");
     }
 
     #[test]

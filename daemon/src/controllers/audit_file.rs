@@ -337,9 +337,11 @@ mod tests {
     fn a_line_is_read_as_it_was_written() {
         let entry = missing(LogIndex(3), LogIndex(7), UnixMillis::from_millis(1_700_000_000_000));
         let line = serde_json::to_vec(&Line::of(&entry)).unwrap();
-        let sample = muster_compat::check("node/audit-line.json", &line);
-        let newer = muster_compat::with_new_fields_json(&sample, &[]);
-        assert_eq!(serde_json::from_slice::<Written>(&newer).unwrap().index, entry.index);
+        let current = muster_compat::check("node/audit-line-millis.json", &line);
+        for sample in [current, muster_compat::sample("node/audit-line.json")] {
+            let newer = muster_compat::with_new_fields_json(&sample, &[]);
+            assert_eq!(serde_json::from_slice::<Written>(&newer).unwrap().index, entry.index);
+        }
     }
 
     /// One entry at index 5, from a log that was read up to 90 and is evicted up to 40.

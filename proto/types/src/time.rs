@@ -65,11 +65,12 @@ impl UnixMillis {
         Self(self.0.saturating_add(millis))
     }
 
-    /// Formats the time as RFC 3339 in UTC. A time outside the calendar's range is the plain number.
+    /// Formats the time as RFC 3339 in UTC, always with milliseconds: times align in columns and sort as text.
+    /// A time outside the calendar's range is the plain number.
     #[cfg(feature = "calendar")]
     pub fn to_rfc3339(self) -> String {
         jiff::Timestamp::from_millisecond(self.0)
-            .map_or_else(|_| self.0.to_string(), |at| at.to_string())
+            .map_or_else(|_| self.0.to_string(), |at| format!("{at:.3}"))
     }
 }
 
@@ -131,7 +132,7 @@ mod tests {
     #[cfg(feature = "calendar")]
     #[test]
     fn a_time_is_written_as_a_date_if_it_has_one() {
-        assert_eq!(UnixMillis(1_500).to_rfc3339(), "1970-01-01T00:00:01.5Z");
+        assert_eq!(UnixMillis(1_500).to_rfc3339(), "1970-01-01T00:00:01.500Z");
         assert_eq!(UnixMillis(i64::MAX).to_rfc3339(), i64::MAX.to_string());
     }
 
