@@ -10,6 +10,7 @@ use muster_types::{OperatorKey, OperatorRole};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
 use tracing::error;
 
 use super::access::AccessGuard;
@@ -25,8 +26,14 @@ use crate::raft::Group;
 /// their place to others.
 const MAX_CONNECTION_AGE: Duration = Duration::from_mins(5);
 
-/// Time that the calls of such a connection then have left: a log may be followed for weeks.
-const MAX_CALL_AGE: Duration = Duration::from_hours(30 * 24);
+/// Returns a server with the limits of a connection. It has no grace period: a log may be followed for weeks.
+/// With one, tonic 0.14 also keeps an idle connection until that period is over.
+fn server() -> Server {
+    Server::builder()
+        .max_concurrent_streams(64)
+        .max_connection_age(MAX_CONNECTION_AGE)
+        .http2_keepalive_interval(Some(Duration::from_secs(20)))
+}
 
 /// Returns the role that decides about the connections of an operator; `None` for an unknown key. One whose
 /// access has expired may connect, so that its calls say so, but not in the place of an admin.
@@ -54,11 +61,7 @@ pub async fn serve(
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();
-    let served = tonic::transport::Server::builder()
-        .max_concurrent_streams(64)
-        .max_connection_age(MAX_CONNECTION_AGE)
-        .max_connection_age_grace(MAX_CALL_AGE)
-        .http2_keepalive_interval(Some(Duration::from_secs(20)))
+    let served = server()
         .add_service(AccessGuard::new(service, group.clone(), denials.clone()))
         .add_service(AccessGuard::for_everyone(health_service, group.clone(), denials.clone()))
         .add_service(AccessGuard::for_everyone(reflection(), group.clone(), denials.clone()))
@@ -70,5 +73,53 @@ pub async fn serve(
     let recorded = denials::record(reported, group, stop.clone());
     if let (Err(error), (), (), ()) = tokio::join!(served, accepted, checked, recorded) {
         error!(%error, "operator API server failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use hyper_util::rt::TokioIo;
+    use tokio::time::sleep;
+    use tonic::transport::{Endpoint, Uri};
+    use tonic_health::ServingStatus;
+    use tonic_health::pb::HealthCheckRequest;
+    use tonic_health::pb::health_client::HealthClient;
+
+    use super::*;
+
+    /// A grace period of 30 days for calls kept idle connections open for as long.
+    #[tokio::test(start_paused = true)]
+    async fn an_old_connection_ends_unless_it_has_a_call() {
+        let (reporter, service) = tonic_health::server::health_reporter();
+        let (accepted, incoming) = mpsc::channel(4);
+        // The timer of the pings may not follow the paused clock.
+        let router = server().http2_keepalive_interval(None).add_service(service);
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(router.serve_with_incoming(ReceiverStream::new(incoming)));
+        let dials = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&dials);
+        let connector = tower::service_fn(move |_: Uri| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let (near, far) = tokio::io::duplex(1 << 16);
+            accepted.try_send(Ok::<_, io::Error>(far)).unwrap();
+            std::future::ready(Ok::<_, io::Error>(TokioIo::new(near)))
+        });
+        let endpoint = Endpoint::from_static("http://node");
+        let mut client =
+            HealthClient::new(endpoint.connect_with_connector(connector).await.unwrap());
+        for (idle, connections) in [(MAX_CONNECTION_AGE / 2, 1), (MAX_CONNECTION_AGE, 2)] {
+            sleep(idle).await;
+            client.check(HealthCheckRequest::default()).await.unwrap();
+            assert_eq!(dials.load(Ordering::Relaxed), connections);
+        }
+
+        let mut stream = client.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+        let first = stream.message().await.unwrap().unwrap();
+        sleep(MAX_CONNECTION_AGE * 2).await;
+        reporter.set_service_status("", ServingStatus::NotServing).await;
+        assert_ne!(stream.message().await.unwrap().unwrap(), first);
     }
 }
