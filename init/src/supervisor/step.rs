@@ -345,6 +345,10 @@ impl ProcessStateMachine {
         if !hung {
             return None;
         }
+        // The time since its first missed probe does not count as stable.
+        if from.saturating_duration_since(*since) >= self.policy.stable_after {
+            self.failures = 0;
+        }
         // A hung process ignores SIGTERM. SIGKILL also works on a stopped one.
         let until = now + self.policy.stop_timeout;
         self.state = ProcessState::Stopping { pid: *pid, until, reason: StopReason::Hung };

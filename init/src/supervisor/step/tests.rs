@@ -102,6 +102,30 @@ fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
     assert!(matches!(machine.state(), ProcessState::BackingOff { .. }));
 }
 
+/// Each hang doubled the pause before the restart, even if weeks lay between them.
+#[test]
+fn pauses_after_hangs_start_over_once_the_process_has_answered_for_long() {
+    let policy = Policy::default();
+    let mut now = Instant::now();
+    let mut machine = running(policy, now);
+    let mut pauses = Vec::new();
+    for answers_for in [Some(SECOND), Some(SECOND), None, Some(policy.stable_after)] {
+        if let Some(time) = answers_for {
+            now += time;
+            machine.step(now, ProcessEvent::Probed { answered: true });
+        }
+        while machine.step(now, ProcessEvent::Probed { answered: false }).is_empty() {
+            now += SECOND;
+        }
+        let pause = crash(&mut machine, now);
+        pauses.push(pause.as_millis());
+        now += pause;
+        machine.step(now, ProcessEvent::Tick);
+        machine.step(now, ProcessEvent::Spawned { pid: 8 });
+    }
+    assert_eq!(pauses, [250, 500, 1000, 250]);
+}
+
 #[test]
 fn one_expired_question_after_a_long_gap_kills_nothing() {
     let t0 = Instant::now();
