@@ -1,5 +1,7 @@
 //! The address of a machine that the others use, and nodes that look for members they do not know.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::CommandOutput;
@@ -7,11 +9,16 @@ use muster_tests::lab::{Host, run};
 use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
 use serde_json::{Value, json};
 
-/// Adds an interface with an address, and its carrier.
-fn add_interface(host: &Host, name: &str, address: &str) -> Result<()> {
+/// Runs `ip` on a host.
+fn ip_on(host: &Host, arguments: &[&str]) -> Result<()> {
     let namespace = host.namespace_path();
     let namespace = namespace.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let ip = |arguments: &[&str]| run("ip", &[&["-n", namespace], arguments].concat());
+    run("ip", &[&["-n", namespace], arguments].concat()).map(drop)
+}
+
+/// Adds an interface with an address, and its carrier.
+fn add_interface(host: &Host, name: &str, address: &str) -> Result<()> {
+    let ip = |arguments: &[&str]| ip_on(host, arguments);
     ip(&["link", "add", name, "type", "bridge"])?;
     let (port, end) = (format!("{name}p"), format!("{name}e"));
     ip(&["link", "add", &port, "type", "veth", "peer", "name", &end])?;
@@ -45,7 +52,9 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
     scenario("announced-addresses", |lab| {
         let plan = Plan::of(3).workers(1).discovery(Discovery::Mdns);
         let mut cluster = Cluster::plan(lab, &plan)?;
-        for node in cluster.nodes.values() {
+        for (node, number) in cluster.nodes.values_mut().zip(201..=204) {
+            // Leaves room for lower addresses in the subnet.
+            node.host.change_address(Ipv4Addr::new(10, 77, 0, number))?;
             add_interface(&node.host, "docker0", "10.1.0.1/24")?;
             add_interface(&node.host, "br9", "10.2.0.1/24")?;
             // The kernel lets one socket listen for multicast on 20 interfaces.
@@ -56,10 +65,14 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
         cluster.start_all()?;
         cluster.until_complete()?;
         assert_addresses(&cluster)?;
-        for name in cluster.names() {
+        for (name, number) in cluster.names().into_iter().zip(101..=104) {
             let host = &cluster.node(&name).host;
             add_interface(host, "cni0", "10.3.0.1/24")?;
             add_interface(host, "wg0", "10.4.0.1/24")?;
+            // As keepalived and kube-vip add them.
+            for floating in [format!("10.77.0.{number}/24"), format!("10.0.0.{number}/32")] {
+                ip_on(host, &["addr", "add", &floating, "dev", "eth0"])?;
+            }
             cluster.kill(&name)?;
             cluster.start(&name)?;
             cluster.until_healthy()?;
