@@ -12,7 +12,7 @@ use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::fake_clock;
 use muster_tests::loopback::within;
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
-use muster_tests::until;
+use muster_tests::{eventually, until};
 use serde_json::{Value, json};
 
 fn running(machine: &LoopbackMachine) -> Result<RunningNode> {
@@ -119,7 +119,7 @@ fn a_machine_without_a_name_waits_and_a_member_keeps_its_name() -> Result<()> {
     Ok(())
 }
 
-/// Slow DHCP, or a switch that boots last: the start was refused with code 78.
+/// Slow DHCP, or a switch that boots last: the start was refused with code 78, also that of a member.
 #[test]
 fn a_machine_without_an_address_waits_for_one() -> Result<()> {
     let machine = LoopbackMachine::new()?;
@@ -127,20 +127,28 @@ fn a_machine_without_an_address_waits_for_one() -> Result<()> {
     arguments.truncate(arguments.len() - 2);
     let offline = || inside(&["--net"], "ip link set lo up", &arguments);
     let words = ["an address that other nodes can reach", "--address"];
-    machine.assert_refused_with(offline()?.arg("--check"), &words)?;
     let waits = ["cannot start yet", words[0]];
-    let node = RunningNode::start_with(&machine, offline()?, || has_logged(&machine, &waits))?;
-    let pid = node.pid().to_string();
-    let veth = "link add eth0 type veth peer name eth1";
-    for step in [veth, "addr add 192.0.2.1/24 dev eth0", "link set eth0 up", "link set eth1 up"] {
-        let mut ip = Command::new("nsenter");
-        ip.args(["-t", &pid, "-n", "ip"]).args(step.split(' '));
-        output_of(&mut ip)?.success()?;
+    let membership = machine.state().join("membership.json");
+    // Each start has a new network namespace.
+    for is_member in [false, true] {
+        ensure!(membership.exists() == is_member, "expected a member: {is_member}");
+        machine.assert_refused_with(offline()?.arg("--check"), &words)?;
+        let node = RunningNode::start_with(&machine, offline()?, || has_logged(&machine, &waits))?;
+        let pid = node.pid().to_string();
+        let veth = "link add eth0 type veth peer name eth1";
+        for step in [veth, "addr add 192.0.2.1/24 dev eth0", "link set eth0 up", "link set eth1 up"]
+        {
+            let mut ip = Command::new("nsenter");
+            ip.args(["-t", &pid, "-n", "ip"]).args(step.split(' '));
+            output_of(&mut ip)?.success()?;
+        }
+        eventually("the node to start", || {
+            ensure!(membership.exists(), "no membership yet");
+            has_logged(&machine, &["this node belongs to a cluster"])
+        })?;
+        node.stop()?;
     }
-    until("the node to start", HEALTHY, || {
-        has_logged(&machine, &["this node belongs to a cluster"]).map_err(|e| e.to_string())
-    })?;
-    node.stop()
+    Ok(())
 }
 
 /// A machine without a battery for its clock begins in 1970. It founded a cluster whose authorities
