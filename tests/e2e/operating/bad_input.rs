@@ -2,7 +2,8 @@
 //! on disk.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -10,10 +11,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::ctl::{CommandOutput, binary};
+use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::loopback::{FileTree, LoopbackMachine, RunningNode, within};
 use muster_tests::until;
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use serde_json::json;
 
 fn mode(path: &Path, mode: u32) -> Result<()> {
@@ -168,6 +170,16 @@ fn has_logged(machine: &LoopbackMachine, words: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Opens a connection from this address and port. It leaves no socket in TIME-WAIT.
+fn connect_from(source: SocketAddr, server: SocketAddr) -> Result<OwnedFd> {
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
+    net::bind(&socket, &source)?;
+    net::connect(&socket, &server)?;
+    Ok(socket)
+}
+
 /// The port lies in the range of outgoing connections, so one of them may hold it for a moment.
 /// musterd exited with 78, and systemd did not start it again.
 #[test]
@@ -180,6 +192,20 @@ fn a_busy_port_is_waited_for_and_is_a_problem_for_the_check() -> Result<()> {
         until("the node to be healthy", HEALTHY, is_healthy)?;
         node.stop()
     };
+
+    // A socket that does not listen, which `ss -l` would not show.
+    let server = TcpListener::bind("127.0.0.1:0")?;
+    let client = connect_from(address.into(), server.local_addr()?)?;
+    let err = machine.assert_refused(machine.musterd()?.arg("--check"))?;
+    let advice = err.split('`').nth(1).with_context(|| format!("no command: {err}"))?;
+    let shown = output_of(Command::new("sh").args(["-c", advice]))?.success()?;
+    let holder = format!("pid={},", std::process::id());
+    let is_holder = |line: &str| line.contains("ESTAB") && line.contains(&holder);
+    ensure!(shown.lines().any(is_holder), "{advice} does not show the holder: {shown}");
+    let waits = ["port in use; waiting", "TCP", advice];
+    let node = RunningNode::start(&machine, || has_logged(&machine, &waits))?;
+    drop(client);
+    becomes_healthy(node)?;
 
     let udp = UdpSocket::bind(address)?;
     machine.assert_refused_with(machine.musterd()?.arg("--check"), &["UDP", "50000", "in use"])?;
