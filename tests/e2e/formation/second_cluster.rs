@@ -27,6 +27,18 @@ fn clusters(cluster: &Cluster, names: &[&str]) -> Result<BTreeSet<ClusterId>> {
     })
 }
 
+/// Waits until one of these nodes has warned of the cluster `met` in its log.
+fn until_warned(cluster: &Cluster, names: [&str; 3], met: ClusterId) -> Result<()> {
+    let words = ["WARN", "another cluster was founded with this token", &met.to_string()];
+    let has_warned = |name: &str| {
+        let log = std::fs::read_to_string(cluster.node(name).host.dir().join("musterd.log"));
+        log.is_ok_and(|log| log.lines().any(|line| words.iter().all(|word| line.contains(word))))
+    };
+    until(&format!("one of {names:?} to log the other cluster"), HEALTHY, || {
+        if names.into_iter().any(has_warned) { Ok(()) } else { Err(words) }
+    })
+}
+
 /// The bug: in one of three rounds, three machines that started 0.8 s after some worker had restarted
 /// founded a second cluster next to the healthy one. The members had just answered the worker's mDNS query
 /// and did not repeat the answer.
@@ -92,6 +104,8 @@ fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
                 if audit.out.contains(&entry) { Ok(()) } else { Err(audit.out) }
             })?;
         }
+        until_warned(&cluster, left, other)?;
+        until_warned(&cluster, right, kept)?;
 
         // The documented way out.
         for name in right {
