@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::checker::clients::Clients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::{HEALTHY, newer_etcd};
-use muster_tests::ctl::CommandOutput;
+use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::{Cluster, Plan, scenario, until};
 use serde_json::json;
 
@@ -18,6 +18,14 @@ fn versions(cluster: &Cluster) -> Result<Vec<String>> {
     let status = CommandOutput::json(output)?;
     let members = status["members"].as_array().context("no members")?;
     Ok(members.iter().map(|m| m["version"].as_str().unwrap_or_default().to_owned()).collect())
+}
+
+/// Runs `musterd --check` on the state of cp-1.
+fn check_start(cluster: &Cluster, config: &Path) -> Result<CommandOutput> {
+    let host = &cluster.node("cp-1").host;
+    let mut musterd = host.command(binary("musterd")?);
+    musterd.arg("--check").arg("--config").arg(config);
+    output_of(musterd.arg("--state-dir").arg(host.dir().join("state")))
 }
 
 /// An older etcd was started on the data of a newer one, and a newer one on any data.
@@ -61,6 +69,9 @@ fn etcd_is_upgraded_node_by_node_and_returns_only_until_all_have_the_new_version
             Ok(true) => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
+        check_start(&cluster, &newer)?.success()?;
+        let refusal = check_start(&cluster, &older)?.failure(78)?;
+        ensure!(refusal.contains("install etcd 3.5 or newer"), "{refusal}");
         restart(&mut cluster, "cp-1", &older)?;
         until("status to say what to do", HEALTHY, || match waiting_for(&cluster, "cp-1") {
             Ok(words) if words.contains("install etcd 3.5 or newer") => Ok(()),
