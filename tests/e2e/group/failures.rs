@@ -111,6 +111,8 @@ fn a_minority_refuses_writes_and_says_so_and_heals_by_itself() {
         let ill = cluster.ctl_at(&cut, &["health"])?;
         let text = format!("{}{}", ill.out, ill.err);
         ensure!(ill.code == Some(3) && text.contains("raft has a leader"), "{ill:?}");
+        let votes = text.lines().find(|line| line.contains("votes in raft")).unwrap_or_default();
+        ensure!(votes.contains("UNKNOWN") && votes.contains("no leader confirms"), "{ill:?}");
         let stale = cluster.ctl_at(&cut, &["members", "-o", "json"])?.json()?;
         ensure!(stale["stale"] == true, "a minority claims to be current: {stale}");
         let args = ["token", "create", "--role", "worker", "--description", "majority"];
