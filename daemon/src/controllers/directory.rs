@@ -105,6 +105,8 @@ pub async fn run(
 #[cfg(test)]
 mod tests {
     use muster_gossip::NodeMeta;
+    use muster_state::Command;
+    use muster_state::fixtures::{Replica, admit, id, remove};
     use muster_types::{NodeId, PublicKey};
 
     use super::*;
@@ -134,5 +136,19 @@ mod tests {
         assert!(Arc::ptr_eq(&merged[&id], &registry[&id]), "an unchanged entry is not copied");
         seen.meta = None;
         assert_eq!(with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen)])), registry);
+    }
+
+    #[test]
+    fn a_node_that_is_behind_keeps_only_the_new_control_plane_nodes() {
+        let mut own = Replica::founded(3);
+        own.run(remove(3));
+        let mut later = Replica::founded(3);
+        later.run(Command::Admit(admit(4, Role::ControlPlane)));
+        later.run(Command::Admit(admit(5, Role::Worker)));
+        let known = registry(&later.state);
+        assert_eq!(known.len(), 5);
+        let merged = with_newcomers(registry(&own.state), &own.state, &known);
+        let kept: Vec<u8> = (1..=5).filter(|number| merged.contains_key(&id(*number))).collect();
+        assert_eq!(kept, [1, 2, 4]);
     }
 }
