@@ -1,13 +1,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use muster_init::units::UnitPhase;
 use muster_init::units::etcd::EtcdStatus;
 use muster_init::units::etcd::client::snapshot::{self, SnapshotDigest};
 use muster_init::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
 
-use crate::support::{TestCluster, end_all, start_all};
+use crate::support::{Node, TestCluster, end_all, start_all, until};
 
 #[tokio::test]
 async fn a_snapshot_is_whole_and_restored_into_a_new_cluster() -> Result<()> {
@@ -114,5 +115,60 @@ async fn a_restore_that_was_cut_short_does_not_become_an_empty_member() -> Resul
     );
     start_all(&nodes).await?;
     assert_eq!(nodes[0].member()?.get(b"a").await?.as_deref(), Some(b"1".as_slice()));
+    end_all(nodes).await
+}
+
+/// A restore tool that writes its process id next to itself, and then hangs.
+const HANGING_TOOL: &str = r#"#!/bin/sh
+[ "$1" = version ] && exec echo 'etcdutl version: 3.5.16'
+echo $$ >"$0.pid"
+exec sleep 300
+"#;
+
+/// Begins a restore with [`HANGING_TOOL`] and returns the process id of that. Like a killed process, the
+/// thread of the restore then ends without any cleanup.
+fn abandon_restore(node: &Node, file: &Path, tools: &Path) -> Result<u32> {
+    let tool = tools.join("etcdutl");
+    fs::write(&tool, HANGING_TOOL)?;
+    fs::set_permissions(&tool, fs::Permissions::from_mode(0o755))?;
+    let (dir, mut spec, file) = (node.dir.clone(), node.spec.clone(), file.to_owned());
+    spec.binary.path = tools.join("etcd");
+    let thread = std::thread::spawn(move || -> Result<u32> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut restoring = Box::pin(restore(&dir, &spec, Some(&file), None));
+        let started = until("the tool to start", async || {
+            Ok(fs::read_to_string(tool.with_extension("pid"))?.trim().parse::<u32>()?)
+        });
+        let pid = runtime.block_on(async {
+            tokio::select! {
+                ended = &mut restoring => Err(anyhow!("the restore has ended: {ended:?}")),
+                pid = started => pid,
+            }
+        });
+        std::mem::forget(restoring);
+        pid
+    });
+    thread.join().map_err(|_| anyhow!("the restore has panicked"))?
+}
+
+/// The tool went on writing after `musterd` was killed, while the next start removed its directory.
+#[tokio::test]
+async fn the_restore_tool_does_not_outlive_its_parent() -> Result<()> {
+    let mut cluster = TestCluster::new()?;
+    let nodes = cluster.founders(1).await?;
+    start_all(&nodes).await?;
+    let file = cluster.directory.path().join("snapshot.db");
+    snapshot::save(&nodes[0].member()?, &file).await?;
+    end_all(nodes).await?;
+
+    let mut after = TestCluster::new()?;
+    let nodes = after.founders(1).await?;
+    let pid = abandon_restore(&nodes[0], &file, cluster.directory.path())?;
+    until("the tool to end", async || {
+        // A zombie has no executable.
+        ensure!(fs::read_link(format!("/proc/{pid}/exe")).is_err(), "process {pid} runs");
+        Ok(())
+    })
+    .await?;
     end_all(nodes).await
 }
