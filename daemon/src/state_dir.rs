@@ -387,6 +387,20 @@ mod tests {
         }
     }
 
+    /// Another user could create the directory between its check and its creation.
+    #[test]
+    fn a_directory_that_appears_after_the_check_is_checked_too() {
+        let (root, path) = fresh();
+        fs::create_dir(&path).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).unwrap();
+        // This path leads to it only once `open` has created the parents.
+        let late = root.path().join("absent/../state");
+        StateDir::check(&late).unwrap();
+        let refused = StateDir::open(&late).unwrap_err().to_string();
+        assert!(refused.contains("mode is 0777"), "{refused}");
+        assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
+    }
+
     #[test]
     fn the_format_file_is_read_as_it_was_written() {
         let (_root, path) = fresh();

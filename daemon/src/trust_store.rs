@@ -224,6 +224,7 @@ impl TrustStoreTask {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use futures::FutureExt as _;
     use muster_messages::hello::{Admitted, Credentials as WireCredentials};
     use muster_pki::authority::{Authority, AuthorityKind};
     use muster_pki::leaf::{self, Profile};
@@ -347,5 +348,20 @@ mod tests {
             1,
             "the file was saved on the runtime's only thread"
         );
+    }
+
+    /// A runtime that stops cancels a blocking task that has not begun. The trust store panicked then.
+    #[test]
+    fn a_save_that_the_runtime_cancels_is_no_panic() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("membership.json");
+        let (identity, membership) = member();
+        let (_trust_store, mut owner) = create(identity, path.clone(), Some(membership));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let stopped = runtime.handle().clone();
+        drop(runtime);
+        let _entered = stopped.enter();
+        assert_eq!(owner.save().now_or_never(), Some(()));
+        assert!(!path.exists(), "the save was not cancelled");
     }
 }
