@@ -80,6 +80,7 @@ fn every_failed_attempt_is_reported() {
     let output = user.run_at(&[one, two], &["members", "--timeout", "1s"]);
     let error = output.failure(4);
     assert!(error.contains(&one.to_string()) && error.contains(&two.to_string()), "{error}");
+    assert!(error.contains("UDP, which only the first contact needs"), "{error}");
 
     let node = Node::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
@@ -88,6 +89,7 @@ fn every_failed_attempt_is_reported() {
     let error = output.failure(4);
     assert!(error.contains("could not list the members: no node answered"), "{error}");
     assert!(error.contains("refused"), "{error}");
+    assert!(!error.contains("UDP"), "the first contact is over: {error}");
 }
 
 #[test]
