@@ -114,6 +114,7 @@ fn style() -> ProgressStyle {
 
 #[cfg(test)]
 mod tests {
+    use indicatif::ProgressDrawTarget;
     use muster_types::text::is_safe;
 
     use super::*;
@@ -125,5 +126,26 @@ mod tests {
         progress.update("cp-1\r\n\u{1b}[2J", "starts");
         let (subject, _) = progress.lines.first_key_value().unwrap();
         assert!(subject.starts_with("cp-1") && subject.chars().all(is_safe), "{subject:?}");
+    }
+
+    #[test]
+    fn only_animated_lines_of_other_subjects_are_cleared() {
+        let with_two_lines = |bars| {
+            let mut progress = ProgressDisplay { bars, lines: BTreeMap::new() };
+            progress.update("cp-1", "starts");
+            progress.update("cp-2", "starts");
+            progress
+        };
+        let hidden = MultiProgress::with_draw_target(ProgressDrawTarget::hidden());
+        let mut animated = with_two_lines(Some(hidden));
+        let bars = ["cp-1", "cp-2"].map(|subject| animated.lines[subject].bar.clone().unwrap());
+        animated.keep_only(&["cp-2"]);
+        assert_eq!(bars.each_ref().map(ProgressBar::is_finished), [true, false]);
+        assert_eq!(animated.lines.keys().collect::<Vec<_>>(), ["cp-2"]);
+
+        // A forgotten plain line would be printed again.
+        let mut plain = with_two_lines(None);
+        plain.keep_only(&["cp-2"]);
+        assert_eq!(plain.lines.len(), 2);
     }
 }
