@@ -9,7 +9,7 @@ use landlock::{
     ABI, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, path_beneath_rules,
 };
 use rustix::fs::Mode;
-use rustix::thread::{CapabilitySet, CapabilitySets};
+use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::seccomp;
 
@@ -24,14 +24,22 @@ pub enum Privileges {
     Inherited,
     /// Those of this process, with the umask 022: the users of containers read the files that it creates.
     ContainerHost,
-    /// Like the first, with only the capabilities for networks, and `no_new_privs`.
-    Network,
     /// This user and the group of the same number: no other group, no capability, `no_new_privs`, and a seccomp
     /// filter.
     User(u32),
+    /// Like `User`, with the capabilities for networks. The programs that it starts have them too.
+    Network(u32),
 }
 
 impl Privileges {
+    /// Returns the user, unless it is that of this process.
+    pub const fn user(self) -> Option<u32> {
+        match self {
+            Self::User(id) | Self::Network(id) => Some(id),
+            Self::Inherited | Self::ContainerHost => None,
+        }
+    }
+
     /// Makes the command run with these privileges.
     pub fn apply_to(self, command: &mut Command) {
         if let Self::User(id) = self {
@@ -41,16 +49,16 @@ impl Privileges {
         let filter = seccomp::FILTER.as_deref();
         let before_exec = move || {
             match self {
-                Self::Inherited => {}
+                Self::Inherited | Self::User(_) => {}
                 Self::ContainerHost => {
                     rustix::process::umask(Mode::WGRP | Mode::WOTH);
                 }
-                Self::Network => keep_only(NETWORK)?,
-                Self::User(_) => {
-                    rustix::thread::set_no_new_privs(true)?;
-                    // A kernel may have no filters. The process still has no privileges.
-                    filter.and_then(|filter| seccompiler::apply_filter(filter).ok());
-                }
+                Self::Network(id) => change_user(id, NETWORK)?,
+            }
+            if self.user().is_some() {
+                rustix::thread::set_no_new_privs(true)?;
+                // A kernel may have no filters. The process still has no other privileges.
+                filter.and_then(|filter| seccompiler::apply_filter(filter).ok());
             }
             Ok(())
         };
@@ -84,13 +92,17 @@ pub(super) fn limit_writes(command: &mut Command, writable: &[PathBuf]) -> io::R
     Ok(())
 }
 
-/// Drops all other capabilities. With `no_new_privs` not even root gets them again by an exec.
-fn keep_only(kept: CapabilitySet) -> rustix::io::Result<()> {
+/// Changes the user and the group of the only thread, and keeps these capabilities as ambient ones (capabilities(7)).
+/// The standard library changes the user before `pre_exec`, and so would drop them.
+fn change_user(id: u32, kept: CapabilitySet) -> rustix::io::Result<()> {
     let kept = rustix::thread::capabilities(None)?.permitted & kept;
-    let sets =
-        CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    rustix::thread::set_keep_capabilities(true)?;
+    rustix::thread::set_thread_groups(&[])?;
+    rustix::thread::set_thread_gid(Gid::from_raw(id))?;
+    rustix::thread::set_thread_uid(Uid::from_raw(id))?;
+    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: kept };
     rustix::thread::set_capabilities(None, sets)?;
-    rustix::thread::set_no_new_privs(true)
+    kept.iter().try_for_each(|one| rustix::thread::configure_capability_in_ambient_set(one, true))
 }
 
 #[cfg(test)]

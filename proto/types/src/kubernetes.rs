@@ -19,7 +19,7 @@ pub const API_SERVER: &str = "kube-apiserver";
 pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 pub const SCHEDULER: &str = "kube-scheduler";
 
-/// The first user of the control plane's units. Debian and systemd assign none from here to 61183.
+/// The first user of the units. Debian and systemd assign none from here to 61183.
 const FIRST_USER: u32 = 60_800;
 
 /// All units of Kubernetes. CONTRIBUTING.md has the steps for a new one.
@@ -38,7 +38,10 @@ pub const UNITS: &[UnitRow] = &[
     ),
     UnitRow::every_node(CONTAINERD, None),
     UnitRow::every_node(KUBELET, Some(UpgradeStage::Kubelets)),
-    UnitRow::every_node(PROXY, Some(UpgradeStage::Kubelets)),
+    UnitRow {
+        user: Some(FIRST_USER + 3),
+        ..UnitRow::every_node(PROXY, Some(UpgradeStage::Kubelets))
+    },
 ];
 
 /// Programs of Kubernetes itself: those of the units with a stage. A release has all of them, or none.

@@ -115,13 +115,15 @@ fn the_first_certificates_are_no_longer_used(cluster: &Cluster, kubectl: &Kubect
 }
 
 fn units_have_no_privileges(host: &Host) -> Result<()> {
-    for (user, unit) in
-        (60_800..).zip(["kube-apiserver", "kube-controller-manager", "kube-scheduler"])
-    {
+    let units = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy"];
+    for (user, unit) in (60_800..).zip(units) {
+        let capabilities = if unit == "kube-proxy" { "3400" } else { "0000" };
         let status = fs::read_to_string(format!("/proc/{}/status", pid(host, unit)?))?;
         for line in [
             &format!("Uid:\t{user}\t{user}\t{user}"),
-            "CapPrm:\t0000000000000000",
+            &format!("Gid:\t{user}\t{user}\t{user}"),
+            &format!("CapPrm:\t000000000000{capabilities}"),
+            &format!("CapAmb:\t000000000000{capabilities}"),
             "NoNewPrivs:\t1",
             "Seccomp:\t2",
         ] {
@@ -132,17 +134,14 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
             shell(host, &format!("{find} -readable -printf '%h\\n' | uniq; {find} -writable"))?.out;
         ensure!(readable.trim() == unit, "{unit} has access to {readable}");
     }
-    let proxy = fs::read_to_string(format!("/proc/{}/status", pid(host, "kube-proxy")?))?;
-    ensure!(
-        proxy.contains("CapPrm:\t0000000000003400") && proxy.contains("NoNewPrivs:\t1"),
-        "{proxy}"
-    );
+    let as_proxy = "setpriv --reuid 60803 --regid 60803 --clear-groups";
+    shell(host, &format!("{as_proxy} flock /run/xtables.lock true"))?.success()?;
     for unit in ["containerd", "kubelet", "kube-proxy", "kube-apiserver", "kube-scheduler"] {
         let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", pid(host, unit)?))?;
         ensure!(cgroups.contains(&format!("/muster/{unit}\n")), "{unit}: {cgroups}");
     }
     let limits = "find /sys/fs/cgroup -path '*/muster/*/pids.max' -exec grep -lx 4096 {} +";
-    ensure!(shell(host, limits)?.out.lines().count() == 3, "{:?}", shell(host, limits));
+    ensure!(shell(host, limits)?.out.lines().count() == 4, "{:?}", shell(host, limits));
     let ignored = fs::read_to_string(host.dir().join("state/kubernetes/log/kubelet.log"))?
         .contains("lenient decoding");
     ensure!(!ignored, "kubelet does not know a field of its configuration");

@@ -13,7 +13,7 @@ use crate::host::failed;
 const ROOT: &str = "/sys/fs/cgroup";
 const PARENT: &str = "muster";
 
-/// Most threads of a unit without privileges. A busy API server has some hundred.
+/// Most threads of a unit with a user of its own. A busy API server has some hundred.
 const MAX_TASKS: &str = "4096";
 
 /// Moves a process into the cgroup of its unit. `is_limited`: it starts no containers. Blocks.

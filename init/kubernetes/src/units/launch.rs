@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
-use muster_init::supervisor::{CommandSpec, Privileges, ProcessSpec, StartRefusal};
+use muster_init::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
 use muster_init::units::Version;
 use muster_types::kubernetes::{API_SERVER, Flags, KUBELET, PROXY};
 use tokio::sync::watch;
 
 use super::definition::Definition;
-use super::proxy::has_nftables;
+use super::proxy::{grant_access, has_nftables};
 use super::version::check_upgrade;
 use crate::host::{Host, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
@@ -90,8 +90,8 @@ impl Launcher {
         if self.unit.name.as_str() == KUBELET {
             self.host.record_runtime()?;
         }
-        let has_nftables =
-            self.unit.name.as_str() == PROXY && runtime.block_on(has_nftables(&self.host));
+        let is_proxy = self.unit.name.as_str() == PROXY;
+        let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
         let host = Host { has_nftables, ..host };
         let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
@@ -100,9 +100,11 @@ impl Launcher {
         if let Some(path) = rendered.writable {
             make_directory(Path::new(path), (self.user(), self.user()), 0o700)?;
         }
+        let granted = if is_proxy { grant_access(&rendered.flags)? } else { Vec::new() };
         command.writable = (self.user() != 0).then(|| {
             let flags = spec.flags.get(self.unit.name.as_str()).into_iter().flat_map(Flags::values);
-            rendered.writable.map(PathBuf::from).into_iter().chain(directories(flags)).collect()
+            let own = rendered.writable.map(PathBuf::from).into_iter().chain(granted);
+            own.chain(directories(flags)).collect()
         });
         command.program = host.program(self.unit.name.as_str());
         command.arguments =
@@ -146,10 +148,7 @@ impl Launcher {
     }
 
     fn user(&self) -> u32 {
-        match self.unit.privileges {
-            Privileges::User(id) => id,
-            Privileges::Inherited | Privileges::ContainerHost | Privileges::Network => 0,
-        }
+        self.unit.privileges.user().unwrap_or(0)
     }
 }
 

@@ -1,13 +1,18 @@
 //! kube-proxy. It has no configuration file, with which it would ignore the operator's flags.
 
+use std::fs::{self, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+
 use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_init::units::Version;
 use muster_types::Subnet;
-use muster_types::kubernetes::PROXY;
+use muster_types::kubernetes::{Flags, PROXY, UnitRow};
 
 use super::definition::{Definition, Dependency, Renderer, UnitProbe};
-use crate::host::Host;
+use crate::host::{Host, failed};
 use crate::program;
 use crate::spec::KeyFile::{Authority, ProxyClient};
 
@@ -18,12 +23,26 @@ const NFTABLES_SINCE: u32 = 33;
 const OLDEST_KERNEL: Version = Version { major: 5, minor: 13, patch: 0 };
 const OLDEST_NFT: Version = Version { major: 1, minor: 0, patch: 1 };
 
+const USER: u32 = UnitRow::of(PROXY).user.expect("the unit's row has a user");
+
+/// Kernel parameters of the network. `CAP_NET_ADMIN` may write them.
+const NETWORK_PARAMETERS: &str = "/proc/sys/net";
+
+/// The lock that all callers of the legacy iptables take. They open it for reading.
+const XTABLES_LOCK: &str = "/run/xtables.lock";
+
+/// Size of the hash table of connections. kube-proxy reads and raises it if it sets their limit.
+const HASH_SIZE: &str = "/sys/module/nf_conntrack/parameters/hashsize";
+
+/// The flag for that limit; 0 leaves it as it is.
+const CONNECTION_LIMIT: &str = "conntrack-max-per-core";
+
 pub(super) static UNIT: Definition = Definition {
     name: UnitName::new(PROXY),
     after: Dependency::Api,
     keys: &[Authority, ProxyClient],
     ports: &[10256, 10249],
-    privileges: Privileges::Network,
+    privileges: Privileges::Network(USER),
     check: UnitProbe::Http,
     render,
 };
@@ -44,7 +63,35 @@ fn render(unit: &mut Renderer<'_>) {
         unit.flag("proxy-mode", "iptables");
     }
     // Leaves the size of the table to `machine.sysctls`. In a container it cannot be set.
-    unit.flag("conntrack-max-per-core", 0);
+    unit.flag(CONNECTION_LIMIT, 0);
+}
+
+/// Gives kube-proxy's group the files of root that it needs with these flags. Returns the paths that it writes.
+pub(super) fn grant_access(flags: &Flags) -> io::Result<Vec<PathBuf>> {
+    let lock = OpenOptions::new().append(true).create(true).open(XTABLES_LOCK);
+    lock.map_err(failed(format!("create {XTABLES_LOCK}")))?;
+    share(XTABLES_LOCK, 0o640)?;
+    let writable = writable_paths(flags);
+    if writable.iter().any(|path| path == Path::new(HASH_SIZE)) {
+        share(HASH_SIZE, 0o660)?;
+    }
+    Ok(writable)
+}
+
+fn writable_paths(flags: &Flags) -> Vec<PathBuf> {
+    let sets_limit = flags.get(CONNECTION_LIMIT).is_some_and(|limit| limit != "0");
+    sets_limit
+        .then_some(HASH_SIZE)
+        .into_iter()
+        .chain([NETWORK_PARAMETERS])
+        .map(Into::into)
+        .collect()
+}
+
+fn share(path: &str, mode: u32) -> io::Result<()> {
+    chown(path, None, Some(USER))
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
+        .map_err(failed(format!("give {PROXY} access to {path}")))
 }
 
 /// Returns true if the kernel and `nft` are new enough, and the kernel answers `nft`.
@@ -87,5 +134,14 @@ mod tests {
             spec.network.has_bridge = has_bridge;
             assert_eq!(UNIT.rendered(&host, &spec, 34).flags["proxy-mode"], mode);
         }
+    }
+
+    #[test]
+    fn the_hash_size_is_writable_only_if_a_flag_limits_connections() {
+        let host = Host::inspect("/opt".as_ref(), "/var".as_ref());
+        let mut flags = UNIT.rendered(&host, &NodeSpec::example(), 34).flags;
+        assert_eq!(writable_paths(&flags), [NETWORK_PARAMETERS].map(PathBuf::from));
+        flags.insert(CONNECTION_LIMIT.to_owned(), "65536".to_owned());
+        assert_eq!(writable_paths(&flags), [HASH_SIZE, NETWORK_PARAMETERS].map(PathBuf::from));
     }
 }

@@ -48,7 +48,7 @@ fn every_row_has_its_definition_and_workers_run_no_unit_of_the_control_plane() {
     for row in UNITS {
         let unit = super::DEFINITIONS.iter().find(|unit| unit.name.as_str() == row.name);
         let privileges = unit.expect(row.name).privileges;
-        assert!(row.user.is_none_or(|user| privileges == Privileges::User(user)), "{}", row.name);
+        assert_eq!(row.user, privileges.user(), "{}", row.name);
     }
     let of_worker = super::of_node(Role::Worker, &NodeSpec::example().network);
     let names: Vec<_> = of_worker.map(|unit| unit.name.as_str()).collect();

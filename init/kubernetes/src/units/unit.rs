@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_init::logs::{Log, LogConfig};
 use muster_init::supervisor::{
-    Policy, Privileges, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
+    Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };
 use muster_init::units::Version;
 use muster_init::units::{UnitHealth, UnitStatus};
@@ -129,7 +129,7 @@ impl Unit {
 
     async fn probe(&self, nodes: &Cache<KubernetesNode>, pid: u32) {
         let unit = self.launcher.unit;
-        let is_limited = matches!(unit.privileges, Privileges::User(_));
+        let is_limited = unit.privileges.user().is_some();
         let entered = spawn_blocking(move || cgroup::enter(unit.name.as_str(), pid, is_limited));
         if let Ok(Err(error)) = entered.await {
             warn!(unit = %unit.name, %error, "a unit stays in the cgroup of musterd");
