@@ -64,6 +64,19 @@ impl NodeKeys {
         Ok(this)
     }
 
+    /// Takes kube-proxy's certificate from the reply to a request for another key. With kubelet's key, kube-proxy could
+    /// pass for kubelet.
+    pub fn with_proxy_client(
+        mut self,
+        reply: JoinKubernetesReply,
+        key: &KeyPair,
+    ) -> Result<Self, String> {
+        let leaf =
+            Leaf::from_chain(vec![reply.proxy_client.into()]).map_err(|error| chain(&error))?;
+        self.add(KeyFile::ProxyClient, AuthorityKind::Kubernetes, leaf, key);
+        Ok(self)
+    }
+
     /// Takes kubelet's server certificate from `old`, unless it is due. Both are for the same addresses.
     pub fn keep_kubelet_server(&mut self, old: &Self, now: SystemTime) {
         let file = KeyFile::KubeletServer;
@@ -112,7 +125,7 @@ impl<'a> Issuer<'a> {
         Ok(Self { state, authorities, parameters, member, api_names, now })
     }
 
-    /// Certifies one key for the kubelet and the kube-proxy of the member. Both run as root.
+    /// Certifies one key for the kubelet and the kube-proxy of the member. A node asks once for each.
     pub fn join(&self, key: &SubjectKey) -> Result<JoinKubernetesReply, String> {
         let issue = |profile| self.issue(&profile, key).map(|leaf| leaf.chain[0].to_vec());
         Ok(JoinKubernetesReply {
@@ -160,6 +173,7 @@ impl<'a> Issuer<'a> {
             (KeyFile::ApiServerToEtcd, to_etcd),
             (KeyFile::ApiServerToKubelet, client(API_SERVER.to_owned(), Some(rbac::API_SERVERS))),
             (KeyFile::FrontProxyClient, Profile::FrontProxyClient),
+            (KeyFile::ProxyClient, client(format!("system:{PROXY}"), None)),
             (KeyFile::AdminClient, client(format!("musterd:{name}"), Some("system:masters"))),
         ];
         for (file, profile) in profiles.into_iter().chain(controller_profiles()) {
@@ -320,5 +334,21 @@ mod tests {
         let reply = issuer.join(&KeyPair::generate().public()).unwrap();
         let subject = muster_pki::inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
         assert_eq!(subject, format!("O=system:nodes, CN=system:node:{name}"));
+    }
+
+    #[test]
+    fn kube_proxy_does_not_have_the_key_of_kubelet() {
+        let state = with_worker("worker", &["192.0.2.7"]);
+        let of = |node| Issuer::new(&state, &id(node), &[], START.into()).unwrap();
+        let [first, second] = [(); 2].map(|()| KeyPair::generate());
+        let reply = |key: &KeyPair| of(7).join(&key.public()).unwrap();
+        let worker = NodeKeys::from_reply(reply(&first), &first).unwrap();
+        let worker = worker.with_proxy_client(reply(&second), &second).unwrap();
+        for node in [worker, of(1).control_plane().unwrap()] {
+            let private =
+                |file| node.keys.get(file).split_once("PRIVATE KEY").unwrap().1.to_owned();
+            assert_ne!(private(KeyFile::ProxyClient), private(KeyFile::KubeletServer));
+            assert_ne!(private(KeyFile::ProxyClient), private(KeyFile::KubeletClient));
+        }
     }
 }

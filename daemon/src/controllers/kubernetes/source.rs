@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_config::{KubernetesConfig, KubernetesSettings};
 use muster_kubernetes::preflight::{address_problem, secondary_address};
 use muster_kubernetes::spec::NodeSpec;
-use muster_messages::node::{FetchConfigReply, JoinKubernetesRequest};
+use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::Command;
@@ -195,16 +195,21 @@ impl SpecSource {
     }
 
     async fn request(&self) -> Result<NodeKeys, String> {
+        let [kubelet, proxy] = [(); 2].map(|()| KeyPair::generate());
+        let keys = NodeKeys::from_reply(self.certify(&kubelet).await?, &kubelet)?;
+        keys.with_proxy_client(self.certify(&proxy).await?, &proxy)
+    }
+
+    async fn certify(&self, key: &KeyPair) -> Result<JoinKubernetesReply, String> {
         let peer =
             self.node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng());
         let mut client = NodeClient::new(
             self.node.endpoint.channel(peer.ok_or("no control-plane node is known")?),
         );
-        let key = KeyPair::generate();
         let request = JoinKubernetesRequest { certificate_request: key.request() };
         let reply = timeout(CALL_TIMEOUT, client.join_kubernetes(request))
             .await
             .map_err(|_| "no control-plane node answers")?;
-        NodeKeys::from_reply(reply.map_err(|status| sanitize(status.message()))?.into_inner(), &key)
+        Ok(reply.map_err(|status| sanitize(status.message()))?.into_inner())
     }
 }

@@ -1,6 +1,5 @@
 use std::fmt::Write as _;
 
-use muster_init::supervisor::Privileges;
 use muster_types::Role;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER, UNITS};
 
