@@ -269,6 +269,7 @@ impl Checked {
         problems.extend(runtime.block_on(preflight::lesser_problems(&host, network, address)));
         if StateDir::check_not_in_use(&self.state_dir).is_ok() {
             problems.extend(preflight::port_problems(self.config.role, network));
+            problems.extend(muster_kubernetes::dns::port_problem(network));
         }
         if problems.is_empty() {
             return Ok(());

@@ -56,8 +56,13 @@ impl NodeSpec {
     }
 
     pub(crate) fn dns_address(&self) -> IpAddr {
-        DNS_ADDRESSES[usize::from(self.network.pods.is_ipv6())]
+        dns_address(&self.network)
     }
+}
+
+/// Returns the one of [`DNS_ADDRESSES`] that the pods of this network ask.
+pub(crate) fn dns_address(network: &ClusterNetwork) -> IpAddr {
+    DNS_ADDRESSES[usize::from(network.pods.is_ipv6())]
 }
 
 /// A file with certificates or keys. A certificate and its key share one, so that a renewal is atomic.

@@ -209,6 +209,9 @@ impl KubernetesController {
         });
         if let Some(address) = address.filter(|_| !problems.is_empty()) {
             problems.extend(preflight::lesser_problems(&host, network, address).await);
+            if !is_listening {
+                problems.extend(muster_kubernetes::dns::port_problem(network));
+            }
         }
         if let Some(why) = spec.as_ref().err().filter(|why| !problems.contains(why)) {
             problems.insert(0, why.clone());

@@ -7,6 +7,7 @@ mod forward;
 #[cfg(test)]
 mod fuzz;
 mod objects;
+mod port;
 #[cfg(test)]
 mod tests;
 mod zone;
@@ -27,9 +28,10 @@ use self::client_tasks::ClientTasks;
 use self::zone::Zone;
 use crate::api::Client;
 use crate::api::watch::{self, Cache};
-use crate::host::failed;
 use crate::network::kernel;
 use crate::spec::{KeyFile, SpecReceiver};
+
+pub use self::port::port_problem;
 
 /// Most queries over UDP that wait for another server. Further ones get SERVFAIL; those for the zone never wait.
 const MAX_FORWARDS: usize = 1024;
@@ -61,9 +63,9 @@ impl DnsServer {
     pub async fn listen(specs: &SpecReceiver) -> io::Result<Self> {
         let address = SocketAddr::new(specs.borrow().dns_address(), forward::PORT);
         kernel::add_local_address(address.ip())?;
-        let action = format!("listen on {address}");
-        let udp = UdpSocket::bind(address).await.map_err(failed(&action))?;
-        let tcp = TcpListener::bind(address).await.map_err(failed(&action))?;
+        let refused = |error| port::cannot_listen(address, error);
+        let udp = UdpSocket::bind(address).await.map_err(refused)?;
+        let tcp = TcpListener::bind(address).await.map_err(refused)?;
         let zone = Sender::new(Arc::new(Zone::new(&specs.borrow().network)));
         Ok(Self { udp, tcp, specs: specs.clone(), zone, upstreams: Sender::default() })
     }
