@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use muster_init::facts::{self, AddressKind};
+use muster_init::facts::{self, AddressKind, is_container_interface};
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use muster_types::{Role, Subnet};
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::host::{CNI_CONFIG, Host};
-use crate::network::BRIDGE;
+use crate::network::{BRIDGE, filter_of};
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT, NodeSpec};
 use crate::{program, units};
 
@@ -107,30 +107,62 @@ pub fn warnings(spec: Option<&NodeSpec>) -> Vec<String> {
     links.into_iter().flatten().chain(swap_warning().map(str::to_owned)).collect()
 }
 
-/// Returns the addresses of each interface, with their prefix lengths.
-fn link_addresses() -> Vec<Vec<String>> {
-    muster_machine::interfaces().into_iter().flatten().map(|one| one.addresses).collect()
+/// Returns the name of each interface, and its addresses with their prefix lengths.
+fn link_addresses() -> Vec<(String, Vec<String>)> {
+    let all = muster_machine::interfaces().into_iter().flatten();
+    all.map(|one| (one.name, one.addresses)).collect()
 }
 
-/// Returns the networks of the node's own interface that overlap one of Kubernetes.
+/// Returns the networks of the machine that overlap one of Kubernetes. Interfaces for containers do not count.
 fn link_problems(
     network: &ClusterNetwork,
     address: IpAddr,
-    interfaces: &[Vec<String>],
+    interfaces: &[(String, Vec<String>)],
 ) -> Vec<String> {
-    let own =
-        interfaces.iter().find(|all| all.iter().any(|one| one.starts_with(&format!("{address}/"))));
-    let overlaps = |link: &String| {
-        let (address, bits) = link.split_once('/')?;
-        let link = network_of(address.parse().ok()?, bits.parse().ok()?)?;
-        let other =
-            network.pod_subnets().chain(network.service_subnets()).find(|one| link.covers(one))?;
-        Some(format!(
-            "the machine's network {link} contains {other}: choose another podSubnet or serviceSubnet in \
-             cluster.network, or once Kubernetes has started, another network for the machine"
-        ))
+    let is_node = |text: &String| text.starts_with(&format!("{address}/"));
+    let overlaps = |name: &str, text: &String| {
+        let (own, bits) = text.split_once('/')?;
+        let link = network_of(own.parse().ok()?, bits.parse().ok()?)?;
+        // Another pod network gives addresses of pods to interfaces of any name.
+        let pods = network.pod_subnets().filter(|pods| network.has_bridge || !pods.covers(&link));
+        let other = pods.chain(network.service_subnets()).find(|one| link.overlaps(one))?;
+        // `address_problem` reports the node's address in a smaller network.
+        (link.covers(&other) || !is_node(text)).then(|| {
+            format!(
+                "the machine's network {link} on {name} overlaps {other}: choose another podSubnet or \
+                 serviceSubnet in cluster.network, or once Kubernetes has started, another network for the machine"
+            )
+        })
     };
-    own.into_iter().flatten().filter_map(overlaps).collect()
+    let mut found = Vec::new();
+    for (name, addresses) in interfaces {
+        if addresses.iter().any(is_node) || name != "lo" && !is_container_interface(name) {
+            found.extend(addresses.iter().filter_map(|text| overlaps(name, text)));
+        }
+    }
+    found
+}
+
+/// Returns the address families without NAT, if the built-in pod network or kube-proxy needs it.
+async fn nat_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+    let mut found = Vec::new();
+    let is_needed = network.has_bridge || network.has_proxy;
+    // `program_problems` reports a missing iptables.
+    if !is_needed || !host.program("iptables").is_file() {
+        return found;
+    }
+    for pods in network.pod_subnets().collect::<Vec<_>>() {
+        let list = ["-w", "5", "-t", "nat", "-S", "POSTROUTING"];
+        if let Err(error) = program::run(&host.program(filter_of(pods)), &list).await {
+            found.push(format!(
+                "NAT for {} does not work ({error}): install the kernel's modules for netfilter, or choose \
+                 the other variant of iptables (Debian: update-alternatives --config {})",
+                family(pods.is_ipv6()),
+                filter_of(pods)
+            ));
+        }
+    }
+    found
 }
 
 /// Returns the problems that hold back no start, because the control plane works with them.
@@ -141,6 +173,9 @@ pub async fn lesser_problems(
 ) -> Vec<String> {
     let mut found = Vec::from_iter(secondary_address(network, address, None).err());
     found.extend(link_problems(network, address, &link_addresses()));
+    if rustix::process::geteuid().is_root() {
+        found.extend(nat_problems(host, network).await);
+    }
     if let Some(socket) = &host.cri_socket
         && let Err(error) = UnixStream::connect(socket).await
     {
@@ -357,8 +392,43 @@ mod tests {
     fn a_link_that_contains_the_pods_is_named_although_the_node_is_outside_of_them() {
         let NodeSpec { network, address, .. } = NodeSpec::example();
         let with = |own: &str| {
-            link_problems(&network, address, &[vec!["10.244.0.1/8".into()], vec![own.into()]])
+            let bridge = ("cni0".into(), vec!["10.244.0.1/8".into()]);
+            link_problems(&network, address, &[bridge, ("eth0".into(), vec![own.into()])])
         };
         assert_eq!((with("10.0.0.1/24").len(), with("10.0.0.1/8").len()), (0, 1));
+    }
+
+    #[test]
+    fn a_second_link_in_a_subnet_is_named_unless_kubernetes_has_made_it() {
+        let NodeSpec { network, address, .. } = NodeSpec::example();
+        for (has_bridge, name, own, count) in [
+            (true, "wg0", "10.100.0.2/24", 1),
+            (false, "tun0", "10.100.0.2/32", 1),
+            (true, "eth1", "10.244.7.2/24", 1),
+            (false, "eth1", "10.245.0.2/15", 1),
+            (true, "eth1", "192.168.0.2/24", 0),
+            (true, "cni0", "10.244.0.1/24", 0),
+            (false, "tunl0", "10.244.0.1/32", 0),
+            (false, "kube-ipvs0", "10.96.0.1/32", 0),
+        ] {
+            let network = ClusterNetwork { has_bridge, ..network.clone() };
+            let found = link_problems(&network, address, &[(name.into(), vec![own.into()])]);
+            assert_eq!(found.len(), count, "{name} {own}: {found:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nat_is_missed_only_for_a_family_that_needs_it() {
+        let programs = tempfile::tempdir().unwrap();
+        for (name, target) in [("iptables", "/bin/true"), ("ip6tables", "/bin/false")] {
+            std::os::unix::fs::symlink(target, programs.path().join(name)).unwrap();
+        }
+        let host = Host::inspect(programs.path(), Path::new("/nowhere"));
+        assert_eq!(nat_problems(&host, &NodeSpec::example().network).await.len(), 0);
+        let network = NodeSpec::with_dual_stack().network;
+        let found = nat_problems(&host, &network).await;
+        assert!(matches!(&found[..], [one] if one.starts_with("NAT for IPv6")), "{found:?}");
+        let network = ClusterNetwork { has_bridge: false, has_proxy: false, ..network };
+        assert_eq!(nat_problems(&host, &network).await.len(), 0);
     }
 }

@@ -128,7 +128,7 @@ impl PodNetwork {
     }
 }
 
-const fn filter_of(pods: Subnet) -> &'static str {
+pub(crate) const fn filter_of(pods: Subnet) -> &'static str {
     if pods.is_ipv6() { "ip6tables" } else { "iptables" }
 }
 
