@@ -162,7 +162,7 @@ fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
     if args.check {
         let checked = checked.map_err(NotReady::into_fatal)?;
         checked.log_warnings();
-        checked.check_kubernetes()?;
+        checked.check_machine()?;
         tracing::info!("configuration and machine checks passed");
         return Ok(Stop::Requested);
     }

@@ -135,7 +135,7 @@ impl Machines {
         output_of(&mut command).map(drop).map_err(|output| {
             // Warnings about the temporary directory may come first.
             let report = output.split_once("musterd: ").map_or(&*output, |(_, report)| report);
-            let report = report.trim_start_matches("this machine cannot run Kubernetes:\n");
+            let report = report.replace("this machine cannot run Kubernetes:\n", "");
             let report = report.replace(PROGRAMS_DIR, &self.programs.display().to_string());
             MachineError::Unfit(report.lines().map(|line| line.trim().to_owned()).collect())
         })

@@ -111,7 +111,8 @@ pub fn state_dir(args: &Args) -> Result<PathBuf, Fatal> {
     file.state_dir(&NameSources { given, host: facts::hostname() })
 }
 
-/// Checks everything and changes nothing. Waits for nothing: see the module `wait`.
+/// Checks everything and changes nothing. Waits for nothing: see the module `wait`. With `--check`, leaves the ports
+/// and etcd to [`Checked::check_machine`].
 pub fn check(args: Args) -> Result<Checked, NotReady> {
     let file = ConfigFile::read(&args.config)?;
     let sources = NameSources { given: args.name.or(file.hostname()?), host: facts::hostname() };
@@ -153,19 +154,16 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     };
     let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
     let addresses = addresses::choose(args.address, &config, member)?;
-    let etcd_problem =
-        check_ports(&addresses, &config, &state_dir, membership.is_some(), args.check)?;
-    let etcd = match config.role {
-        Role::ControlPlane => Some(find_etcd(&config, &state_dir, membership.is_some())?),
-        Role::Worker => None,
-    };
-    let version_problem = etcd.as_ref().and_then(|etcd| version_problem(etcd, &state_dir));
-    if let Some(problem) = version_problem.as_ref().filter(|_| args.check) {
-        return Err(Fatal::Machine(problem.clone()).into());
+    let (mut etcd, mut etcd_problem) = (None, None);
+    let has_etcd = config.role == Role::ControlPlane;
+    if !args.check {
+        let busy = check_ports(&addresses, &config, &state_dir, membership.is_some())?;
+        etcd =
+            has_etcd.then(|| find_etcd(&config, &state_dir, membership.is_some())).transpose()?;
+        etcd_problem = busy.or_else(|| version_problem(etcd.as_ref()?, &state_dir));
     }
-    let etcd_problem = etcd_problem.or(version_problem);
     let digest = file.digest();
-    let given = args.restore_etcd.filter(|_| etcd.is_some());
+    let given = args.restore_etcd.filter(|_| has_etcd);
     let restore_etcd = restore::check(&state_dir, given.as_deref(), membership.is_some())?;
     Ok(Checked {
         config,
@@ -183,45 +181,39 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     })
 }
 
-/// Checks this node's ports. With `--check`, the node may be running: the ports in use are then its
-/// own. Returns the problem that keeps only etcd from starting.
+/// Checks the ports of a node that starts. Returns the problem that keeps only etcd from starting.
 fn check_ports(
     addresses: &Addresses,
     config: &Config,
     state_dir: &Path,
     is_member: bool,
-    check_only: bool,
 ) -> Result<Option<String>, NotReady> {
-    match StateDir::check_not_in_use(state_dir) {
-        Err(_) if check_only => return Ok(None),
-        Err(refusal) => return Err(refusal.into()),
-        Ok(()) => {}
-    }
+    StateDir::check_not_in_use(state_dir)?;
     let refuse = |problem: &ports::PortProblem| {
-        let problem_text = problem.to_string();
-        if problem.may_pass() && !check_only {
-            NotReady::Awaited(problem_text)
+        if problem.may_pass() {
+            NotReady::Awaited(problem.to_string())
         } else {
-            NotReady::Fatal(Fatal::Machine(format!("cannot listen on {problem_text}")))
+            NotReady::Fatal(cannot_listen(problem))
         }
     };
     // A node that starts waits for its own busy ports later: see `crate::ports`.
-    let matters = |problem: &ports::PortProblem| check_only || !problem.is_busy();
-    if let Some(problem) = ports::problems(addresses.bind).find(matters) {
+    if let Some(problem) = ports::problems(addresses.bind).find(|problem| !problem.is_busy()) {
         return Err(refuse(&problem));
     }
     let etcd = match config.role {
-        Role::ControlPlane => ports::etcd_problem(addresses.first.local),
+        Role::ControlPlane => ports::etcd_problems(addresses.first.local).next(),
         Role::Worker => None,
     };
     match etcd {
         // Raft needs this member, also without its etcd. The unit tries again to start it.
-        Some(problem) if problem.is_busy() && is_member && !check_only => {
-            Ok(Some(problem.to_string()))
-        }
+        Some(problem) if problem.is_busy() && is_member => Ok(Some(problem.to_string())),
         Some(problem) => Err(refuse(&problem)),
         None => Ok(None),
     }
+}
+
+fn cannot_listen(problem: &ports::PortProblem) -> Fatal {
+    Fatal::Machine(format!("cannot listen on {problem}"))
 }
 
 impl Checked {
@@ -246,9 +238,44 @@ impl Checked {
         }
     }
 
+    /// Checks the ports, etcd and the needs of Kubernetes, for `--check`. The error has all problems.
+    pub fn check_machine(&self) -> Result<(), Fatal> {
+        let mut problems = self.port_problems();
+        if self.config.role == Role::ControlPlane {
+            problems.extend(
+                match find_etcd(&self.config, &self.state_dir, self.membership.is_some()) {
+                    Ok(found) => version_problem(&found, &self.state_dir).map(Fatal::Machine),
+                    Err(refusal) => Some(refusal.into_fatal()),
+                },
+            );
+        }
+        problems.extend(self.check_kubernetes().err());
+        if problems.len() > 1 {
+            let lines: Vec<_> = problems.iter().map(Fatal::operator_message).collect();
+            return Err(Fatal::Machine(lines.join("\n")));
+        }
+        // A single problem keeps its exit code.
+        problems.pop().map_or(Ok(()), Err)
+    }
+
+    /// Returns the ports of this node and of its etcd that cannot be bound.
+    fn port_problems(&self) -> Vec<Fatal> {
+        // The ports of a running node are in use by itself.
+        if StateDir::check_not_in_use(&self.state_dir).is_err() {
+            return Vec::new();
+        }
+        let mut all: Vec<_> = ports::problems(self.addresses.bind).collect();
+        if self.config.role == Role::ControlPlane {
+            all.extend(ports::etcd_problems(self.addresses.first.local));
+        }
+        // Another cause, such as a missing address, is the same for all ports.
+        let other = all.iter().find(|problem| !problem.is_busy());
+        all.iter().filter(|problem| problem.is_busy()).chain(other).map(cannot_listen).collect()
+    }
+
     /// Checks the machine for Kubernetes, for `--check`. A node that starts waits instead: the cluster needs it
     /// without Kubernetes too.
-    pub fn check_kubernetes(&self) -> Result<(), Fatal> {
+    fn check_kubernetes(&self) -> Result<(), Fatal> {
         let Some(KubernetesConfig { binaries, network, cri_socket, .. }) = &self.config.kubernetes
         else {
             return Ok(());

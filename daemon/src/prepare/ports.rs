@@ -61,10 +61,10 @@ pub(super) fn problems(address: SocketAddr) -> impl Iterator<Item = PortProblem>
     })
 }
 
-/// Returns the first problem of etcd's ports at this node's address.
-pub(super) fn etcd_problem(address: IpAddr) -> Option<PortProblem> {
+/// Returns the problems of etcd's ports at this node's address.
+pub(super) fn etcd_problems(address: IpAddr) -> impl Iterator<Item = PortProblem> {
     let ports = [ETCD_CLIENT_PORT, ETCD_PEER_PORT].map(|port| SocketAddr::new(address, port));
-    ports.into_iter().find_map(|address| {
+    ports.into_iter().filter_map(|address| {
         let error = TcpListener::bind(address).err()?;
         Some(PortProblem { protocol: "TCP", address, error, is_etcd: true })
     })

@@ -17,9 +17,13 @@ fn all_problems_of_a_machine_are_reported_at_once() {
         let cluster = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
         let mut document = cluster.document()?;
         document["cluster"]["network"] = json!({"podSubnet": "10.77.0.0/16"});
+        document["machine"]["etcd"] = json!({"binary": "/nowhere/etcd"});
         cluster.write_config(&cluster.config, &document)?;
         let host = &cluster.node("cp-1").host;
-        let _taken = inside(host, async || Ok(std::net::TcpListener::bind("0.0.0.0:6443")?))?;
+        let _taken = inside(host, async || {
+            let listen = |port: u16| std::net::TcpListener::bind(("0.0.0.0", port));
+            Ok([listen(6443)?, listen(50000)?, listen(2380)?, listen(53)?])
+        })?;
         let mut check = host.command(binary("musterd")?);
         check
             .args(["--check", "--config"])
@@ -27,8 +31,15 @@ fn all_problems_of_a_machine_are_reported_at_once() {
             .arg("--state-dir")
             .arg(host.dir().join("state"));
         let printed = output_of(&mut check)?.failure(78)?;
-        for problem in ["/run/kubernetes lacks", "is in cluster.network.podSubnet", "TCP port 6443"]
-        {
+        for problem in [
+            "/run/kubernetes lacks",
+            "is in cluster.network.podSubnet",
+            "TCP port 6443",
+            ":50000",
+            ":2380",
+            "/nowhere/etcd",
+            "169.254.20.10:53",
+        ] {
             ensure!(printed.contains(problem), "{printed}");
         }
         Ok(())
