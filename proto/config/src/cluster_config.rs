@@ -14,7 +14,7 @@ use super::fields::settings::{
     FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, INSTALL_DISK, INTERFACE_NAME, INTERFACES, LABELS,
     RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
 };
-use super::kubernetes::{KubernetesSettings, check_bind_addresses};
+use super::kubernetes::{KubernetesSettings, check_bind_addresses, key_flags};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
 use super::manifests::{self, Manifest};
 use super::patches::Patches;
@@ -180,6 +180,23 @@ impl ClusterConfig {
             })
         };
         FeatureLevel(if patches.chain([&self.base]).any(has_newer) { 3 } else { 2 })
+    }
+
+    /// Refuses flags that replace a key or an authority of Muster, unless the stored version has them already.
+    ///
+    /// # Errors
+    /// A line for each such flag.
+    pub fn check_key_flags(&self, stored: &Self) -> Result<(), String> {
+        let [new, old] = [self, stored].map(|config| {
+            let patches = config.patches.iter().flat_map(|(_, patches)| patches.all());
+            let trees = patches.map(|patch| &patch.change).chain([&config.base]);
+            trees.flat_map(key_flags).collect::<BTreeSet<_>>()
+        });
+        let line = |(path, _): &(String, String)| {
+            format!("{path} is managed by Muster and cannot be changed")
+        };
+        let lines: Vec<_> = new.difference(&old).map(line).collect();
+        if lines.is_empty() { Ok(()) } else { Err(lines.join("\n")) }
     }
 
     /// Returns the schedule of etcd's snapshots. No patch changes it.

@@ -60,6 +60,34 @@ pub struct KubernetesSettings {
     pub mirrors: BTreeMap<String, Vec<String>>,
 }
 
+/// Flags that name keys or authorities of Muster, next to those that no document may have. Earlier versions accepted
+/// them, so a stored configuration with them stays readable.
+const KEY_FLAGS: [&str; 10] = [
+    "authentication-kubeconfig",
+    "authorization-kubeconfig",
+    "kubelet-certificate-authority",
+    "kubelet-client-certificate",
+    "kubelet-client-key",
+    "proxy-client-cert-file",
+    "proxy-client-key-file",
+    "requestheader-client-ca-file",
+    "root-ca-file",
+    "service-account-private-key-file",
+];
+
+/// Returns the path and the value of each flag that replaces a key or an authority of Muster.
+pub(super) fn key_flags(tree: &YamlNode) -> Vec<(String, String)> {
+    let is_key = |flag: &str| {
+        KEY_FLAGS.contains(&flag) || flag.starts_with("cluster-signing-") && flag.ends_with("-file")
+    };
+    let mut found = Vec::new();
+    for (_, field) in settings::flag_fields() {
+        let flags = field.find_table::<String>(tree).into_iter().filter(|(flag, _)| is_key(flag));
+        found.extend(flags.map(|(flag, value)| (child_path(field.path(), &flag), value)));
+    }
+    found
+}
+
 /// Reports an address at which `musterd` or the other nodes could not reach a unit.
 pub(super) fn check_bind_addresses(root: &YamlNode, problems: &mut Problems) {
     for (_, field) in settings::flag_fields() {
@@ -191,5 +219,25 @@ mod tests {
         assert!(with("etcd_servers").is_err() && with("--v").is_err());
         assert!(with("bind-address").unwrap_err().contains("0.0.0.0"));
         assert!(with("event-ttl").is_ok());
+    }
+
+    #[test]
+    fn a_flag_for_a_key_is_readable_but_cannot_be_added() {
+        let parse = |text: &str| {
+            ClusterConfig::parse(&[("a.yaml".to_owned(), text.to_owned())].into()).unwrap()
+        };
+        let with =
+            |flags: &str| format!("cluster: {{controllerManager: {{extraArgs: {{{flags}}}}}}}");
+        let none = ClusterConfig::default();
+        for flag in ["root-ca-file", "cluster-signing-kubelet-client-key-file"] {
+            let stored = parse(&with(&format!("{flag}: /a")));
+            assert!(stored.check_key_flags(&none).unwrap_err().contains(flag));
+            parse(&with(&format!("{flag}: /a, v: 2"))).check_key_flags(&stored).unwrap();
+            parse(&with(&format!("{flag}: /b"))).check_key_flags(&stored).unwrap_err();
+        }
+        parse(&with("cluster-signing-duration: 1h")).check_key_flags(&none).unwrap();
+        let change = "{machine: {kubelet: {extraArgs: {root-ca-file: /a}}}}";
+        let patched = parse(&format!("patches: [{{match: {{name: later}}, patch: {change}}}]"));
+        patched.check_key_flags(&none).unwrap_err();
     }
 }

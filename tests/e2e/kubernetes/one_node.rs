@@ -205,6 +205,7 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
         ])
     };
     until_shown("unknown flag: --max-pots", || dry_run("max-pots: 77"))?;
+    until_shown("managed by Muster", || dry_run("root-ca-file: /a"))?;
     until_shown("TCP port 2379 is in use", || dry_run("read-only-port: 2379"))?;
     let accepted =
         eventually("a dry run", || dry_run("max-pods: 77, read-only-port: 10255")?.success())?;

@@ -90,6 +90,7 @@ impl OperatorContext {
         let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
+        after.check_key_flags(&old).map_err(Status::invalid_argument)?;
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
