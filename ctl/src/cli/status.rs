@@ -21,6 +21,9 @@ const MAX_NEXT_STEPS: usize = 3;
 /// Warnings about machines in the text. Many machines may have the same one.
 const MAX_WARNINGS: usize = 10;
 
+/// Last lines of crashed units in the text. Many nodes may have the same ones.
+const MAX_LAST_LINES: usize = 15;
+
 /// Show what each node waits for, even before the cluster exists
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -133,6 +136,8 @@ pub(super) struct UnitView {
     pub(super) pid: Option<u32>,
     pub(super) restarts: u32,
     pub(super) last_exit: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    last_lines: Vec<String>,
 }
 
 impl NodeView {
@@ -157,6 +162,16 @@ impl NodeView {
     fn warning_lines(&self) -> Vec<String> {
         let name = self.name.as_deref().unwrap_or_default();
         self.warnings.iter().map(|text| sanitize(&format!("warning: {name}: {text}"))).collect()
+    }
+
+    /// Returns the node, the unit and the text of each last line of a crashed unit.
+    fn last_lines(&self) -> Vec<[String; 3]> {
+        let node = self.name.clone().unwrap_or_default();
+        let mut rows = Vec::new();
+        for UnitView { name, last_lines, .. } in &self.units {
+            rows.extend(last_lines.iter().map(|line| [&node, name, line].map(String::clone)));
+        }
+        rows
     }
 
     /// The command to try for a member that is not ready.
@@ -210,10 +225,11 @@ impl From<NodeStatusReply> for NodeView {
 
 impl From<Unit> for UnitView {
     fn from(unit: Unit) -> Self {
-        let Unit { name, phase, pid, restarts, last_exit, .. } = unit;
+        let Unit { name, phase, pid, restarts, last_exit, last_lines, .. } = unit;
         let phase = unit::Phase::word_of(phase);
         let pid = (pid != 0).then_some(pid);
-        Self { name, phase, pid, restarts, last_exit: non_empty(last_exit) }
+        let last_lines = last_lines.iter().map(String::as_str).map(sanitize).collect();
+        Self { name, phase, pid, restarts, last_exit: non_empty(last_exit), last_lines }
     }
 }
 
@@ -277,7 +293,12 @@ impl Render for StatusView {
                 node.waits_for(),
             ]
         });
-        let nodes = table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows);
+        let mut nodes = table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows);
+        let lines: Vec<_> =
+            self.nodes.iter().flat_map(NodeView::last_lines).take(MAX_LAST_LINES).collect();
+        if !lines.is_empty() {
+            nodes = [nodes, table(["NODE", "UNIT", "LAST LINES"], lines)].join("\n\n");
+        }
         if self.refused.is_empty() {
             return nodes;
         }
@@ -383,5 +404,15 @@ mod tests {
         };
         let view = StatusView::without_cluster(vec![waiting], vec![attempt]);
         insta::assert_snapshot!(all_formats(&view));
+    }
+
+    #[test]
+    fn a_crashed_unit_shows_its_last_lines() {
+        let last_lines = vec!["first".to_owned(), "the\tcause".to_owned()];
+        let units = vec![Unit { name: "kubelet".to_owned(), last_lines, ..Unit::default() }];
+        let node = NodeStatusReply { name: "cp-1".to_owned(), units, ..NodeStatusReply::default() };
+        let view = StatusView::of(MembersReply::default(), vec![(String::new(), node)], Vec::new());
+        let text = view.text().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.ends_with("LAST LINES cp-1 kubelet first cp-1 kubelet the cause"), "{text}");
     }
 }

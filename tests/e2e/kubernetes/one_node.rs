@@ -226,6 +226,7 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
     cluster.ctl(&["config", "rollout", "--settle", "1s", "--allow-outage"])?.success()?;
     until_shown("must not be a negative number", || cluster.ctl(&["status", "-o", "json"]))?;
     cluster.until_shown("services -n cp-1", "LAST LINES")?;
+    cluster.until_shown("status", "LAST LINES")?;
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: 77}}}")?;
     cluster.ctl(&["rollout", "status", "--watch"])?.success()?;
     kubectl.until("get node cp-1 -o jsonpath={.status.capacity.pods}", "77")

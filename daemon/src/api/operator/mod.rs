@@ -20,6 +20,7 @@ mod images;
 mod kubernetes;
 mod kubernetes_status;
 mod kubernetes_upgrade;
+mod last_lines;
 mod machine;
 mod members;
 mod nodes;

@@ -58,7 +58,16 @@ impl OperatorContext {
     ) -> Result<wire::StatusReply, Status> {
         let state = self.group.state();
         let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
-        Ok(wire::StatusReply { nodes: self.status_of_all(&caller.key).await, refused })
+        let nodes = self.status_of_all(&caller.key).await.into_iter().map(|status| {
+            let node = state.find(&status.name).ok().map(|member| member.id);
+            async move {
+                match node {
+                    Some(node) => self.with_last_lines(&caller.key, node, status).await,
+                    None => status,
+                }
+            }
+        });
+        Ok(wire::StatusReply { nodes: join_all(nodes).await, refused })
     }
 
     /// Asks all members in parallel. Reports a member that does not answer as unreachable.
@@ -95,7 +104,9 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::NodeStatusRequest,
     ) -> Result<wire::NodeStatusReply, Status> {
-        self.status_of(&caller.key, self.target(caller)?).await
+        let node = self.target(caller)?;
+        let status = self.status_of(&caller.key, node).await?;
+        Ok(self.with_last_lines(&caller.key, node, status).await)
     }
 
     /// Returns the status of one node, with its clock offset to this node.
