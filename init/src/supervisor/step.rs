@@ -238,11 +238,7 @@ impl ProcessStateMachine {
             }
             (ProcessState::Stopping { reason, .. }, ProcessEvent::Exited { exit, jitter }) => {
                 self.last_exit = Some(exit);
-                self.is_exit_planned = matches!(reason, StopReason::Requested);
-                self.state = ProcessState::Stopped;
-                if let (StopReason::Hung, Some(revision)) = (reason, self.desired) {
-                    self.back_off(revision, now, jitter);
-                }
+                self.on_stopped(reason, now, jitter);
             }
             (ProcessState::Running { .. }, ProcessEvent::Probed { answered }) => {
                 effects.extend(self.on_probe(now, answered));
@@ -276,6 +272,14 @@ impl ProcessStateMachine {
         }
         effects.extend(self.converge(now));
         effects
+    }
+
+    fn on_stopped(&mut self, reason: StopReason, now: Instant, jitter: f64) {
+        self.is_exit_planned = matches!(reason, StopReason::Requested);
+        self.state = ProcessState::Stopped;
+        if let (StopReason::Hung, Some(revision)) = (reason, self.desired) {
+            self.back_off(revision, now, jitter);
+        }
     }
 
     /// Takes one step from the current to the desired state. Does nothing if they agree or an event
