@@ -336,7 +336,7 @@ impl Upgrades {
         let slots = self.slots()?;
         let switched = spawn_blocking(move || {
             let (_, release) = previous(slots.status().map_err(|error| chain(&error))?)?;
-            request_switch(&slots, release, &order)
+            request_switch(&slots, &release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
@@ -364,7 +364,7 @@ impl Upgrades {
                 super::kubernetes::hold_back(&this.paths, order.stage)?;
             }
             slots.install(&release, &programs).map_err(|error| chain(&error))?;
-            request_switch(&slots, release, &order)
+            request_switch(&slots, &release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
@@ -381,7 +381,7 @@ fn previous(status: Status) -> Result<(BootSlot, InstalledRelease), &'static str
 
 fn request_switch(
     slots: &BootSlots,
-    release: InstalledRelease,
+    release: &InstalledRelease,
     order: &UpgradeOrder,
 ) -> Result<String, String> {
     // An operator has ordered this attempt.
