@@ -3,6 +3,7 @@
 
 mod contract;
 mod cycles;
+mod defects;
 mod fuzzing;
 mod layers;
 mod licences;
