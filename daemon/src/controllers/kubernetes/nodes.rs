@@ -151,8 +151,11 @@ async fn reconcile(
                 (Verb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
             }),
         };
-        let is_drained = holders.get(&name).map(|holder| drains.get(holder) == Some(&None));
-        let patch = conditions::patch(&node, is_drained, clock::now_millis());
+        let maintenance = holders.get(&name).map(|holder @ &(_, since)| conditions::Maintenance {
+            since,
+            is_drained: drains.get(holder) == Some(&None),
+        });
+        let patch = conditions::patch(&node, maintenance, clock::now_millis());
         let Some((verb, body)) = change else {
             if let Some(patch) = patch {
                 result = result.and(

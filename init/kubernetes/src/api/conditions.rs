@@ -8,25 +8,39 @@ use super::client::{items, text};
 
 const REASON: &str = "MusterRollout";
 
+/// The time for which a node holds the disruption slot.
+#[derive(Debug, Clone, Copy)]
+pub struct Maintenance {
+    /// The grant of the slot. It tells this maintenance from the one before.
+    pub since: UnixMillis,
+    pub is_drained: bool,
+}
+
 /// Returns the merge patch that the status of a Node needs, if any. It applies to this version of the object only.
 ///
-/// `is_drained` is `None` unless the node holds the disruption slot. It stays drained until it returns the slot,
+/// `maintenance` is `None` unless the node holds the disruption slot. It stays drained until it returns the slot,
 /// because the control-plane nodes find that out at different times.
-pub fn patch(node: &Value, is_drained: Option<bool>, now: UnixMillis) -> Option<Value> {
+pub fn patch(node: &Value, maintenance: Option<Maintenance>, now: UnixMillis) -> Option<Value> {
     let found: Vec<_> = items(&node["status"]["conditions"]).cloned().collect();
-    let was_drained =
-        found.iter().any(|found| found["reason"] == REASON && found["type"] == "Drained");
-    let desired: &[&str] = match is_drained.map(|is_drained| is_drained || was_drained) {
+    let since = maintenance.map(|maintenance| maintenance.since).unwrap_or_default();
+    let message = format!("holds the disruption slot since {}", since.to_rfc3339());
+    let is_current = |found: &Value| found["reason"] == REASON && found["message"] == message;
+    let was_drained = found.iter().any(|found| is_current(found) && found["type"] == "Drained");
+    let desired: &[&str] = match maintenance.map(|held| held.is_drained || was_drained) {
         None => &[],
         Some(false) => &["MaintenanceInProgress", "DrainInProgress"],
         Some(true) => &["MaintenanceInProgress", "Drained"],
     };
     let mut conditions = found.clone();
-    conditions.retain(|found| found["reason"] != REASON || desired.contains(&text(&found["type"])));
+    conditions.retain(|found| {
+        found["reason"] != REASON || is_current(found) && desired.contains(&text(&found["type"]))
+    });
     let time = jiff::Timestamp::from_second(now.as_millis() / 1000).ok()?.to_string();
-    let missing = desired.iter().filter(|kind| found.iter().all(|found| found["type"] != **kind));
-    let condition = |kind| json!({"type": kind, "status": "True", "reason": REASON, "lastTransitionTime": time});
-    conditions.extend(missing.map(condition));
+    let missing =
+        desired.iter().filter(|kind| conditions.iter().all(|kept| kept["type"] != **kind));
+    let condition = |kind| json!({"type": kind, "status": "True", "reason": REASON, "message": message, "lastTransitionTime": time});
+    let missing: Vec<_> = missing.map(condition).collect();
+    conditions.extend(missing);
     let metadata = json!({"resourceVersion": node["metadata"]["resourceVersion"]});
     (conditions != found)
         .then(|| json!({"metadata": metadata, "status": {"conditions": conditions}}))
@@ -36,13 +50,27 @@ pub fn patch(node: &Value, is_drained: Option<bool>, now: UnixMillis) -> Option<
 mod tests {
     use super::*;
 
+    fn held(since: i64, is_drained: bool) -> Maintenance {
+        Maintenance { since: UnixMillis::from_millis(since), is_drained }
+    }
+
+    #[test]
+    fn the_drain_of_the_rollout_before_does_not_count() {
+        let now = UnixMillis::default();
+        let drained = patch(&json!({}), Some(held(1, true)), now).unwrap();
+        let next = patch(&drained, Some(held(2, false)), now).unwrap();
+        let types: Vec<_> =
+            items(&next["status"]["conditions"]).map(|c| text(&c["type"])).collect();
+        assert_eq!(types, ["MaintenanceInProgress", "DrainInProgress"]);
+    }
+
     #[test]
     fn a_condition_of_a_person_stays_and_a_drained_node_does_not_flap() {
         let now = UnixMillis::default();
         let node = json!({"status": {"conditions": [{"type": "MaintenanceInProgress", "reason": "NewDisk"}]}});
         assert_eq!(patch(&node, None, now), None);
-        let drained = patch(&node, Some(true), now).unwrap();
-        assert_eq!(patch(&drained, Some(false), now), None);
+        let drained = patch(&node, Some(held(1, true)), now).unwrap();
+        assert_eq!(patch(&drained, Some(held(1, false)), now), None);
         assert_eq!(patch(&drained, None, now).unwrap()["status"], node["status"]);
     }
 }
