@@ -9,11 +9,12 @@ use tonic::{Code, ConnectError, Status};
 
 use super::error::{Attempt, CallError, CallKind, FailureKind};
 
-/// Returns true if the call failed before it was sent, because no connection was made. For any
-/// other failure this is not certain.
+/// Returns true if the call failed before it was sent, because no connection was made or it took no
+/// more calls. For any other failure this is not certain.
 fn was_never_sent(status: &Status) -> bool {
-    iter::successors(status.source(), |&error| error.source())
-        .any(<dyn Error + 'static>::is::<ConnectError>)
+    iter::successors(status.source(), |&error| error.source()).any(|error| {
+        error.is::<ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+    })
 }
 
 /// Describes a broken connection. The TLS library's words for one that ended have a link to its own

@@ -231,12 +231,14 @@ where
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::{EtcdDefragRequest, VersionRequest};
+    use futures::{StreamExt as _, stream};
+    use muster_messages::operator::{EtcdDefragRequest, VersionReply, VersionRequest};
     use muster_pki::authority::{Authority, AuthorityKind};
     use muster_pki::bundle::TrustBundle;
+    use muster_services::operator::operator_server::{Operator, OperatorServer};
     use muster_types::ClusterId;
     use tokio::net::TcpListener;
-    use tonic::Request;
+    use tonic::{Code, Request, Response, Status};
 
     use super::super::classify::{NextStep, classify};
     use super::super::error::CallKind;
@@ -259,6 +261,44 @@ mod tests {
             ),
             "{status}"
         );
+    }
+
+    /// Answers `Version` never, and has no other call.
+    struct Busy;
+
+    #[tonic::async_trait]
+    impl Operator for Busy {
+        async fn version(
+            &self,
+            _: Request<VersionRequest>,
+        ) -> Result<Response<VersionReply>, Status> {
+            std::future::pending().await
+        }
+    }
+
+    /// `debug -i` sends its input next to the stream of its output.
+    #[tokio::test]
+    async fn a_call_on_an_old_connection_that_a_stream_keeps_open_was_never_sent() {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let incoming = stream::iter([io::Result::Ok(theirs)]).chain(stream::pending());
+        let age = Duration::from_millis(500);
+        let mut server = tonic::transport::Server::builder().max_connection_age(age);
+        let mut tasks = tokio::task::JoinSet::new();
+        let running = server.add_service(OperatorServer::new(Busy)).serve_with_incoming(incoming);
+        tasks.spawn(async { drop(running.await) });
+        let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
+        let mut client = GrpcClient::new(channel);
+        let mut streaming = client.clone();
+        tasks.spawn(async move { drop(streaming.version(VersionRequest {}).await) });
+        let status = loop {
+            tokio::time::sleep(age * 2).await;
+            let status = client.etcd_defrag(EtcdDefragRequest {}).await.unwrap_err();
+            if status.code() != Code::Unimplemented {
+                break status;
+            }
+        };
+        let step = classify(&status, CallKind::NonIdempotent, "do it", "cp-1");
+        assert!(matches!(step, NextStep::TryNext(_)), "{status}");
     }
 
     #[test]
