@@ -17,6 +17,9 @@ use super::images;
 use super::kubectl::{Kubectl, configure};
 use super::machine::minor;
 
+/// The newest minor version that `musterd` knows.
+const NEWEST_MINOR: u32 = 37;
+
 /// Copies the installed kubelet, with this minor version in place of its own. Returns the copy and its version.
 ///
 /// kubelet writes its version into its Node, so a script cannot change that. The version is a plain string in the
@@ -245,7 +248,13 @@ fn wrong_plans_are_refused(cluster: &Cluster, next: u32) -> Result<()> {
     import_relabelled(cluster, "0.2.0", next, lines)?;
     import_relabelled(cluster, "0.2.1", next + 1, "")?;
     ensure_refused(cluster, "--kubernetes 1.7", "keeps no release with Kubernetes")?;
-    ensure_refused(cluster, "--release 0.2.1", &format!("install 1.{next} first"))?;
+    let is_known = next < NEWEST_MINOR;
+    let remedy = if is_known {
+        format!("install 1.{next} first")
+    } else {
+        "upgrade Muster first".to_owned()
+    };
+    ensure_refused(cluster, "--release 0.2.1", &remedy)?;
     ensure_refused(cluster, "--release 0.2.0 -n worker-1", "is newer than kube-apiserver")?;
     let keys = std::fs::read_to_string(cluster.operator.dir().join("releases.yaml"))?;
     configure(
