@@ -193,6 +193,8 @@ fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &Cluster) -> Result<(
 fn a_rollback_has_stages(cluster: &Cluster, next: u32) -> Result<()> {
     let rollback = "rollback --settle 2s --allow-outage --watch";
     cluster.run(&format!("{rollback} -n role=worker"))?.success()?;
+    // With a control-plane node that is not ready, it would have no stages.
+    cluster.until_healthy()?;
     in_order(cluster, next, || cluster.run(rollback)?.success())?;
     until_minors(cluster, [&[next - 1]; 3])
 }

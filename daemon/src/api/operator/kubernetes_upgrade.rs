@@ -40,7 +40,10 @@ impl OperatorContext {
         for member in state.members() {
             asked.push(self.kubernetes_of(caller, member, &request));
         }
-        let nodes = join_all(asked).await;
+        let mut nodes = join_all(asked).await;
+        if target.is_none() {
+            Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
+        }
         let planned = plan.nodes.iter().filter_map(|node| state.member(&node.node));
         let planned: BTreeSet<_> = planned.map(|member| member.name.as_str()).collect();
         let checked = match target {
@@ -72,7 +75,7 @@ impl OperatorContext {
             let order = rollback_order(&nodes, &planned).map_err(Status::failed_precondition)?;
             if let RollbackOrder::Unready(name) = order {
                 warnings.push(format!(
-                    "the control plane of {name} is not ready, so the rollback has no stages; until its end, \
+                    "the control-plane node {name} is not ready, so the rollback has no stages; until its end, \
                      controllers and kubelets are newer than an API server"
                 ));
             }
@@ -93,6 +96,29 @@ impl OperatorContext {
             )));
         }
         Ok((warnings, has_stages.then_some(UpgradeStage::ApiServers)))
+    }
+
+    /// Adds the condition that each control-plane node waits for. It may lie outside of Kubernetes.
+    async fn add_own_conditions(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+        nodes: &mut [wire::KubernetesNode],
+    ) {
+        let (mut names, mut asked) = (Vec::new(), Vec::new());
+        for id in state.control_plane_ids() {
+            names.push(state.name_or_id(&id));
+            asked.push(self.status_of(&caller.key, id));
+        }
+        let answers = join_all(asked).await;
+        for (name, answer) in names.into_iter().zip(answers) {
+            let found = nodes.iter_mut().find(|node| node.name == name);
+            if let (Some(node), Ok(status)) = (found, answer)
+                && !status.ready
+            {
+                node.waiting_for = status.waiting_for;
+            }
+        }
     }
 }
 
@@ -156,12 +182,11 @@ fn rollback_order<'a>(
     if units.is_empty() {
         return Ok(RollbackOrder::AtOnce);
     }
+    // The first two stages keep the new `musterd`, which may be the fault.
     let is_unready = |node: &&wire::KubernetesNode| {
-        node.unreachable.is_empty() && node.units.is_empty()
-            || node.units.iter().any(|unit| {
-                UpgradeStage::of_unit(&unit.name) < UpgradeStage::Kubelets
-                    && !unit.waiting_for.is_empty()
-            })
+        node.units.is_empty()
+            || !node.waiting_for.is_empty()
+            || node.units.iter().any(|unit| !unit.waiting_for.is_empty())
     };
     if let Some(node) = selected().find(is_unready) {
         return Ok(RollbackOrder::Unready(&node.name));
@@ -248,6 +273,19 @@ mod tests {
         assert_eq!(rollback_order(&upgraded, &all), Ok(RollbackOrder::InStages));
         let refusal = rollback_order(&upgraded, &one).unwrap_err();
         assert!(refusal.contains("kube-scheduler 1.35.1 of b is newer"), "{refusal}");
+        let faults: [fn(&mut wire::KubernetesNode); 3] = [
+            |found| found.waiting_for.push_str("the pod network"),
+            |found| found.units.clear(),
+            |found| {
+                found.units.extend(node("b", KUBELET, "1.35.1", "").units);
+                found.units[2].waiting_for.push_str("its lease");
+            },
+        ];
+        for fault in faults {
+            let mut broken = upgraded.clone();
+            fault(&mut broken[1]);
+            assert_eq!(rollback_order(&broken, &all), Ok(RollbackOrder::Unready("b")));
+        }
         upgraded[0].units[0].waiting_for.push_str("it has crashed");
         assert_eq!(rollback_order(&upgraded, &one), Ok(RollbackOrder::Unready("a")));
     }
