@@ -9,7 +9,7 @@ use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
 use muster_messages::operator::kubernetes_node::RollbackTarget;
 use muster_state::rollout::Disruption;
-use muster_state::{ClusterState, Member, Rollout};
+use muster_state::{ClusterState, Rollout};
 use muster_types::kubernetes::{API_SERVER, UpgradeStage};
 use muster_types::text::counted;
 use tonic::Status;
@@ -58,12 +58,7 @@ impl OperatorContext {
             nodes.iter().flat_map(|node| node.upgrade_warnings.iter().cloned()).collect();
         warnings.sort_unstable();
         warnings.dedup();
-        let is_unknown = |node: &&wire::KubernetesNode| {
-            !node.unreachable.is_empty()
-                || is_rollback_unknown(node)
-                || node.units.iter().any(|unit| unit.version.is_empty())
-        };
-        let silent: Vec<_> = nodes.iter().filter(is_unknown).collect();
+        let silent: Vec<_> = nodes.iter().filter(|node| is_unchecked(node)).collect();
         warnings.extend(silent.first().map(|node| {
             format!(
                 "the versions of {} are not checked, such as {}",
@@ -73,6 +68,14 @@ impl OperatorContext {
         }));
         let Some(target) = target else {
             let order = rollback_order(&nodes, &planned).map_err(Status::failed_precondition)?;
+            if order == RollbackOrder::InStages
+                && let Some(name) = left_out(&nodes, &planned)
+            {
+                return Err(Status::failed_precondition(format!(
+                    "the controllers of {name} may be newer than the API servers after the rollback; start that \
+                     node and select it, or remove it"
+                )));
+            }
             if let RollbackOrder::Unready(name) = order {
                 warnings.push(format!(
                     "the control-plane node {name} is not ready, so the rollback has no stages; until its end, \
@@ -85,11 +88,7 @@ impl OperatorContext {
             ));
         };
         let has_stages = needs_stages(&running_units(&nodes), &planned, target);
-        let left_out = silent.iter().map(|node| node.name.as_str()).find(|name| {
-            let member = name.parse().ok().and_then(|name| state.member_by_name(&name));
-            !planned.contains(name) && member.is_some_and(Member::is_control_plane)
-        });
-        if let Some(name) = left_out.filter(|_| has_stages) {
+        if let Some(name) = left_out(&nodes, &planned).filter(|_| has_stages) {
             return Err(Status::failed_precondition(format!(
                 "the API server of {name} may be older than the new controllers; start that node and select it, or \
                  remove it"
@@ -120,6 +119,20 @@ impl OperatorContext {
             }
         }
     }
+}
+
+/// Returns true if a version of the node is unknown.
+fn is_unchecked(node: &wire::KubernetesNode) -> bool {
+    !node.unreachable.is_empty()
+        || is_rollback_unknown(node)
+        || node.units.iter().any(|unit| unit.version.is_empty())
+}
+
+/// Returns a control-plane node with an unknown version that is not in the plan. Stages cannot keep the order for it.
+fn left_out<'a>(nodes: &'a [wire::KubernetesNode], planned: &BTreeSet<&str>) -> Option<&'a str> {
+    let unchecked =
+        nodes.iter().filter(|node| node.role() == NodeRole::ControlPlane && is_unchecked(node));
+    unchecked.map(|node| node.name.as_str()).find(|name| !planned.contains(name))
 }
 
 /// Returns true if a rollback takes the node to a version that cannot be checked.
@@ -288,5 +301,18 @@ mod tests {
         }
         upgraded[0].units[0].waiting_for.push_str("it has crashed");
         assert_eq!(rollback_order(&upgraded, &one), Ok(RollbackOrder::Unready("a")));
+    }
+
+    #[test]
+    fn a_silent_control_plane_node_must_be_in_a_plan_with_stages() {
+        let silent = |name: &str, role: NodeRole| wire::KubernetesNode {
+            name: name.to_owned(),
+            role: role.into(),
+            unreachable: "no answer".to_owned(),
+            ..wire::KubernetesNode::default()
+        };
+        let nodes = [silent("worker", NodeRole::Worker), silent("b", NodeRole::ControlPlane)];
+        assert_eq!(left_out(&nodes, &BTreeSet::from(["a"])), Some("b"));
+        assert_eq!(left_out(&nodes, &BTreeSet::from(["a", "b"])), None);
     }
 }
