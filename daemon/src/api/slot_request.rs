@@ -9,7 +9,9 @@ use muster_kubernetes::spec::KeyFile;
 use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::StartRollout;
-use muster_state::rollout::{Disruption, Rollout, RolloutOptions, kubelet_obstacles};
+use muster_state::rollout::{
+    Disruption, Rollout, RolloutOptions, is_slot_kept_for_operator, kubelet_obstacles,
+};
 use muster_state::{Actor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
 use tokio::time::timeout;
@@ -17,6 +19,7 @@ use tonic::Status;
 
 use super::node_calls::NodeCalls;
 use super::status::unavailable;
+use crate::clock::cluster_now;
 use crate::raft::Group;
 use crate::rollout_observer::RolloutObserver;
 use crate::status::StatusReader;
@@ -109,6 +112,9 @@ async fn restart_kubelet(
     // Many nodes may ask during a long rollout. Their requests stay out of the log.
     if let Err(refusal) = state.planned_rollout(&start) {
         return Ok(Some(refusal.message));
+    }
+    if is_slot_kept_for_operator(&state, cluster_now(&state)) {
+        return Ok(Some("an operator has just ended a rollout, and may start another".to_owned()));
     }
     let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
     let found =

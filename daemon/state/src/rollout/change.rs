@@ -275,9 +275,7 @@ impl Rollouts {
     /// Adds a rollout to the ended ones, and drops the oldest beyond the limits.
     fn end(&mut self, rollout: Rollout, level: FeatureLevel) {
         // Each node has one a month. They would displace the upgrade that a rollback needs.
-        if rollout.disruption == Disruption::RestartKubelet
-            && rollout.phase == RolloutPhase::Finished
-        {
+        if rollout.disruption == Disruption::RestartKubelet {
             return;
         }
         // So would the restarts by updaters. The last one is kept for `rollout status`, and does not count.

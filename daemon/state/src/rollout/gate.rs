@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_types::NodeId;
+use muster_types::{AuditAction, NodeId, UnixMillis};
 
 use crate::etcd::EtcdMemberPhase;
 use crate::quorum::Voters;
 use crate::{ClusterState, QuorumEvidence};
+
+/// Time after an operator's rollout, or an abort, in which no node restarts its kubelet.
+const OPERATOR_PRIORITY: Duration = Duration::from_mins(10);
 
 /// Answers of the nodes, collected just now.
 #[derive(Debug, Clone)]
@@ -142,6 +145,20 @@ pub fn kubelet_obstacles(
     let own = observed.nodes.get(node).and_then(|health| health.problem(settle));
     found.extend(own.map(|problem| format!("{} {problem}", state.name_or_id(node))));
     found
+}
+
+/// Returns true if an operator's rollout has just ended, or an operator has just aborted one. The next command may
+/// follow, and waiting kubelets must not take the slot before it.
+pub fn is_slot_kept_for_operator(state: &ClusterState, now: UnixMillis) -> bool {
+    // A time far ahead is from a clock that was wrong.
+    let is_recent = |time: UnixMillis| now.abs_diff(time) < OPERATOR_PRIORITY;
+    let of_operators = state.rollouts().filter(|rollout| !rollout.disruption.is_routine());
+    // An abort may change no node, and the restart of a kubelet is not kept.
+    let aborts = state.audit().filter(|entry| {
+        entry.action == AuditAction::AbortRollout.as_str() && entry.outcome == "ok"
+    });
+    let changes = of_operators.flat_map(|rollout| &rollout.nodes).map(|node| node.since);
+    changes.chain(aborts.map(|entry| entry.time)).any(is_recent)
 }
 
 /// Returns the changes of Raft's and etcd's membership that are not complete.

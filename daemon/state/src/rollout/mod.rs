@@ -28,7 +28,8 @@ use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use gate::{
-    NodeHealth, RolloutObservation, SettleTime, Unprepared, kubelet_obstacles, obstacles,
+    NodeHealth, RolloutObservation, SettleTime, Unprepared, is_slot_kept_for_operator,
+    kubelet_obstacles, obstacles,
 };
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};

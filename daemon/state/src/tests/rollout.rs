@@ -203,7 +203,26 @@ fn the_restarts_of_kubelets_take_turns_and_displace_no_other_rollout() {
     assert_eq!(replica.refused(restart(5, 5)).kind, RefusalKind::Conflict);
     replica.done(settle(&replica, 4, None));
     assert_eq!(replica.state.rollouts().count(), 0);
+    assert!(!is_slot_kept_for_operator(&replica.state, replica.now));
     replica.done(restart(5, 5));
+    replica.done(control(&replica, RolloutAction::Abort { force: false }));
+    assert_eq!(replica.state.rollouts().count(), 0, "an aborted one is kept");
+    assert!(is_slot_kept_for_operator(&replica.state, replica.now));
+    replica.advance(600_000);
+    assert!(!is_slot_kept_for_operator(&replica.state, replica.now));
+}
+
+#[test]
+fn the_slot_is_kept_for_an_operator_whose_rollout_has_just_ended() {
+    let mut replica = cluster();
+    replica.done(start(1, &[4], options()));
+    replica.done(grant(&replica, 4));
+    replica.advance(3_600_000);
+    replica.done(settle(&replica, 4, None));
+    replica.advance(599_000);
+    assert!(is_slot_kept_for_operator(&replica.state, replica.now));
+    replica.advance(1_000);
+    assert!(!is_slot_kept_for_operator(&replica.state, replica.now));
 }
 
 #[test]
