@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::ClusterState;
+use muster_types::text::sanitize;
 use muster_types::{NodeId, OperatorKey, UnixMillis};
 
 use super::OperatorContext;
@@ -13,29 +15,62 @@ use crate::clock::cluster_now;
 /// Time limit for the lines. The node has just answered, and its status is shown without them too.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Nodes that are asked for one status. One fault may crash a unit on every node.
+const MAX_NODES: usize = 10;
+
+/// Units and lines of each that are taken from one node's answer.
+const MAX_UNITS: usize = 8;
+const MAX_LINES: usize = 5;
+
 impl OperatorContext {
-    /// Adds the last lines of the node's crashed units, if the caller may read its logs.
-    pub(super) async fn with_last_lines(
+    /// Adds the last lines of crashed units to the first nodes that have any, and whose logs the caller may read.
+    pub(super) async fn add_last_lines(
+        &self,
+        caller: &OperatorKey,
+        nodes: Vec<(NodeId, &mut wire::NodeStatusReply)>,
+    ) {
+        let state = self.group.state();
+        let mut asked = Vec::new();
+        for (node, status) in to_ask(&state, caller, nodes, cluster_now(&state)) {
+            asked.push(self.fetch_lines(caller, node, status));
+        }
+        join_all(asked).await;
+    }
+
+    async fn fetch_lines(
         &self,
         caller: &OperatorKey,
         node: NodeId,
-        mut status: wire::NodeStatusReply,
-    ) -> wire::NodeStatusReply {
-        let state = self.group.state();
-        if !gets_lines(&state, caller, (node, &status), cluster_now(&state)) {
-            return status;
-        }
+        status: &mut wire::NodeStatusReply,
+    ) {
         let request = wire::ListUnitsRequest {};
         let listed: wire::ListUnitsReply = self
             .call_node_within(TIMEOUT, caller, node, (OperatorMethod::ListUnits, &request))
             .await
             .unwrap_or_default();
-        for found in listed.units {
-            if let Some(unit) = status.units.iter_mut().find(|unit| unit.name == found.name) {
-                unit.last_lines = found.last_lines;
-            }
+        copy_lines(&listed.units, status);
+    }
+}
+
+/// Returns the nodes that are asked for their lines.
+fn to_ask<'a>(
+    state: &ClusterState,
+    caller: &OperatorKey,
+    mut nodes: Vec<(NodeId, &'a mut wire::NodeStatusReply)>,
+    now: UnixMillis,
+) -> Vec<(NodeId, &'a mut wire::NodeStatusReply)> {
+    nodes.retain(|(node, status)| gets_lines(state, caller, (*node, &**status), now));
+    nodes.truncate(MAX_NODES);
+    nodes
+}
+
+/// Copies the lines of a node's answer. One node must not make the reply about all too large.
+fn copy_lines(listed: &[wire::Unit], status: &mut wire::NodeStatusReply) {
+    for found in listed.iter().filter(|unit| !unit.last_lines.is_empty()).take(MAX_UNITS) {
+        if let Some(unit) = status.units.iter_mut().find(|unit| unit.name == found.name) {
+            let last = &found.last_lines[found.last_lines.len().saturating_sub(MAX_LINES)..];
+            unit.last_lines = last.iter().map(String::as_str).map(sanitize).collect();
         }
-        status
     }
 }
 
@@ -84,5 +119,30 @@ mod tests {
         assert!(gets(1, wire::unit::Phase::BackingOff));
         assert!(!gets(2, wire::unit::Phase::BackingOff));
         assert!(!gets(1, wire::unit::Phase::Running));
+    }
+
+    #[test]
+    fn only_the_first_nodes_with_a_crash_are_asked_for_their_lines() {
+        let phase = wire::unit::Phase::BackingOff.into();
+        let units = vec![wire::Unit { phase, ..Default::default() }];
+        let mut statuses = vec![wire::NodeStatusReply { units, ..Default::default() }; 13];
+        statuses[0].units.clear();
+        let nodes = (1..=13).map(id).zip(&mut statuses).collect();
+        let asked = to_ask(&Replica::founded(3).state, &operator_key(ADMIN), nodes, START);
+        assert!(asked.iter().map(|(node, _)| *node).eq((2..=11).map(id)));
+    }
+
+    #[test]
+    fn the_lines_of_a_node_are_few_short_and_plain() {
+        let unit = |number: u8| wire::Unit { name: number.to_string(), ..Default::default() };
+        let units = (0..20).map(unit).collect();
+        let mut status = wire::NodeStatusReply { units, ..Default::default() };
+        let mut listed = status.units.clone();
+        for found in &mut listed {
+            found.last_lines = vec!["x\n".repeat(1000); 100];
+        }
+        copy_lines(&listed, &mut status);
+        let lines: Vec<_> = status.units.into_iter().flat_map(|found| found.last_lines).collect();
+        assert_eq!(lines, vec!["x ".repeat(256); 40]);
     }
 }

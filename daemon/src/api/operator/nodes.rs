@@ -58,16 +58,14 @@ impl OperatorContext {
     ) -> Result<wire::StatusReply, Status> {
         let state = self.group.state();
         let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
-        let nodes = self.status_of_all(&caller.key).await.into_iter().map(|status| {
-            let node = state.find(&status.name).ok().map(|member| member.id);
-            async move {
-                match node {
-                    Some(node) => self.with_last_lines(&caller.key, node, status).await,
-                    None => status,
-                }
-            }
-        });
-        Ok(wire::StatusReply { nodes: join_all(nodes).await, refused })
+        let mut nodes = self.status_of_all(&caller.key).await;
+        let mut members = Vec::new();
+        for status in &mut nodes {
+            let id = state.find(&status.name).ok().map(|member| member.id);
+            members.extend(id.map(|id| (id, status)));
+        }
+        self.add_last_lines(&caller.key, members).await;
+        Ok(wire::StatusReply { nodes, refused })
     }
 
     /// Asks all members in parallel. Reports a member that does not answer as unreachable.
@@ -105,8 +103,9 @@ impl OperatorContext {
         _: wire::NodeStatusRequest,
     ) -> Result<wire::NodeStatusReply, Status> {
         let node = self.target(caller)?;
-        let status = self.status_of(&caller.key, node).await?;
-        Ok(self.with_last_lines(&caller.key, node, status).await)
+        let mut status = self.status_of(&caller.key, node).await?;
+        self.add_last_lines(&caller.key, vec![(node, &mut status)]).await;
+        Ok(status)
     }
 
     /// Returns the status of one node, with its clock offset to this node.
