@@ -195,17 +195,17 @@ impl SpecSource {
     }
 
     async fn request(&self) -> Result<NodeKeys, String> {
-        let [kubelet, proxy] = [(); 2].map(|()| KeyPair::generate());
-        let keys = NodeKeys::from_reply(self.certify(&kubelet).await?, &kubelet)?;
-        keys.with_proxy_client(self.certify(&proxy).await?, &proxy)
-    }
-
-    async fn certify(&self, key: &KeyPair) -> Result<JoinKubernetesReply, String> {
+        // One node answers both requests: during a rotation, two may sign with different authorities.
         let peer =
             self.node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng());
-        let mut client = NodeClient::new(
-            self.node.endpoint.channel(peer.ok_or("no control-plane node is known")?),
-        );
+        let peer = peer.ok_or("no control-plane node is known")?;
+        let [kubelet, proxy] = [(); 2].map(|()| KeyPair::generate());
+        let keys = NodeKeys::from_reply(self.certify(peer, &kubelet).await?, &kubelet)?;
+        keys.with_proxy_client(self.certify(peer, &proxy).await?, &proxy)
+    }
+
+    async fn certify(&self, peer: NodeId, key: &KeyPair) -> Result<JoinKubernetesReply, String> {
+        let mut client = NodeClient::new(self.node.endpoint.channel(peer));
         let request = JoinKubernetesRequest { certificate_request: key.request() };
         let reply = timeout(CALL_TIMEOUT, client.join_kubernetes(request))
             .await
