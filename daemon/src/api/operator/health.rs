@@ -211,9 +211,7 @@ fn unit_check(
     {
         let unit = node.units.iter().find(|unit| unit.name == row.name);
         is_used |= unit.is_some();
-        if let Some(unit) = unit.filter(|unit| !unit.waiting_for.is_empty()) {
-            findings.push(format!("{} waits for {}", node.name, sanitize(&unit.waiting_for)));
-        }
+        findings.extend(unit.and_then(|unit| unit_finding(&node.name, unit)));
         // A ready node without any such unit runs no Kubernetes.
         if !node.ready && node.units.iter().all(|other| UnitRow::find(&other.name).is_none()) {
             unexamined = unexamined.or(Some(&node.name));
@@ -226,6 +224,17 @@ fn unit_check(
     };
     let unit = row.name;
     is_used.then(|| check(&format!("{unit} is ready"), &format!("logs {unit} -n NODE"), result))
+}
+
+/// Returns the reason why a unit does not serve. An older node sends only the phase. A unit that an operator has
+/// stopped is a finding too.
+fn unit_finding(node: &str, unit: &wire::Unit) -> Option<String> {
+    if !unit.waiting_for.is_empty() {
+        return Some(format!("{node} waits for {}", sanitize(&unit.waiting_for)));
+    }
+    let phase = unit.phase();
+    (phase != wire::unit::Phase::Running)
+        .then(|| format!("{} of {node} is {}", unit.name, phase.word()))
 }
 
 /// Compares the ids that the members of etcd list. Another check names a member that does not answer.
@@ -353,6 +362,7 @@ mod tests {
                 .iter()
                 .map(|&(unit, why)| wire::Unit {
                     name: unit.to_owned(),
+                    phase: wire::unit::Phase::Running.into(),
                     waiting_for: why.to_owned(),
                     ..Default::default()
                 })
@@ -372,6 +382,9 @@ mod tests {
                 "kube-proxy is ready: "
             ]
         );
+        let mut older = node("node-1", &[(KUBELET, "")]);
+        older.units[0].set_phase(wire::unit::Phase::BackingOff);
+        assert_eq!(shown(&[older]), ["kubelet is ready: kubelet of node-1 is backing-off"]);
         let sound = node("node-1", &[(API_SERVER, ""), (KUBELET, "")]);
         assert_eq!(
             shown(&[sound, node("worker", &[])]),
