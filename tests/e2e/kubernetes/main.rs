@@ -8,6 +8,7 @@ mod endpoint;
 mod images;
 mod kubeadm;
 mod kubectl;
+mod kubelet_certificate;
 mod lifecycle;
 mod machine;
 mod manifests;

@@ -5,6 +5,7 @@ use muster_tests::{Cluster, Plan, exclusive_scenario};
 use serde_json::json;
 
 use super::kubectl::{Kubectl, until_shown};
+use super::kubelet_certificate;
 use super::machine::shell;
 
 #[test]
@@ -15,6 +16,11 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
         let off = json!({"disabled": true});
         document["cluster"]["network"] = json!({"cni": {"name": "none"}, "dns": off, "proxy": off});
         cluster.write_config(&cluster.config, &document)?;
+        // That step takes more than 30 s, so only tests/soak.sh adds it.
+        let must_renew = std::env::var_os("MUSTER_CERTIFICATES_EXPIRE").is_some();
+        if must_renew {
+            cluster.node("cp-1").host.set_clock(0)?;
+        }
         cluster.start_all()?;
         let kubectl = Kubectl::new(&cluster, &[])?;
         kubectl.until_nodes("False")?;
@@ -40,7 +46,11 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
             !["cni0", "169.254.20.10", "kube-proxy"].iter().any(|part| own.contains(part)),
             "{own}"
         );
-        a_credential_is_renewed_after_its_certificate_has_expired(&cluster)
+        a_credential_is_renewed_after_its_certificate_has_expired(&cluster)?;
+        if must_renew {
+            kubelet_certificate::is_served_after_its_renewal(&cluster)?;
+        }
+        Ok(())
     });
 }
 
