@@ -4,11 +4,11 @@
 mod next;
 
 use muster_messages::OperatorMethod;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_types::{DurationMillis, LogIndex, NodeId, Role, UnixMillis};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::command::{Actor, Admit, CreateToken, Grant, RevokeToken};
 use super::{ApplyContext, ClusterState, OperatorOrigin, Outcome, Refusal, RefusalKind, limits};
@@ -61,11 +61,42 @@ impl TokenRecord {
 }
 
 /// Every token by its public id.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Tokens(BTreeMap<TokenId, Arc<TokenRecord>>);
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Tokens {
+    by_id: BTreeMap<TokenId, Arc<TokenRecord>>,
+    /// The same tokens, oldest first. Not encoded.
+    by_age: BTreeSet<(LogIndex, TokenId)>,
+}
+
+impl Serialize for Tokens {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.by_id.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Tokens {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut tokens = Self::default();
+        for (id, token) in BTreeMap::deserialize(deserializer)? {
+            tokens.insert(id, token);
+        }
+        Ok(tokens)
+    }
+}
 
 impl Tokens {
+    fn insert(&mut self, id: TokenId, token: TokenRecord) {
+        self.remove(&id);
+        self.by_age.insert((token.created_index, id.clone()));
+        self.by_id.insert(id, Arc::new(token));
+    }
+
+    /// Returns false if there is no such token.
+    fn remove(&mut self, id: &TokenId) -> bool {
+        let removed = self.by_id.remove_entry(id);
+        removed.is_some_and(|(id, token)| self.by_age.remove(&(token.created_index, id)))
+    }
+
     pub(super) fn install_founding(&mut self, at: ApplyContext, id: TokenId, verifier: Verifier) {
         let grant = Grant {
             roles: [Role::ControlPlane, Role::Worker].into(),
@@ -85,11 +116,11 @@ impl Tokens {
             created_by: "birth".to_owned(),
             revoked_at: None,
         };
-        self.0.insert(id, Arc::new(token));
+        self.insert(id, token);
     }
 
     pub(super) fn count_use(&mut self, id: &TokenId) {
-        if let Some(token) = self.0.get_mut(id) {
+        if let Some(token) = self.by_id.get_mut(id) {
             let token = Arc::make_mut(token);
             token.uses = token.uses.saturating_add(1);
         }
@@ -98,7 +129,7 @@ impl Tokens {
     /// Dates the tokens from the future to `now`. They were created while the cluster's time was wrong.
     /// One for an hour would otherwise be valid for as long as the time was ahead.
     pub(super) fn correct_dates(&mut self, now: UnixMillis) {
-        for token in self.0.values_mut().filter(|token| token.created_at > now) {
+        for token in self.by_id.values_mut().filter(|token| token.created_at > now) {
             let token = Arc::make_mut(token);
             token.created_at = now;
             token.expires_at = expiry(&token.grant, now);
@@ -108,27 +139,25 @@ impl Tokens {
     /// Evicts the oldest token that is no longer valid if the limit is reached. Returns whether
     /// there is space for another.
     fn evict_if_full(&mut self, now: UnixMillis) -> bool {
-        if self.0.len() < limits::MAX_TOKENS {
+        if self.by_id.len() < limits::MAX_TOKENS {
             return true;
         }
-        let invalid = self.0.iter().filter(|(_, t)| t.status(now) != TokenStatus::Valid);
-        let Some(oldest) = invalid.min_by_key(|(_, t)| t.created_index).map(|(id, _)| id.clone())
-        else {
-            return false;
-        };
-        self.0.remove(&oldest).is_some()
+        let is_invalid =
+            |id| self.by_id.get(id).is_some_and(|token| token.status(now) != TokenStatus::Valid);
+        let oldest = self.by_age.iter().map(|(_, id)| id).find(|id| is_invalid(*id)).cloned();
+        oldest.is_some_and(|id| self.remove(&id))
     }
 }
 
 impl ClusterState {
     /// Every token, by id.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = (&TokenId, &TokenRecord)> {
-        self.tokens.0.iter().map(|(id, token)| (id, token.as_ref()))
+        self.tokens.by_id.iter().map(|(id, token)| (id, token.as_ref()))
     }
 
     /// The token with this id.
     pub fn token(&self, id: &TokenId) -> Option<&TokenRecord> {
-        self.tokens.0.get(id).map(Arc::as_ref)
+        self.tokens.by_id.get(id).map(Arc::as_ref)
     }
 
     /// The token with this id, if this node may prove it: the token is valid, or it admitted the node.
@@ -148,7 +177,7 @@ impl ClusterState {
         let id = &admit.token;
         let refuse = |why: String| Err(Refusal::new(RefusalKind::Token, why));
         let again = "make another with `musterctl token create`";
-        let Some(token) = self.tokens.0.get(id) else {
+        let Some(token) = self.tokens.by_id.get(id) else {
             return refuse(format!("the cluster has no token {id}; {again}"));
         };
         match token.status(now) {
@@ -185,7 +214,7 @@ impl ClusterState {
         check_grant(&create.grant)?;
         #[cfg(feature = "next")]
         self.check_description(&create.grant)?;
-        if let Some(held) = self.tokens.0.get(&create.token) {
+        if let Some(held) = self.tokens.by_id.get(&create.token) {
             if held.verifier == create.verifier && held.grant == create.grant {
                 return Ok(Outcome::Unchanged);
             }
@@ -215,7 +244,7 @@ impl ClusterState {
             created_by: self.actor_name(&create.by),
             revoked_at: None,
         };
-        self.tokens.0.insert(create.token.clone(), Arc::new(token));
+        self.tokens.insert(create.token.clone(), token);
         Ok(Outcome::Done)
     }
 
@@ -225,7 +254,7 @@ impl ClusterState {
         revoke: &RevokeToken,
     ) -> Result<Outcome, Refusal> {
         self.authorize_actor(&revoke.by, OperatorMethod::RevokeToken)?;
-        let Some(token) = self.tokens.0.get_mut(&revoke.token) else {
+        let Some(token) = self.tokens.by_id.get_mut(&revoke.token) else {
             return Err(Refusal::new(
                 RefusalKind::NoSuchToken,
                 format!("there is no token {}; see `musterctl token list`", revoke.token),

@@ -18,7 +18,7 @@ impl ClusterState {
             let message = format!("revoke token {id} before you delete it");
             return Err(Refusal::new(RefusalKind::NotNow, message));
         }
-        if self.tokens.0.remove(id).is_none() {
+        if !self.tokens.remove(id) {
             return Ok(Outcome::Unchanged);
         }
         self.last_deleted = Some(id.clone());
