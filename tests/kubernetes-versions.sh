@@ -4,6 +4,7 @@
 #   tests/kubernetes-versions.sh oldest     Kubernetes 1.20.2, built from Debian's source package; its upgrade is under load
 #   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
+#   tests/kubernetes-versions.sh build      only builds 1.20.2
 #
 # The programs are kept in ~/.cache/muster. Further arguments select tests.
 set -euo pipefail
@@ -36,12 +37,18 @@ build_oldest() (
   for value in {component-base,client-go/pkg}/version.git{Version=v1.20.2,Major=1,Minor=20}; do
     flags+=(-X "k8s.io/kubernetes/vendor/k8s.io/$value")
   done
-  go build -ldflags "${flags[*]}" -o "$work/bin/" \
+  # Without inlining and debug information it takes less time.
+  GOGC=400 go build -gcflags 'all=-l -dwarf=false' -ldflags "${flags[*]}" -o "$work/bin/" \
     ./cmd/kube{let,adm,ctl,-apiserver,-controller-manager,-scheduler,-proxy}
   mv "$work/bin" "$programs"
 )
 
 need_root
+if [[ ${1-} == build ]]; then
+  programs=$cache/kubernetes-oldest
+  [[ -d $programs ]] || build_oldest
+  exit
+fi
 unset MUSTER_KUBERNETES
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
 deploy/kubernetes/prepare.sh
@@ -62,7 +69,7 @@ case ${1-} in
     deploy/kubernetes/download.sh 1.33.4 "$programs" kubeadm
     set -- "$1" upgrade:: "${@:2}"
     ;;
-  *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
+  *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
 esac
 trap deploy/kubernetes/prepare.sh EXIT
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
