@@ -161,8 +161,8 @@ fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
     let checked = prepare::check(args.clone());
     if args.check {
         let checked = checked.map_err(NotReady::into_fatal)?;
-        checked.log_warnings();
         checked.check_machine()?;
+        checked.log_warnings();
         tracing::info!("configuration and machine checks passed");
         return Ok(Stop::Requested);
     }
