@@ -28,7 +28,8 @@ const EVERYDAY: [(&str, &str); 14] = [
     ("logs musterd -n cp-2 --tail all", "belongs to a cluster"),
     ("etcd members", "cp-3"),
     ("config status", "cp-3"),
-    ("token create --role worker --description everyday", "."),
+    // The checker takes tokens for workers as its own.
+    ("token create --role control-plane --description everyday", "."),
     ("token list -o json", "everyday"),
     ("operator list", "admin"),
     ("audit", "token"),
