@@ -151,6 +151,7 @@ impl AuditFollower {
                 self.read = reply.index;
                 return Ok(reply);
             }
+            drop(state);
             match timeout(LEADER_CHECK_INTERVAL, self.changes.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Status::unavailable("this node's Raft has stopped")),
