@@ -190,11 +190,10 @@ mod tests {
     use std::time::Duration;
 
     use muster_init::units::UnitStatus;
-    use muster_kubernetes::spec::{Keys, NodeSpec};
+    use muster_kubernetes::spec::NodeSpec;
     use muster_release::Digest;
-    use muster_types::Role;
+    use muster_types::kubernetes::SCHEDULER;
     use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
-    use muster_types::kubernetes::{ClusterNetwork, SCHEDULER};
     use tokio::sync::watch;
 
     use super::Progress::{Done, Failed, Working};
@@ -218,26 +217,8 @@ mod tests {
 
     /// Returns the status of a control-plane node that has started its units.
     fn started_node() -> StatusWriter {
-        let network = ClusterNetwork {
-            pods: "10.244.0.0/16".parse().unwrap(),
-            services: "10.96.0.0/12".parse().unwrap(),
-            dns_domain: "cluster.local".to_owned(),
-            has_bridge: true,
-            has_dns: true,
-            has_proxy: true,
-            secondary: None,
-        };
-        let spec = NodeSpec {
-            name: "cp-1".parse().unwrap(),
-            role: Role::ControlPlane,
-            address: [10, 0, 0, 1].into(),
-            secondary_address: None,
-            network,
-            flags: BTreeMap::new(),
-            keys: Keys::default(),
-        };
         let status = StatusWriter::new(None, Vec::new());
-        status.set_kubernetes_specs(watch::channel(Arc::new(spec)).1);
+        status.set_kubernetes_specs(watch::channel(Arc::new(NodeSpec::example())).1);
         status
     }
 

@@ -1,11 +1,9 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_init::units::{UnitHealth, UnitName, UnitPhase, UnitStatus, etcd};
-use muster_kubernetes::spec::{Keys, NodeSpec};
+use muster_kubernetes::spec::NodeSpec;
 use muster_types::Role;
-use muster_types::kubernetes::ClusterNetwork;
 use tokio::sync::watch;
 
 use super::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
@@ -106,26 +104,8 @@ fn a_registered_unit_is_waited_for_without_another_line() {
 /// The bug: a node was ready while its DNS answered SERVFAIL for every service.
 #[test]
 fn dns_without_the_services_is_waited_for_but_hides_no_unit() {
-    let network = ClusterNetwork {
-        pods: "10.244.0.0/16".parse().unwrap(),
-        services: "10.96.0.0/12".parse().unwrap(),
-        dns_domain: "cluster.local".to_owned(),
-        has_bridge: true,
-        has_dns: true,
-        has_proxy: true,
-        secondary: None,
-    };
-    let spec = NodeSpec {
-        name: "cp-1".parse().unwrap(),
-        role: Role::ControlPlane,
-        address: [10, 0, 0, 1].into(),
-        secondary_address: None,
-        network,
-        flags: BTreeMap::new(),
-        keys: Keys::default(),
-    };
     let status = member();
-    status.set_kubernetes_specs(watch::channel(Arc::new(spec)).1);
+    status.set_kubernetes_specs(watch::channel(Arc::new(NodeSpec::example())).1);
     status.set_kubernetes_waiting(KubernetesPart::DnsZone, Some("DNS"));
     let server = status.register_unit(UnitName::new("kube-apiserver"));
     let condition = || waiting_for(&inputs(Role::ControlPlane, &status)).unwrap();

@@ -144,19 +144,20 @@ impl fmt::Debug for Keys {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl NodeSpec {
-    pub(crate) fn example() -> Self {
+    /// Returns the spec of a control-plane node without keys, for tests.
+    pub fn example() -> Self {
         let network = ClusterNetwork {
-            pods: "10.244.0.0/16".parse().unwrap(),
-            services: "10.96.0.0/12".parse().unwrap(),
+            pods: "10.244.0.0/16".parse().expect("a subnet"),
+            services: "10.96.0.0/12".parse().expect("a subnet"),
             dns_domain: "cluster.local".to_owned(),
             has_bridge: true,
             has_dns: true,
             has_proxy: true,
             secondary: None,
         };
-        let (name, address) = ("cp-1".parse().unwrap(), [10, 0, 0, 1].into());
+        let (name, address) = ("cp-1".parse().expect("a name"), [10, 0, 0, 1].into());
         Self {
             name,
             role: Role::ControlPlane,
@@ -169,6 +170,7 @@ impl NodeSpec {
     }
 
     /// The example with IPv6 as its second family.
+    #[cfg(test)]
     pub(crate) fn with_dual_stack() -> Self {
         let mut spec = Self { secondary_address: "fd00::1".parse().ok(), ..Self::example() };
         let (pods, services) = ("fd00:1::/56".parse().unwrap(), "fd00:2::/112".parse().unwrap());
