@@ -11,38 +11,51 @@ use crate::subnet::Subnet;
 /// Port of the API server on every control-plane node.
 pub const API_SERVER_PORT: u16 = 6443;
 
-/// Names of the units, which are those of their programs.
-pub const CONTAINERD: &str = "containerd";
-pub const KUBELET: &str = "kubelet";
-pub const PROXY: &str = "kube-proxy";
-pub const API_SERVER: &str = "kube-apiserver";
-pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
-pub const SCHEDULER: &str = "kube-scheduler";
-
 /// The first user of the units. Debian and systemd assign none from here to 61183.
 const FIRST_USER: u32 = 60_800;
 
-/// All units of Kubernetes. CONTRIBUTING.md has the steps for a new one.
-pub const UNITS: &[UnitRow] = &[
-    UnitRow::control_plane(API_SERVER, UpgradeStage::ApiServers, FIRST_USER),
-    UnitRow::control_plane(CONTROLLER_MANAGER, UpgradeStage::Controllers, FIRST_USER + 1)
-        .controller(
-            "system:kube-controller-manager",
-            "controller-manager-server",
-            "controller-manager-client",
-        ),
-    UnitRow::control_plane(SCHEDULER, UpgradeStage::Controllers, FIRST_USER + 2).controller(
-        "system:kube-scheduler",
-        "scheduler-server",
-        "scheduler-client",
-    ),
-    UnitRow::every_node(CONTAINERD, None),
-    UnitRow::every_node(KUBELET, Some(UpgradeStage::Kubelets)),
-    UnitRow {
+/// Defines the units. Each has a module in `muster-kubernetes`, a constant for its name, and a row.
+macro_rules! units {
+    ($($module:ident $constant:ident = $row:expr;)+) => {
+        $(
+            /// Name of a unit, which is that of its program.
+            pub const $constant: &str = $row.name;
+        )+
+
+        /// All units of Kubernetes.
+        pub const UNITS: &[UnitRow] = &[$($row,)+];
+
+        /// Passes the names of the units' modules to the macro `$callback`, in the order of `UNITS`.
+        #[macro_export]
+        macro_rules! for_each_unit {
+            ($callback:ident) => {
+                $callback!($($module)+)
+            };
+        }
+    };
+}
+
+// CONTRIBUTING.md has the steps for a new one.
+units! {
+    api_server API_SERVER =
+        UnitRow::control_plane("kube-apiserver", UpgradeStage::ApiServers, FIRST_USER);
+    controller_manager CONTROLLER_MANAGER =
+        UnitRow::control_plane("kube-controller-manager", UpgradeStage::Controllers, FIRST_USER + 1)
+            .controller(
+                "system:kube-controller-manager",
+                "controller-manager-server",
+                "controller-manager-client",
+            );
+    scheduler SCHEDULER =
+        UnitRow::control_plane("kube-scheduler", UpgradeStage::Controllers, FIRST_USER + 2)
+            .controller("system:kube-scheduler", "scheduler-server", "scheduler-client");
+    containerd CONTAINERD = UnitRow::every_node("containerd", None);
+    kubelet KUBELET = UnitRow::every_node("kubelet", Some(UpgradeStage::Kubelets));
+    proxy PROXY = UnitRow {
         user: Some(FIRST_USER + 3),
-        ..UnitRow::every_node(PROXY, Some(UpgradeStage::Kubelets))
-    },
-];
+        ..UnitRow::every_node("kube-proxy", Some(UpgradeStage::Kubelets))
+    };
+}
 
 /// Programs of Kubernetes itself: those of the units with a stage. A release has all of them, or none.
 pub const PROGRAMS: [&str; program_count()] = {

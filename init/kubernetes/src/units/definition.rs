@@ -239,6 +239,22 @@ impl Renderer<'_> {
         self.key(&["client-ca-file"], KeyFile::Authority);
         self.flag("profiling", false);
     }
+
+    /// Sets the flags that all controllers have.
+    pub(super) fn controller(&mut self, [server, client]: [KeyFile; 2]) {
+        self.secure_serving(server);
+        self.flag("bind-address", "127.0.0.1");
+        self.kubeconfig(
+            &["kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig"],
+            client,
+        );
+        // The authority of clients is given, so the start need not wait for the API server to publish it.
+        self.flag("authentication-skip-lookup", true);
+        if self.minor < 23 {
+            // Otherwise it serves plain HTTP on all addresses.
+            self.flag("port", 0);
+        }
+    }
 }
 
 /// Reduces the error about an unknown flag to that flag. The rest is the command line of the check, and a log line.

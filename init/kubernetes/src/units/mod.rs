@@ -1,15 +1,16 @@
-//! The supervised processes of Kubernetes. A unit is a row in [`muster_types::kubernetes::UNITS`], a file
-//! with its [`Definition`], and a line in `DEFINITIONS`.
+//! The supervised processes of Kubernetes. A unit is a row in [`muster_types::kubernetes::UNITS`], and a
+//! module with its [`Definition`].
 
 mod api_server;
 mod cgroup;
 mod containerd;
-mod controllers;
+mod controller_manager;
 mod definition;
 mod health;
 mod kubelet;
 mod launch;
 mod proxy;
+mod scheduler;
 #[cfg(test)]
 mod tests;
 mod unit;
@@ -29,25 +30,26 @@ pub use unit::Unit;
 pub(crate) use version::skew_problems;
 pub use version::{RunningUnit, check_rollout, needs_stages, skew_warnings};
 
-static DEFINITIONS: &[&Definition] = &[
-    &containerd::UNIT,
-    &kubelet::UNIT,
-    &proxy::UNIT,
-    &api_server::UNIT,
-    &controllers::CONTROLLER_MANAGER_UNIT,
-    &controllers::SCHEDULER_UNIT,
-];
+/// Lists the `UNIT` of each module. A row without one does not compile.
+macro_rules! definitions {
+    ($($module:ident)+) => {
+        &[$(&$module::UNIT,)+]
+    };
+}
 
-/// Returns the units of a node.
+static DEFINITIONS: &[&Definition] = muster_types::for_each_unit!(definitions);
+
+/// Returns the units of a node, first those that workers run too.
 pub fn of_node(
     role: Role,
     network: &ClusterNetwork,
 ) -> impl Iterator<Item = &'static Definition> + use<> {
     let has_proxy = network.has_proxy;
-    DEFINITIONS.iter().copied().filter(move |unit| {
-        let name = unit.name.as_str();
-        (role == Role::ControlPlane || is_worker_unit(name)) && (has_proxy || name != PROXY)
-    })
+    let all = DEFINITIONS.iter().copied();
+    let of_workers = all.clone().filter(|unit| is_worker_unit(unit.name.as_str()));
+    let others = all.filter(|unit| !is_worker_unit(unit.name.as_str()));
+    let others = others.filter(move |_| role == Role::ControlPlane);
+    of_workers.filter(move |unit| has_proxy || unit.name.as_str() != PROXY).chain(others)
 }
 
 /// Returns the version of the programs in the directory of a release. Without one, that of the installed programs.

@@ -43,11 +43,8 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
 
 #[test]
 fn every_row_has_its_definition_and_workers_run_no_unit_of_the_control_plane() {
-    assert_eq!(super::DEFINITIONS.len(), UNITS.len());
-    for row in UNITS {
-        let unit = super::DEFINITIONS.iter().find(|unit| unit.name.as_str() == row.name);
-        let privileges = unit.expect(row.name).privileges;
-        assert_eq!(row.user, privileges.user(), "{}", row.name);
+    for (row, unit) in UNITS.iter().zip(super::DEFINITIONS) {
+        assert_eq!((row.name, row.user), (unit.name.as_str(), unit.privileges.user()));
     }
     let of_worker = super::of_node(Role::Worker, &NodeSpec::example().network);
     let names: Vec<_> = of_worker.map(|unit| unit.name.as_str()).collect();

@@ -1,0 +1,19 @@
+//! kube-scheduler. It runs on every control-plane node, and elects a leader.
+
+use muster_init::units::UnitName;
+use muster_types::kubernetes::SCHEDULER;
+
+use super::definition::{Definition, Dependency, UnitProbe, own_user};
+use crate::spec::KeyFile;
+
+const KEYS: [KeyFile; 2] = KeyFile::of_controller(SCHEDULER);
+
+pub(super) static UNIT: Definition = Definition {
+    name: UnitName::new(SCHEDULER),
+    after: Dependency::Api,
+    keys: &[KeyFile::Authority, KEYS[0], KEYS[1]],
+    ports: &[10259],
+    privileges: own_user(SCHEDULER),
+    check: UnitProbe::Controller,
+    render: |unit| unit.controller(KEYS),
+};
