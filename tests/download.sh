@@ -7,7 +7,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export KUBERNETES_MIRROR=file://$work/mirror KUBERNETES_SHA512=
 pins=deploy/kubernetes/kubernetes.sha512 script=deploy/kubernetes/download.sh
-programs=(kube-apiserver kube-controller-manager kube-proxy kube-scheduler kubeadm kubectl kubelet)
+mapfile -t programs < <(grep -Po '^programs=\(\K[^)]+' $script | xargs -n1 | sed '$a kubeadm' | LC_ALL=C sort)
 architecture=$(dpkg --print-architecture)
 
 fail() { echo "download.sh: $*" >&2; exit 1; }

@@ -11,7 +11,9 @@
 set -euo pipefail
 (($# >= 2)) || { sed -n '2,10s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 version=${1#v} to=$2
-programs=(kubectl kube-proxy kube-apiserver kube-controller-manager kube-scheduler kubelet "${@:3}")
+# Generated from the units in proto/types/src/kubernetes.rs.
+programs=(kubectl kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubelet)
+programs+=("${@:3}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 fail() { printf '%s\n' "$@" >&2; exit 1; }
