@@ -1,5 +1,5 @@
 //! Generates clients and servers of the three services; their messages are those of
-//! `muster-messages`. Also generates a macro with every call of the operator API.
+//! `muster-messages`. Also generates macros with the calls of the operator API.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -8,6 +8,7 @@ use protox::prost_reflect::ServiceDescriptor;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 
 const OPERATOR: &str = "muster.operator.v1.Operator";
+const FORWARDED: &str = "muster.operator.v1.forwarded";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../messages/proto");
@@ -20,7 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_imports(true).open_files(files)?;
     let operator = compiler.descriptor_pool().get_service_by_name(OPERATOR).ok_or("no service")?;
     let calls = Path::new(&std::env::var("OUT_DIR")?).join("operator_calls.rs");
-    std::fs::write(calls, operator_calls(&operator)?)?;
+    std::fs::write(calls, [operator_calls(&operator)?, forwarded_calls(&operator)?].concat())?;
     let mut described = protox::Compiler::new(["../messages/proto"])?;
     described.include_imports(true).include_source_info(true).open_file(files[2])?;
     let descriptors = Path::new(&std::env::var("OUT_DIR")?).join("operator.bin");
@@ -68,6 +69,30 @@ fn operator_calls(service: &ServiceDescriptor) -> Result<String, std::fmt::Error
     }
     text.push_str("        }\n    };\n}\n");
     Ok(text)
+}
+
+/// Returns the macro `for_each_forwarded_call`, for the calls with the option `forwarded`. The type of a reply is
+/// that of one message.
+fn forwarded_calls(service: &ServiceDescriptor) -> Result<String, Box<dyn std::error::Error>> {
+    let option =
+        service.parent_pool().get_extension_by_name(FORWARDED).ok_or("no option `forwarded`")?;
+    let (mut unary, mut streamed) = (String::new(), String::new());
+    for method in service.methods() {
+        if method.options().get_extension(&option).as_bool() == Some(true) {
+            let rows = if method.is_server_streaming() { &mut streamed } else { &mut unary };
+            let [request, reply] = [method.input(), method.output()]
+                .map(|message| format!("::muster_messages::operator::{}", message.name()));
+            let name = method.name();
+            writeln!(rows, "{name} {} {request}, {reply};", snake_case(name))?;
+        }
+    }
+    Ok(format!(
+        "/// Passes the forwarded calls to the macro `$callback`: call, method, request, reply.\n\
+         #[macro_export]\n\
+         macro_rules! for_each_forwarded_call {{\n\
+         ($callback:ident) => {{ $callback! {{ unary {{\n{unary}}} streamed {{\n{streamed}}} }} }};\n\
+         }}\n"
+    ))
 }
 
 fn snake_case(name: &str) -> String {

@@ -31,9 +31,10 @@ struct Reader {
 
 impl NodeCalls {
     /// Reads the log from the first message that the request selects.
-    pub(super) fn read_kernel_log(
+    #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
+    pub(super) async fn kernel_log(
         &self,
-        request: &wire::KernelLogRequest,
+        request: wire::KernelLogRequest,
     ) -> Result<impl Stream<Item = Result<wire::KernelLogReply, Status>> + use<>, Status> {
         let permit = self.stream_permit()?;
         let mut reader = Reader::open(request.follow).map_err(|error| unreadable(&error))?;

@@ -15,13 +15,13 @@ use crate::clock;
 
 impl NodeCalls {
     /// Reads a log from the first line that the request selects.
-    pub(super) async fn read_log(
+    pub(super) async fn logs(
         &self,
-        request: &wire::LogsRequest,
+        request: wire::LogsRequest,
     ) -> Result<impl Stream<Item = Result<wire::LogsReply, Status>> + use<>, Status> {
         let log = self.log(&request.unit)?;
         let permit = self.stream_permit()?;
-        let (selection, follow) = (selection(request, clock::now_millis()), request.follow);
+        let (selection, follow) = (selection(&request, clock::now_millis()), request.follow);
         let reader =
             blocking(move || log.reader(&selection)).await?.map_err(|error| unreadable(&error))?;
         let start = (reader, follow, permit);
@@ -33,7 +33,7 @@ impl NodeCalls {
 
     /// Finds the log of a unit.
     fn log(&self, unit: &str) -> Result<Log, Status> {
-        let logs = self.logs();
+        let logs = self.lock_logs();
         logs.get(unit).cloned().ok_or_else(|| {
             let known: Vec<_> = logs.keys().copied().collect();
             let (unit, known) = (sanitize(unit), known.join(", "));

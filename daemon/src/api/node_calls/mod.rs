@@ -24,6 +24,7 @@ use muster_init::logs::Log;
 use muster_init::units::UnitName;
 use muster_kubernetes::preflight;
 use muster_messages::{OperatorMethod, operator as wire};
+use muster_services::BoxStream;
 use muster_types::error::chain;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -79,11 +80,11 @@ impl NodeCalls {
 
     /// Adds the log of a unit.
     pub fn add_log(&self, unit: UnitName, log: Log) {
-        self.logs().insert(unit.as_str(), log);
+        self.lock_logs().insert(unit.as_str(), log);
     }
 
     /// A panic leaves the map as it is: each change is one step.
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Log>> {
+    fn lock_logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Log>> {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -112,6 +113,13 @@ impl NodeCalls {
         let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
         let current = specs.map(|specs| Arc::clone(&specs.borrow()));
         blocking(move || preflight::warnings(current.as_deref())).await.unwrap_or_default()
+    }
+
+    async fn probe(
+        &self,
+        request: wire::ProbeRequest,
+    ) -> Result<BoxStream<wire::ProbeReply>, Status> {
+        self.probes.run(request).await
     }
 
     /// Returns a permit for one more stream.
@@ -144,9 +152,6 @@ impl NodeCalls {
             Some(OperatorMethod::Recover) => {
                 unary(request, async |request| self.take_over(request).await).await
             }
-            Some(OperatorMethod::ListUnits) => {
-                unary(request, async |request| Ok(self.list_units(request))).await
-            }
             Some(OperatorMethod::ControlUnit) => {
                 unary(request, async |request| self.control_unit(request).await).await
             }
@@ -154,15 +159,6 @@ impl NodeCalls {
             Some(OperatorMethod::ListFiles) => unary(request, files::list_files).await,
             Some(OperatorMethod::ReadFile) => {
                 streamed(request, async |request| self.read_file(request).await).await
-            }
-            Some(OperatorMethod::Probe) => {
-                streamed(request, async |request| self.probes.run(request).await).await
-            }
-            Some(OperatorMethod::KernelLog) => {
-                streamed(request, async |request| self.read_kernel_log(&request)).await
-            }
-            Some(OperatorMethod::Logs) => {
-                streamed(request, async |request| self.read_log(&request).await).await
             }
             Some(OperatorMethod::KubernetesStatus) => {
                 unary(request, async |request| Ok(self.kubernetes_status(request).await)).await
@@ -185,11 +181,51 @@ impl NodeCalls {
             Some(OperatorMethod::WriteDebugInput) => {
                 unary(request, async |request| self.write_debug_input(request).await).await
             }
-            _ => Err(Status::unimplemented(format!(
-                "this node's musterd does not answer {method}; it may be older than the one that asks"
-            ))),
+            Some(other) => self.answer_forwarded(*other, request).await,
+            None => Err(not_answered(method)),
         }
     }
+}
+
+/// Answers each call with the option `forwarded` by the method of [`NodeCalls`] that has its name. A call without
+/// such a method does not compile.
+macro_rules! answer_forwarded_calls {
+    (
+        unary { $($call:ident $method:ident $request:ty, $reply:ty;)* }
+        streamed { $($stream_call:ident $stream_method:ident $stream_request:ty, $item:ty;)* }
+    ) => {
+        impl NodeCalls {
+            async fn answer_forwarded(
+                self: &Arc<Self>,
+                call: OperatorMethod,
+                request: &[u8],
+            ) -> Result<ReplyStream, Status> {
+                match call {
+                    $(OperatorMethod::$call => {
+                        unary::<$request, $reply>(request, async |request| {
+                            self.$method(request).await
+                        })
+                        .await
+                    })*
+                    $(OperatorMethod::$stream_call => {
+                        streamed::<$stream_request, $item, _>(request, async |request| {
+                            self.$stream_method(request).await
+                        })
+                        .await
+                    })*
+                    _ => Err(not_answered(call.as_str())),
+                }
+            }
+        }
+    };
+}
+
+muster_services::for_each_forwarded_call!(answer_forwarded_calls);
+
+fn not_answered(method: &str) -> Status {
+    Status::unimplemented(format!(
+        "this node's musterd does not answer {method}; it may be older than the one that asks"
+    ))
 }
 
 async fn describe_machine(

@@ -21,11 +21,15 @@ pub(super) const MUSTERD: &str = "musterd";
 const ACTION_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl NodeCalls {
-    pub(super) fn list_units(&self, _: wire::ListUnitsRequest) -> wire::ListUnitsReply {
+    #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
+    pub(super) async fn list_units(
+        &self,
+        _: wire::ListUnitsRequest,
+    ) -> Result<wire::ListUnitsReply, Status> {
         let units = self.status.status.get(|node| node.units.clone());
         let mut listed = vec![self.musterd()];
         listed.extend(units.iter().map(|(name, unit)| describe(*name, unit)));
-        wire::ListUnitsReply { units: listed.into_iter().map(with_usage).collect() }
+        Ok(wire::ListUnitsReply { units: listed.into_iter().map(with_usage).collect() })
     }
 
     fn musterd(&self) -> wire::Unit {

@@ -93,6 +93,38 @@ impl OperatorContext {
     }
 }
 
+/// Defines the handlers of the calls with the option `forwarded`.
+macro_rules! forward_calls {
+    (
+        unary { $($call:ident $method:ident $request:ty, $reply:ty;)* }
+        streamed { $($stream_call:ident $stream_method:ident $stream_request:ty, $item:ty;)* }
+    ) => {
+        impl OperatorContext {
+            $(
+                pub(super) async fn $method(
+                    &self,
+                    caller: &CallContext,
+                    request: $request,
+                ) -> Result<$reply, Status> {
+                    let node = self.target(caller)?;
+                    self.call_node(&caller.key, node, OperatorMethod::$call, &request).await
+                }
+            )*
+            $(
+                pub(super) async fn $stream_method(
+                    &self,
+                    caller: &CallContext,
+                    request: $stream_request,
+                ) -> Result<BoxStream<$item>, Status> {
+                    self.stream_from_target(caller, OperatorMethod::$stream_call, &request).await
+                }
+            )*
+        }
+    };
+}
+
+muster_services::for_each_forwarded_call!(forward_calls);
+
 /// Describes the failures of one node's calls.
 struct NodeFailure {
     name: String,

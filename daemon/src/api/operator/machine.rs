@@ -1,7 +1,6 @@
 //! Operator calls about the machine of one node. The node itself answers them.
 
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_services::BoxStream;
 use muster_types::OperatorKey;
 use tonic::Status;
 
@@ -32,22 +31,6 @@ impl OperatorContext {
         let asked = nodes.into_iter().map(|node| self.status_of(caller, node));
         let answers = futures::future::join_all(asked).await.into_iter().flatten();
         median(answers.map(|status| status.clock_offset_ms).collect())
-    }
-
-    pub(super) async fn kernel_log(
-        &self,
-        caller: &CallContext,
-        request: wire::KernelLogRequest,
-    ) -> Result<BoxStream<wire::KernelLogReply>, Status> {
-        self.stream_from_target(caller, OperatorMethod::KernelLog, &request).await
-    }
-
-    pub(super) async fn probe(
-        &self,
-        caller: &CallContext,
-        request: wire::ProbeRequest,
-    ) -> Result<BoxStream<wire::ProbeReply>, Status> {
-        self.stream_from_target(caller, OperatorMethod::Probe, &request).await
     }
 }
 

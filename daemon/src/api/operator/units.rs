@@ -5,7 +5,6 @@ use std::time::Duration;
 use muster_init::units::etcd;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_services::BoxStream;
 use muster_state::command::{RolloutStep, StartRollout, StepRollout};
 use muster_state::rollout::{Disruption, RolloutOptions, SettleTime, obstacles};
 use muster_state::{Actor, AuditAction, Command};
@@ -31,23 +30,6 @@ const RESTART_SETTLE: DurationMillis = DurationMillis::from_millis(500);
 const RESTART_DEADLINE: DurationMillis = DurationMillis::from_millis(300_000);
 
 impl OperatorContext {
-    pub(super) async fn list_units(
-        &self,
-        caller: &CallContext,
-        request: wire::ListUnitsRequest,
-    ) -> Result<wire::ListUnitsReply, Status> {
-        let node = self.target(caller)?;
-        self.call_node(&caller.key, node, OperatorMethod::ListUnits, &request).await
-    }
-
-    pub(super) async fn logs(
-        &self,
-        caller: &CallContext,
-        request: wire::LogsRequest,
-    ) -> Result<BoxStream<wire::LogsReply>, Status> {
-        self.stream_from_target(caller, OperatorMethod::Logs, &request).await
-    }
-
     pub(super) async fn control_unit(
         &self,
         caller: &CallContext,
