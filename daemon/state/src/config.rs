@@ -30,7 +30,7 @@ pub struct Revision {
 
 /// A current version that is not confirmed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct ConfigTrial {
     /// The version that becomes current again.
     pub previous: ConfigVersion,
     #[serde(rename = "ends_ms")]
@@ -46,7 +46,7 @@ pub struct Trial {
 #[serde(default)]
 pub(super) struct ConfigHistory {
     revisions: VecDeque<Arc<Revision>>,
-    trial: Option<Trial>,
+    trial: Option<ConfigTrial>,
 }
 
 impl Revision {
@@ -122,7 +122,7 @@ impl ClusterState {
     }
 
     /// The trial of the current version, if it is on trial.
-    pub fn config_trial(&self) -> Option<Trial> {
+    pub fn config_trial(&self) -> Option<ConfigTrial> {
         self.config.trial
     }
 
@@ -167,7 +167,7 @@ impl ClusterState {
             return Ok(Outcome::Unchanged);
         }
         let previous = self.config.trial.map_or(self.config_version(), |trial| trial.previous);
-        self.config.trial = apply.trial.map(|length| Trial {
+        self.config.trial = apply.trial.map(|length| ConfigTrial {
             previous,
             length,
             ends_at: at.now.saturating_add(length.as_duration()),
@@ -198,7 +198,7 @@ impl ClusterState {
     /// Makes the version before the trial current again, if the trial's time is over.
     pub(super) fn end_trial(&mut self, at: ApplyContext, end: &EndTrial) -> Outcome {
         let is_over =
-            |trial: &Trial| self.config_version() == end.version && trial.ends_at <= at.now;
+            |trial: &ConfigTrial| self.config_version() == end.version && trial.ends_at <= at.now;
         let Some(trial) = self.config.trial.filter(is_over) else { return Outcome::Unchanged };
         let previous = self.revisions().find(|revision| revision.version == trial.previous);
         let files = previous.map(|revision| revision.files.clone()).unwrap_or_default();

@@ -60,7 +60,7 @@ pub use command::{
     Actor, Checkpoint, Command, Consent, Operator, OperatorOrigin, Release, Report,
     TimestampedCommand,
 };
-pub use config::{Revision, Trial};
+pub use config::{ConfigTrial, Revision};
 pub use etcd::{EtcdChange, EtcdReport};
 pub use event::Event;
 pub use evidence::QuorumEvidence;

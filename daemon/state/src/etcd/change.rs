@@ -5,7 +5,7 @@ use muster_types::NodeId;
 use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
 use serde::{Deserialize, Serialize};
 
-use super::{EtcdMemberPhase, EtcdPlan, EtcdReport, LeftoverMember, NodePlan};
+use super::{EtcdMemberPhase, EtcdNodePlan, EtcdPlan, EtcdReport, LeftoverMember};
 use crate::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind};
 
 /// One transition of the etcd plan.
@@ -88,7 +88,7 @@ impl EtcdPlan {
 
     /// The node that has this etcd member.
     fn node_of_member(&self, member_id: EtcdMemberId) -> Option<NodeId> {
-        let of_member = |r: &&NodePlan| r.phase.member_id() == Some(member_id);
+        let of_member = |r: &&EtcdNodePlan| r.phase.member_id() == Some(member_id);
         let of_removal = |d: &&LeftoverMember| d.member_id == Some(member_id);
         let member = self.nodes.iter().find(|(_, r)| of_member(r)).map(|(node, _)| *node);
         let removal =
@@ -125,7 +125,7 @@ impl EtcdPlan {
     }
 }
 
-impl NodePlan {
+impl EtcdNodePlan {
     fn set_phase(&mut self, at: ApplyContext, phase: EtcdMemberPhase) {
         self.phase = phase;
         self.since_index = at.index;

@@ -69,7 +69,7 @@ impl EtcdMemberPhase {
 
 /// The plan for one control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodePlan {
+pub struct EtcdNodePlan {
     pub phase: EtcdMemberPhase,
     /// Increases with each replacement. Data of an earlier generation must not be
     /// used.
@@ -84,7 +84,7 @@ pub struct NodePlan {
     pub recovery: Option<Timeline>,
 }
 
-impl NodePlan {
+impl EtcdNodePlan {
     fn new(at: ApplyContext, phase: EtcdMemberPhase, member: &Member) -> Self {
         let generation = EtcdGeneration::FIRST;
         let peer = EtcdPeer::new(member.name.clone(), &member.id, generation);
@@ -119,7 +119,7 @@ pub struct LeftoverMember {
 pub struct EtcdPlan {
     /// The initial cluster, fixed by the birth certificate.
     founders: BTreeMap<NodeId, EtcdPeer>,
-    nodes: BTreeMap<NodeId, NodePlan>,
+    nodes: BTreeMap<NodeId, EtcdNodePlan>,
     leftover_members: BTreeMap<NodeId, LeftoverMember>,
 }
 
@@ -140,12 +140,12 @@ pub enum Assignment {
 
 impl EtcdPlan {
     /// Every control-plane node in the plan.
-    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&NodeId, &NodePlan)> {
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&NodeId, &EtcdNodePlan)> {
         self.nodes.iter()
     }
 
     /// The plan for this node.
-    pub fn node(&self, node: &NodeId) -> Option<&NodePlan> {
+    pub fn node(&self, node: &NodeId) -> Option<&EtcdNodePlan> {
         self.nodes.get(node)
     }
 
@@ -188,11 +188,11 @@ impl EtcdPlan {
 
     /// Describes the nodes that come before a waiting one: the learner, or those that have waited
     /// longer.
-    fn queue_before(&self, waiting: &NodePlan) -> String {
+    fn queue_before(&self, waiting: &EtcdNodePlan) -> String {
         if let Some(learner) = self.learner().and_then(|node| self.nodes.get(node)) {
             return format!("its turn to join etcd, after {}, which is joining", learner.peer.name);
         }
-        let is_before = |other: &&NodePlan| {
+        let is_before = |other: &&EtcdNodePlan| {
             other.phase == EtcdMemberPhase::Waiting && other.since_index < waiting.since_index
         };
         let mut before: Vec<_> = self.nodes.values().filter(is_before).collect();
@@ -227,14 +227,14 @@ impl EtcdPlan {
 
     /// Makes a founder a member of the initial cluster.
     pub(super) fn add_founder(&mut self, at: ApplyContext, founder: &Member) {
-        let node_plan = NodePlan::new(at, EtcdMemberPhase::Founding, founder);
+        let node_plan = EtcdNodePlan::new(at, EtcdMemberPhase::Founding, founder);
         self.founders.insert(founder.id, node_plan.peer.clone());
         self.nodes.insert(founder.id, node_plan);
     }
 
     /// Puts a new control-plane node at the end of the queue.
     pub(super) fn add_node(&mut self, at: ApplyContext, member: &Member) {
-        self.nodes.insert(member.id, NodePlan::new(at, EtcdMemberPhase::Waiting, member));
+        self.nodes.insert(member.id, EtcdNodePlan::new(at, EtcdMemberPhase::Waiting, member));
     }
 
     /// Takes a removed node out of the plan and schedules the removal of its etcd member, if any. A

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use muster_types::etcd::{EtcdGeneration, EtcdMember, EtcdMemberId, EtcdPeer};
 use muster_types::{NodeId, NodeName};
 
-use super::{EtcdChange, EtcdMemberPhase, EtcdPlan, NodePlan};
+use super::{EtcdChange, EtcdMemberPhase, EtcdNodePlan, EtcdPlan};
 use crate::ClusterState;
 use crate::quorum::Voters;
 
@@ -82,7 +82,7 @@ impl Planner<'_> {
         nodes.or_else(removal).map(Step::Record)
     }
 
-    fn unrecorded_change(&self, node: &NodeId, node_plan: &NodePlan) -> Option<EtcdChange> {
+    fn unrecorded_change(&self, node: &NodeId, node_plan: &EtcdNodePlan) -> Option<EtcdChange> {
         let (node, generation) = (*node, node_plan.generation);
         let removed = EtcdChange::Removed { node, generation };
         match node_plan.phase {
@@ -187,7 +187,7 @@ impl Planner<'_> {
     }
 
     /// The node that has waited longest, of those that answer.
-    fn next_waiting(&self) -> Option<(&NodeId, &NodePlan)> {
+    fn next_waiting(&self) -> Option<(&NodeId, &EtcdNodePlan)> {
         self.plan
             .nodes()
             .filter(|(node, r)| {
