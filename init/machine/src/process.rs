@@ -15,7 +15,7 @@ const MAX_COMMAND: usize = 4 << 10;
 
 /// Resources of one process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// Time of its start.
     pub started: UnixMillis,
     /// Resident memory in bytes.
@@ -23,10 +23,10 @@ pub struct Usage {
 }
 
 /// Returns the resources of a process. `None` if it does not run.
-pub fn usage(pid: u32) -> Option<Usage> {
+pub fn usage(pid: u32) -> Option<ProcessUsage> {
     let stat = Process::new(i32::try_from(pid).ok()?).ok()?.stat().ok()?;
     let started = start_time(procfs::boot_time_secs().ok()?, stat.starttime);
-    Some(Usage { started, memory: memory(&stat) })
+    Some(ProcessUsage { started, memory: memory(&stat) })
 }
 
 /// CPU times of all processes in clock ticks, by process and its start.

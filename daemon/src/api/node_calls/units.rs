@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_init::units::{UnitName, UnitPhase};
-use muster_machine::process::{Usage, usage};
+use muster_machine::process::{ProcessUsage, usage};
 use muster_messages::operator as wire;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::unit::Phase;
@@ -107,7 +107,7 @@ fn describe(name: UnitName, unit: &PublishedUnit) -> wire::Unit {
 /// Adds the resources of the unit's process. Reading /proc blocks only for as long as the kernel computes.
 fn with_usage(unit: wire::Unit) -> wire::Unit {
     match usage(unit.pid) {
-        Some(Usage { started, memory }) => {
+        Some(ProcessUsage { started, memory }) => {
             wire::Unit { started_ms: started.as_millis(), memory, ..unit }
         }
         None => unit,
