@@ -231,16 +231,16 @@ fn is_handshake_rejection(code: Code) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_may_make_the_calls_of_its_role_and_no_other() -> Test {
     let lab = lab().await;
-    let (door, peer) = (lab.leader().await, lab.others(lab.leader().await)[0]);
+    let (target, peer) = (lab.leader().await, lab.others(lab.leader().await)[0]);
     for (call, is_open) in NODE {
-        let code = call_node!(lab.nodes[4].client(&lab.nodes[door]), *call);
+        let code = call_node!(lab.nodes[4].client(&lab.nodes[target]), *call);
         if *is_open {
             assert!(!is_refusal(code), "a worker's {call}: {code:?}");
         } else {
             assert_eq!(code, Code::PermissionDenied, "a worker's {call}");
         }
         // A founder's message is empty, so it may be invalid, but the call is allowed.
-        let code = call_node!(lab.nodes[peer].client(&lab.nodes[door]), *call);
+        let code = call_node!(lab.nodes[peer].client(&lab.nodes[target]), *call);
         assert_ne!(code, Code::PermissionDenied, "a founder's {call}");
         assert_ne!(code, Code::Unimplemented, "a founder's {call}");
     }
@@ -293,19 +293,19 @@ async fn a_certificate_of_a_foreign_authority_is_rejected() -> Test {
     let lab = lab().await;
     let other = Lab::founded(LabOptions { founders: 1, ..LabOptions::default() }).await;
     let (ours, foreign) = (machine_authority(&lab).await, machine_authority(&other).await);
-    let (door, known, stranger) = (&lab.nodes[0], &lab.nodes[3], &other.nodes[0]);
-    add_peer(stranger, door);
+    let (target, known, stranger) = (&lab.nodes[0], &lab.nodes[3], &other.nodes[0]);
+    add_peer(stranger, target);
     for caller in [known, stranger] {
         certify(caller, chain(&foreign, caller), &ours);
-        until_refused_by(door, caller).await;
+        until_refused_by(target, caller).await;
         for (call, _) in NODE {
-            let code = call_node!(caller.client(door), *call);
+            let code = call_node!(caller.client(target), *call);
             assert!(is_handshake_rejection(code), "{call} of {}: {code:?}", caller.plan.name);
         }
     }
     certify(known, chain(&ours, known), &ours);
     for (call, _) in NODE {
-        let code = call_node!(known.client(door), *call);
+        let code = call_node!(known.client(target), *call);
         let is_heard = !is_refusal(code) && code != Code::Unavailable;
         assert!(is_heard, "{call} with a certificate of ours: {code:?}");
     }

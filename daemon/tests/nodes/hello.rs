@@ -48,9 +48,9 @@ async fn join(
     token: &Token,
     request: JoinRequest,
 ) -> anyhow::Result<join_reply::Outcome> {
-    let door = lab.others(lab.leader().await)[0];
-    lab.group(door).catch_up().await?;
-    let session = dial(lab, at, door).await?;
+    let target = lab.others(lab.leader().await)[0];
+    lab.group(target).catch_up().await?;
+    let session = dial(lab, at, target).await?;
     session.prove(token).await?;
     Ok(session.client().join(request).await?.into_inner().outcome.unwrap())
 }
@@ -160,11 +160,11 @@ async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -
     lab.group(cut).catch_up().await?;
     dial(&lab, 5, cut).await?.prove(&lab.token).await?;
     lab.isolate(cut);
-    let door = lab.leader_among(&lab.others(cut)).await;
+    let target = lab.leader_among(&lab.others(cut)).await;
     let revoke = RevokeToken { token: lab.token.id().clone(), by: Actor::Cluster };
-    lab.group(door).propose(Command::RevokeToken(revoke)).await?.into_result()?;
+    lab.group(target).propose(Command::RevokeToken(revoke)).await?.into_result()?;
     let remove = Remove { node: lab.id(4), by: Actor::Cluster, force: false };
-    lab.group(door).propose(Command::Remove(remove)).await?.into_result()?;
+    lab.group(target).propose(Command::Remove(remove)).await?.into_result()?;
 
     let renew = async || -> anyhow::Result<Reason> {
         let reply = dial(&lab, 4, cut).await?.client().renew(RenewRequest {}).await?;
@@ -276,12 +276,12 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
     }
     assert!(!accepts(&lab, 4, &lab.token).await);
     // Both answer that the cluster exists, so that new machines with this token found no other one.
-    for door in [0, 4] {
-        let session = dial(&lab, 5, door).await?;
+    for target in [0, 4] {
+        let session = dial(&lab, 5, target).await?;
         let refused = session.prove(&lab.token).await;
         assert!(matches!(refused, Err(ProveError::Refused { .. })), "{refused:?}");
         session.client().anchor(AnchorRequest {}).await.unwrap_err();
-        let other = dial(&lab, 5, door).await?;
+        let other = dial(&lab, 5, target).await?;
         let unproven = other.prove_with(lab.token.id(), &Token::generate().verifier()).await;
         assert!(matches!(unproven, Err(ProveError::Rejected { .. })), "{unproven:?}");
     }
@@ -314,8 +314,8 @@ async fn a_worker_sends_the_holder_of_any_token_to_the_control_plane() -> Test {
 async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers() -> Test {
     let lab = lab().await;
     lab.admit(4).await;
-    let renew = async |at: usize, door: usize| -> anyhow::Result<renew_reply::Outcome> {
-        let session = dial(&lab, at, door).await?;
+    let renew = async |at: usize, target: usize| -> anyhow::Result<renew_reply::Outcome> {
+        let session = dial(&lab, at, target).await?;
         Ok(session.client().renew(RenewRequest {}).await?.into_inner().outcome.unwrap())
     };
     for at in 0..3 {
