@@ -66,8 +66,8 @@ mod tests {
             (node.to_owned(), CallError::SilentNode { what: "ask it", message })
         };
         let failed = failure_of(vec![silent("cp-1"), silent("cp-2")], 3).unwrap();
-        let text = "2 of 3 nodes failed\ncp-1: could not ask it: cp-1 did not answer\n\
-                    cp-2: could not ask it: cp-2 did not answer";
+        let text = "2 of 3 nodes failed\ncp-1: cannot ask it: cp-1 did not answer\n\
+                    cp-2: cannot ask it: cp-2 did not answer";
         assert_eq!(failed.to_string(), text);
         assert_eq!(failed.exit_code(), ExitCode::Unreachable);
         let mixed = failure_of(vec![silent("cp-1"), ("x".to_owned(), CallError::NoToken)], 3);

@@ -129,7 +129,7 @@ impl Create {
 /// Error of `token create` after the cluster created the token. No one else has its secret.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "could not write token {id}, so its secret is lost: {why}\n\
+    "cannot write token {id}, so its secret is lost: {why}\n\
      the cluster has the token\n\
      try: `musterctl token revoke {id}`, then create another"
 )]

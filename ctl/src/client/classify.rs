@@ -115,7 +115,7 @@ mod tests {
         let step = classify(&silent, CallKind::Idempotent, "list its units", "cp-1");
         let NextStep::Fail(error) = step else { panic!("it is the node's failure") };
         let text = error.to_string();
-        assert!(text.starts_with("could not list its units: worker-1 did not answer"), "{text}");
+        assert!(text.starts_with("cannot list its units: worker-1 did not answer"), "{text}");
         let step = classify(&silent, CallKind::NonIdempotent, "stop a unit", "cp-1");
         assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
     }
@@ -162,7 +162,7 @@ mod tests {
         let NextStep::RetryLater(error) = step else { panic!("it has not begun: retry") };
         assert_eq!(
             error.to_string(),
-            "could not do it, and nothing was done: cp-1 is not ready: no leader"
+            "cannot do it, and nothing was done: cp-1 is not ready: no leader"
         );
         let told = Status::unavailable("etcd: Connection refused");
         for status in [broken(reset()), broken(refused()), told, Status::deadline_exceeded("late")]

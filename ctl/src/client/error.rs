@@ -66,25 +66,25 @@ pub(crate) enum CallError {
     #[error("{}\nmembers: {}", unmatched.join("; "), known.join(", "))]
     NoSuchNode { unmatched: Vec<String>, known: Vec<String> },
     #[error(
-        "could not {what}: this applies to one node, and --node selects {}: {}\n\
+        "cannot {what}: this applies to one node, and --node selects {}: {}\n\
          try: one of them after the other",
         nodes.len(), nodes.join(", ")
     )]
     SeveralNodes { what: &'static str, nodes: Vec<String> },
     #[error(
-        "could not {what}: --node selects {nodes} nodes, and at most {most} can be read at a time"
+        "cannot {what}: --node selects {nodes} nodes, and at most {most} can be read at a time"
     )]
     TooManyNodes { what: &'static str, nodes: usize, most: usize },
     /// A stream of replies has ended with an error.
-    #[error("could not {what} to its end: {message}")]
+    #[error("cannot {what} to its end: {message}")]
     Interrupted { what: &'static str, message: String },
     /// The node that the call is about did not answer the one that took the call.
-    #[error("could not {what}: {message}\ntry: `musterctl members` shows when it was last seen")]
+    #[error("cannot {what}: {message}\ntry: `musterctl members` shows when it was last seen")]
     SilentNode { what: &'static str, message: String },
     #[error("there is no cluster yet\n{}", format_waiting(nodes))]
     NoCluster { nodes: Vec<UnformedNode>, attempts: Vec<Attempt> },
     /// No node took the call. A call of kind [`CallKind::NonIdempotent`] was never sent in that case.
-    #[error("could not {what}{}: {}", not_done_note(*kind), describe_attempts(attempts, *given))]
+    #[error("cannot {what}{}: {}", not_done_note(*kind), describe_attempts(attempts, *given))]
     Unreachable {
         what: &'static str,
         kind: CallKind,
@@ -93,17 +93,17 @@ pub(crate) enum CallError {
         given: bool,
     },
     /// Every node that answered refused the call.
-    #[error("could not {what}: {}", describe_refusals(refusals))]
+    #[error("cannot {what}: {}", describe_refusals(refusals))]
     Refused { what: &'static str, refusals: Vec<Attempt> },
     /// A call of kind [`CallKind::NonIdempotent`] has not begun in that case.
-    #[error("could not {what}{}: {endpoint} is not ready: {message}", not_done_note(*kind))]
+    #[error("cannot {what}{}: {endpoint} is not ready: {message}", not_done_note(*kind))]
     NotReady { what: &'static str, kind: CallKind, endpoint: String, message: String },
     #[error(
         "{what}: outcome unknown, {endpoint} did not confirm it ({why})\n\
          it may have been done: check the state before you retry"
     )]
     OutcomeUnknown { what: &'static str, endpoint: String, why: String },
-    #[error("could not {what}: {endpoint} says: {message}")]
+    #[error("cannot {what}: {endpoint} says: {message}")]
     Failed { what: &'static str, endpoint: String, message: String },
     #[error(
         "invalid reply from {endpoint}: {message}\n\
@@ -256,13 +256,11 @@ mod tests {
             CallError::unreachable("do it", kind, vec![attempt(failure)], true).to_string()
         };
         let silent = told(CallKind::Idempotent, FailureKind::NoAnswer);
-        assert!(silent.starts_with("could not do it: no node answered: x: y\npossible causes"));
+        assert!(silent.starts_with("cannot do it: no node answered: x: y\npossible causes"));
         let silent = told(CallKind::NonIdempotent, FailureKind::NoAnswer);
-        assert!(
-            silent.starts_with("could not do it, and nothing was done: no node answered: x: y")
-        );
+        assert!(silent.starts_with("cannot do it, and nothing was done: no node answered: x: y"));
         let foreign = told(CallKind::Idempotent, FailureKind::Untrusted);
-        assert!(foreign.starts_with("could not do it: no member of this cluster answered: x: y\n"));
+        assert!(foreign.starts_with("cannot do it: no member of this cluster answered: x: y\n"));
         assert!(
             foreign.contains("musterctl members") && !foreign.contains("musterd is not running")
         );
@@ -274,7 +272,7 @@ mod tests {
         assert!(!known.contains("musterctl members"), "it would ask the same nodes: {known}");
         assert_eq!(
             told(CallKind::NonIdempotent, FailureKind::Rejected),
-            "could not do it: x refused: y"
+            "cannot do it: x refused: y"
         );
     }
 
@@ -294,7 +292,7 @@ mod tests {
         let error = CallError::unreachable("do it", CallKind::Idempotent, attempts, false);
         assert_eq!(
             error.to_string(),
-            "could not do it: a, c refused: unknown key; b refused: wrong token"
+            "cannot do it: a, c refused: unknown key; b refused: wrong token"
         );
     }
 }

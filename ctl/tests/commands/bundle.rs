@@ -32,7 +32,7 @@ fn a_bundle_has_what_answers_and_names_what_does_not() {
     );
     // The scripted nodes have no units.
     let read_me = read("README.txt");
-    assert!(read_me.contains("nodes/cp-2/services.json: could not list the units"), "{read_me}");
+    assert!(read_me.contains("nodes/cp-2/services.json: cannot list the units"), "{read_me}");
 
     let again = user.run_at(&[node.address], &bundle);
     assert!(again.failure(1).contains("case.tar.gz already exists"), "{again:?}");

@@ -16,7 +16,7 @@ fn a_role_that_does_not_suffice_is_refused_with_the_servers_message() {
     cluster.script(|script| script.deny = true);
     let output = user.run_at(&[node.address], &["node", "remove", "worker-1"]);
     let error = output.failure(5);
-    assert!(error.contains("could not remove the node"), "{error}");
+    assert!(error.contains("cannot remove the node"), "{error}");
     assert!(error.contains("admin has the role reader here"), "{error}");
 }
 
@@ -57,7 +57,7 @@ fn a_defragmentation_goes_to_the_next_node_while_it_was_not_sent_and_says_so() {
     assert_eq!(output.json()["node"], "cp-1");
     let output = user.run_at(&[unused_address()], &["etcd", "defrag"]);
     let error = output.failure(4);
-    assert!(error.contains("could not defragment etcd's database, and nothing was done: no node"));
+    assert!(error.contains("cannot defragment etcd's database, and nothing was done: no node"));
 
     // The node answers "not now" for an etcd that refuses connections: it may have begun.
     cluster.script(|script| script.etcd_unreachable = Some("Connection refused".to_owned()));
@@ -301,10 +301,7 @@ fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
     assert!(error.starts_with(r#"{"error":"1 of 3 nodes failed\nworker-1: "#), "{error}");
     assert!(error.contains("worker-1 did not answer cp-1"), "{error}");
     let error = ask("worker-1").failure(4).to_owned();
-    assert!(
-        error.starts_with("{\"error\":\"could not ask for the version: worker-1 did"),
-        "{error}"
-    );
+    assert!(error.starts_with("{\"error\":\"cannot ask for the version: worker-1 did"), "{error}");
 
     let output = user.run_at(&[node.address], &["etcd", "defrag", "-n", "role=control-plane"]);
     assert!(output.failure(2).contains("--node selects 2: cp-1, cp-2"), "{output:?}");

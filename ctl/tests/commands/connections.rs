@@ -87,7 +87,7 @@ fn every_failed_attempt_is_reported() {
     drop(node);
     let output = user.run_at(&[one, two], &["members"]);
     let error = output.failure(4);
-    assert!(error.contains("could not list the members: no node answered"), "{error}");
+    assert!(error.contains("cannot list the members: no node answered"), "{error}");
     assert!(error.contains("refused"), "{error}");
     assert!(!error.contains("UDP"), "the first contact is over: {error}");
 }

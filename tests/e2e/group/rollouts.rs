@@ -167,7 +167,7 @@ fn a_start_is_repeated_and_its_rollout_watched_through_an_outage() {
         let mut watch = cluster.operator.spawn(watch, "watch")?;
         let log = watch.log().to_owned();
         until("the outage to be shown", HEALTHY, || match std::fs::read_to_string(&log) {
-            Ok(text) if text.contains("could not") => Ok(()),
+            Ok(text) if text.contains("cannot") => Ok(()),
             other => Err(other),
         })?;
         cluster.start("cp-1")?;
