@@ -31,10 +31,9 @@ pub(crate) fn format_span(milliseconds: u64) -> String {
 /// Formats a point in time (milliseconds since 1970) relative to `now`: `in 23h 59m`,
 /// `2m 3s ago`.
 pub(crate) fn format_relative(milliseconds: i64, now: SystemTime) -> String {
-    let now = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_millis());
-    let difference = i128::from(milliseconds) - i128::try_from(now).unwrap_or(i128::MAX);
-    let length = format_span(u64::try_from(difference.unsigned_abs()).unwrap_or(u64::MAX));
-    if difference >= 0 { format!("in {length}") } else { format!("{length} ago") }
+    let now = UnixMillis::from(now).as_millis();
+    let length = format_span(milliseconds.abs_diff(now));
+    if milliseconds >= now { format!("in {length}") } else { format!("{length} ago") }
 }
 
 #[cfg(test)]
