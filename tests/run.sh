@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs every check of the project but rustdoc, which check.sh has, on a Debian machine with Rust, as root (for network namespaces).
+# Runs every check of the project but rustdoc, which check.sh has. Needs a Debian machine with Rust, and root
+# for network namespaces.
 # Never writes to the tree. A missing prerequisite is a failure; nothing is skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
