@@ -6,11 +6,14 @@ mod gossip;
 mod worker;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_formation::planner::without_address_count;
 use muster_formation::{self, Formed};
+use muster_kubernetes::host::Host;
+use muster_kubernetes::preflight;
 use muster_sources::Sources;
 use muster_transport::endpoint::Endpoint;
 use muster_types::{ClusterId, NodeId, Role};
@@ -103,7 +106,11 @@ impl MemberRuntime {
             let membership = membership.ok_or(Fatal::TaskExited("formation"))?;
             return Ok((JoinedAs::Joiner, membership));
         };
-        let formed = self.wait_until_formed(formation).await;
+        let formed = tokio::select! {
+            biased;
+            formed = self.wait_until_formed(formation) => formed,
+            never = Box::pin(self.read_kubernetes_versions()) => match never {},
+        };
         let prepared = &self.prepared;
         match formed {
             None => Err(Fatal::TaskExited("formation")),
@@ -158,6 +165,17 @@ impl MemberRuntime {
                 () = &mut closing => {}
             }
         }
+    }
+
+    /// Uses the time of the search for the slowest check of the machine. Never returns.
+    async fn read_kubernetes_versions(&self) -> Infallible {
+        let Prepared { config, state, .. } = &self.prepared;
+        if let Some(file) = &config.kubernetes {
+            let host = Host::inspect(&file.binaries, &StateDir::kubernetes_in(state.path()))
+                .with_cri_socket(file.cri_socket.clone());
+            preflight::read_versions(&host, config.role, &file.network).await;
+        }
+        std::future::pending().await
     }
 
     /// Closes operators' connections.

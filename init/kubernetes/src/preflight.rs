@@ -54,6 +54,17 @@ pub async fn problems(
     found
 }
 
+/// Asks the programs for their versions, so that [`problems`] and the starts of the units need not. It runs one at a
+/// time, which leaves the other cores to the search for a cluster.
+pub async fn read_versions(host: &Host, role: Role, network: &ClusterNetwork) {
+    let all: Vec<_> = units::of_node(role, network).collect();
+    for unit in all {
+        if host.runs(unit.name.as_str()) {
+            unit.version(host).await.ok(); // `problems` reports a failure
+        }
+    }
+}
+
 /// `controllers`: the text of `cgroup.controllers`, or with cgroup v1 of `/proc/self/cgroup`.
 fn cgroup_problems(controllers: &str) -> impl Iterator<Item = String> {
     let is_off =
@@ -353,7 +364,24 @@ fn overlap(network: &ClusterNetwork, address: IpAddr) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_version_that_was_read_early_needs_no_further_run() {
+        let programs = tempfile::tempdir().unwrap();
+        let (path, runs) = (programs.path().join(KUBELET), programs.path().join("runs"));
+        let script = format!("#!/bin/sh\necho run >>{}\necho Kubernetes v1.34.3", runs.display());
+        fs::write(&path, script).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        let host = Host::inspect(programs.path(), Path::new("/nowhere"));
+        let host = units::without_release(&host).with_cri_socket(Some("/nowhere".into()));
+        read_versions(&host, Role::Worker, &NodeSpec::example().network).await;
+        fs::remove_file(&runs).unwrap();
+        assert_eq!(units::version_in(&host, None).await.unwrap().minor, 34);
+        assert!(!runs.exists());
+    }
 
     #[test]
     fn swap_is_reported_only_while_a_device_is_in_use() {
