@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::Cache;
@@ -126,6 +127,8 @@ impl KubernetesController {
         // `prepare` reports a port that is in use.
         let mut early = self.spec_without_keys().and_then(|spec| self.serve_pods(spec, tasks).ok());
         let mut delay = FIRST_RETRY_DELAY;
+        // It shortens one delay only: an attempt may change the state itself.
+        let mut inputs = source.first_inputs().fuse();
         loop {
             let checked = self.prepare(source, early.is_some()).await;
             let outcome = checked.and_then(|(host, spec)| match early.take() {
@@ -142,7 +145,10 @@ impl KubernetesController {
                     Some(&format!("Kubernetes to start: {why}")),
                 ),
             }
-            sleep(delay).await;
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = &mut inputs => {}
+            }
             delay = (delay + delay / 2).min(RETRY_DELAY);
         }
     }

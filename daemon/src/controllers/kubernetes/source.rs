@@ -5,14 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use muster_config::{KubernetesConfig, KubernetesSettings};
 use muster_kubernetes::preflight::{address_problem, secondary_address};
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
-use muster_state::Command;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
+use muster_state::{ClusterState, Command};
 use muster_types::error::chain;
 use muster_types::text::sanitize;
 use muster_types::{NodeId, Role};
@@ -121,6 +122,21 @@ impl SpecSource {
         }
     }
 
+    /// Returns a future that ends once the cluster has given this node all that its first spec needs.
+    pub(super) fn first_inputs(&self) -> BoxFuture<'static, ()> {
+        let (me, role) = (self.me, self.node.role);
+        let (mut config, mut status) = (self.config.clone(), self.node.status.clone());
+        Box::pin(async move {
+            config.wait_for(Option::is_some).await.ok(); // its sender ends only with this node
+            if role == Role::ControlPlane
+                && let Some(group) = status.wait_for_group().await
+            {
+                let mut replica = group.watch_state();
+                replica.wait_for(|state| can_issue(state, &me)).await.ok();
+            }
+        })
+    }
+
     /// Returns the last settings that this version could read.
     fn settings(&mut self) -> Result<KubernetesSettings, String> {
         if let Some(known) =
@@ -151,8 +167,7 @@ impl SpecSource {
     async fn enable(&self, group: &Group) -> Result<(), String> {
         let state = group.state();
         // Until then the refusal would advise to finish an upgrade.
-        if state.members().any(|member| member.is_control_plane() && member.feature_level.is_none())
-        {
+        if lacks_versions(&state) {
             return Err("not every founder has reported its version yet".to_owned());
         }
         // The networks cannot be changed afterwards.
@@ -211,5 +226,43 @@ impl SpecSource {
             .await
             .map_err(|_| "no control-plane node answers")?;
         Ok(reply.map_err(|status| sanitize(status.message()))?.into_inner())
+    }
+}
+
+/// Returns true if a control-plane node has not reported its version.
+fn lacks_versions(state: &ClusterState) -> bool {
+    state.members().any(|member| member.is_control_plane() && member.feature_level.is_none())
+}
+
+/// Returns true if a control-plane node needs no command of another one to issue its certificates.
+fn can_issue(state: &ClusterState, me: &NodeId) -> bool {
+    state.member(me).is_some()
+        && state.authorities().is_some()
+        && (state.kubernetes().is_some() || !lacks_versions(state))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::Report;
+    use muster_state::fixtures::{Replica, id, install, report};
+    use muster_types::FeatureLevel;
+
+    use super::*;
+
+    #[test]
+    fn a_founder_can_issue_once_the_authorities_and_all_versions_are_known() {
+        let version = |number| {
+            Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(number) })
+        };
+        for commands in
+            [[version(1), version(2), install(0, 1)], [install(0, 1), version(1), version(2)]]
+        {
+            let mut replica = Replica::founded(2);
+            for command in commands {
+                assert!(!can_issue(&replica.state, &id(1)));
+                replica.done(command);
+            }
+            assert!(can_issue(&replica.state, &id(1)) && !can_issue(&replica.state, &id(3)));
+        }
     }
 }
