@@ -51,8 +51,20 @@ impl Probe {
 
     /// Probes the service and the disk. Data that was seen before and is now deleted is lost,
     /// although the process still serves from memory and unlinked files.
-    pub(super) async fn run(self) -> (ProbeResult, Result<DataState, EtcdDirError>) {
-        let result = self.probe().await;
+    ///
+    /// Until the process `has_answered`, its peer port comes first. A call on its client port waits
+    /// for the election, and the API server can start during that.
+    pub(super) async fn run(
+        self,
+        has_answered: bool,
+    ) -> (ProbeResult, Result<DataState, EtcdDirError>) {
+        let is_starting =
+            !has_answered && timeout(TIMEOUT, self.peer_tls.probe(self.peer)).await == Ok(true);
+        let result = if is_starting {
+            ProbeResult::Waiting("it is starting".to_owned())
+        } else {
+            self.probe().await
+        };
         let Self { dir, generation, .. } = self;
         let data = tokio::task::spawn_blocking(move || probe_data(&dir, generation)).await;
         // Cancelled only when the runtime shuts down.

@@ -66,6 +66,7 @@ impl EtcdUnit {
             probe: None,
             next_probe: None,
             probes: 0,
+            has_answered: false,
             served: false,
             cleanup: JoinSet::new(),
             inbox,
@@ -93,6 +94,8 @@ pub struct EtcdUnitTask {
     /// The next probe, including its delay; only while the process runs.
     next_probe: Option<BoxFuture<'static, ProbeOutcome>>,
     probes: u32,
+    /// It has answered a probe since its last start.
+    has_answered: bool,
     /// It has served since its last start.
     served: bool,
     cleanup: JoinSet<()>,
@@ -224,7 +227,7 @@ impl EtcdUnitTask {
         if phase != UnitPhase::Running {
             self.next_probe = None;
         } else if another || self.next_probe.is_none() {
-            (self.probes, self.served) = (0, false);
+            (self.probes, self.has_answered, self.served) = (0, false, false);
             self.next_probe = self.schedule_probe(Duration::ZERO);
         }
         let version = *self.started_version.borrow();
@@ -260,16 +263,17 @@ impl EtcdUnitTask {
     }
 
     fn schedule_probe(&self, pause: Duration) -> Option<BoxFuture<'static, ProbeOutcome>> {
-        let probe = self.probe.clone()?;
+        let (probe, has_answered) = (self.probe.clone()?, self.has_answered);
         let future = async move {
             tokio::time::sleep(pause).await;
-            probe.run().await
+            probe.run(has_answered).await
         };
         Some(future.boxed())
     }
 
     async fn on_probe(&mut self, (result, on_disk): ProbeOutcome) {
         let answered = !matches!(result, ProbeResult::Silent(_));
+        self.has_answered |= answered;
         let good = matches!(result, ProbeResult::Serving | ProbeResult::Learner);
         if good && !self.served {
             self.served = true;

@@ -6,6 +6,8 @@ use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::leaf::{self, KeyPair, Profile};
 use muster_types::ClusterId;
 use muster_types::etcd::EtcdGeneration;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpListener;
 
 use super::super::{Credential, EtcdCredentials, TrustedAuthorities, start_check};
 use super::*;
@@ -58,9 +60,26 @@ async fn what_runs_on_is_asked_where_it_was_started() {
     assert_eq!(asked_at(&task).await, next.peer);
 }
 
+/// The API server did not start until etcd's first election had ended a call on the client port.
+#[tokio::test]
+async fn the_first_answer_of_a_member_is_that_of_its_peer_port() {
+    let directory = tempfile::tempdir().unwrap();
+    let peer = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let member = spec(1, peer.local_addr().unwrap().port());
+    let probe = Probe::new(&member, &EtcdDir::new(directory.path().to_owned())).unwrap();
+    let answer = async {
+        let (mut connection, _) = peer.accept().await.unwrap();
+        // The shortest answer of a TLS server: the alert `handshake_failure`.
+        connection.write_all(&[21, 3, 3, 0, 2, 2, 40]).await.unwrap();
+        connection
+    };
+    let ((result, _), _connection) = tokio::join!(probe.run(false), answer);
+    assert_eq!(result, ProbeResult::Waiting("it is starting".to_owned()));
+}
+
 /// The address that the task probes, taken from the error of a failed probe.
 async fn asked_at(task: &EtcdUnitTask) -> SocketAddr {
-    let (result, _) = task.probe.clone().unwrap().run().await;
+    let (result, _) = task.probe.clone().unwrap().run(true).await;
     let ProbeResult::Silent(complaint) = result else { panic!("{result:?}") };
     let address = complaint.strip_prefix("etcd at ").unwrap().split(": ").next().unwrap();
     address.parse().unwrap()
