@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
 use muster_init::units::Version;
@@ -33,11 +33,10 @@ pub(super) struct Prober {
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
     first_renewal: Option<Value>,
-    pid: u32,
 }
 
 impl Prober {
-    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &Cache<KubernetesNode>, pid: u32) -> Self {
+    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &Cache<KubernetesNode>) -> Self {
         let tls = match launcher.unit.check {
             UnitProbe::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
             UnitProbe::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
@@ -51,7 +50,6 @@ impl Prober {
             client,
             proven_at: None,
             first_renewal: None,
-            pid,
         }
     }
 
@@ -117,7 +115,8 @@ impl Prober {
                 Err(error) => return Err(Waiting(format!("cannot read its lease: {error}"))),
             };
             let is_renewed = *self.first_renewal.get_or_insert_with(|| renewal.clone()) != renewal;
-            self.proven_at = (is_renewed || is_after_start(&renewal, self.pid)).then(Instant::now);
+            let start = *self.launcher.started_at.borrow();
+            self.proven_at = (is_renewed || is_after_start(&renewal, start)).then(Instant::now);
         }
         let started = self.launcher.started.borrow().as_ref().map(|(version, _)| *version);
         let started = started.ok_or_else(|| Waiting("it has not started".to_owned()))?;
@@ -145,10 +144,10 @@ fn check_evidence(
     Ok(())
 }
 
-/// Returns true for a time that is certainly after the start of a process. The kernel rounds that down by up to 1 s.
-fn is_after_start(time: &Value, pid: u32) -> bool {
-    let both = text(time).parse::<jiff::Timestamp>().ok().zip(muster_machine::process::usage(pid));
-    both.is_some_and(|(time, process)| time.as_millisecond() > process.started.as_millis() + 1000)
+/// Returns true if a time that kubelet has written is after its start. Both are from this machine's clock.
+fn is_after_start(time: &Value, start: Option<SystemTime>) -> bool {
+    let both = text(time).parse::<jiff::Timestamp>().ok().zip(start);
+    both.is_some_and(|(time, start)| SystemTime::from(time) > start)
 }
 
 #[cfg(test)]
@@ -157,6 +156,16 @@ mod tests {
 
     use super::*;
     use crate::api::watch::WatchedResource as _;
+
+    /// The bug: a renewal within a second of the start did not count, and the next one comes 10 s later.
+    #[test]
+    fn the_first_renewal_of_a_kubelet_counts_however_soon_it_comes() {
+        let start = "2026-01-01T00:00:00.5Z".parse::<jiff::Timestamp>().ok().map(SystemTime::from);
+        let (before, after) =
+            (json!("2026-01-01T00:00:00.499000Z"), json!("2026-01-01T00:00:00.501000Z"));
+        assert!(is_after_start(&after, start) && !is_after_start(&before, start));
+        assert!(!is_after_start(&Value::Null, start) && !is_after_start(&after, None));
+    }
 
     #[test]
     fn a_kubelet_counts_only_once_its_node_reports_the_version_of_the_program() {

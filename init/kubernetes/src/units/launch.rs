@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
@@ -32,6 +33,8 @@ pub(super) struct Launcher {
     pub(super) specs: SpecReceiver,
     /// The inputs of the last start.
     pub(super) started: watch::Sender<Option<(Version, Arc<NodeSpec>)>>,
+    /// Time of the last start: after the exit of the former process, and before the present one ran.
+    pub(super) started_at: watch::Sender<Option<SystemTime>>,
     /// Held while keys are written: a renewal may meet a start.
     writing: Mutex<()>,
 }
@@ -43,6 +46,7 @@ impl Launcher {
             host: host.clone(),
             specs: specs.clone(),
             started: watch::Sender::default(),
+            started_at: watch::Sender::default(),
             writing: Mutex::default(),
         }
     }
@@ -109,6 +113,9 @@ impl Launcher {
         command.program = host.program(self.unit.name.as_str());
         command.arguments =
             rendered.flags.iter().map(|(name, value)| format!("--{name}={value}").into()).collect();
+        #[expect(clippy::disallowed_methods, reason = "compared with times that the unit writes")]
+        let now = SystemTime::now();
+        self.started_at.send_replace(Some(now));
         self.started.send_replace(Some((version, spec)));
         Ok(())
     }

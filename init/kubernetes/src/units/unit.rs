@@ -134,8 +134,7 @@ impl Unit {
         if let Ok(Err(error)) = entered.await {
             warn!(unit = %unit.name, %error, "a unit stays in the cgroup of musterd");
         }
-        let (mut prober, mut interval) =
-            (Prober::new(&self.launcher, nodes, pid), FIRST_PROBE_INTERVAL);
+        let (mut prober, mut interval) = (Prober::new(&self.launcher, nodes), FIRST_PROBE_INTERVAL);
         loop {
             sleep(interval).await;
             interval = (interval + interval / 10).min(PROBE_INTERVAL);
