@@ -53,7 +53,7 @@ pub(super) async fn keep_pod_network(
 ) {
     let mut nodes = nodes.subscribe();
     let mut applied: Option<(PodNetwork, Instant)> = None;
-    let mut logged = Vec::new();
+    let (mut logged, mut has_failed) = (Vec::new(), false);
     loop {
         let (known, spec) =
             (Arc::clone(&trust.borrow_and_update()), Arc::clone(&specs.borrow_and_update()));
@@ -72,7 +72,10 @@ pub(super) async fn keep_pod_network(
                 .is_none_or(|(last, at)| last != plan || at.elapsed() >= RESYNC_INTERVAL)
         };
         if let Some(plan) = plan.filter(is_due) {
-            let problem = match plan.apply(&host).await {
+            let before = applied.as_ref().filter(|_| !has_failed).map(|(last, _)| last);
+            let outcome = plan.apply(&host, before).await;
+            has_failed = outcome.is_err();
+            let problem = match outcome {
                 Err(error) => Some(format!("the pod network: {error}")),
                 Ok(refused) => {
                     if refused != logged && !refused.is_empty() {

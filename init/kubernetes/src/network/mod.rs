@@ -98,13 +98,27 @@ impl PodNetwork {
         address.is_ipv6() && is_in(&self.all) && !is_in(&self.own)
     }
 
+    /// Returns true if this node has just got its subnets. The plan before has added the same filter rules, and the
+    /// configuration of the plugins is urgent: an old kubelet looks for it once at that moment, and then after 10 s.
+    fn adds_first_subnet(&self, before: Option<&Self>) -> bool {
+        !self.own.is_empty()
+            && before.is_some_and(|before| before.own.is_empty() && before.all == self.all)
+    }
+
     /// Makes this machine match the plan. Returns the gateways that the kernel refuses, with the reasons.
-    pub async fn apply(&self, host: &Host) -> io::Result<Vec<(IpAddr, String)>> {
+    /// `before`: the last plan, if it was applied without an error.
+    pub async fn apply(
+        &self,
+        host: &Host,
+        before: Option<&Self>,
+    ) -> io::Result<Vec<(IpAddr, String)>> {
         if !Path::new(BRIDGE).exists() {
             program::run(&host.program("modprobe"), &["br_netfilter"]).await?;
         }
-        for pods in &self.all {
-            add_filter_rules(host, *pods).await?;
+        if !self.adds_first_subnet(before) {
+            for pods in &self.all {
+                add_filter_rules(host, *pods).await?;
+            }
         }
         let (this, dir) = (self.clone(), host.cni_config_dir());
         spawn_blocking(move || {
@@ -246,6 +260,15 @@ mod tests {
         let plan = PodNetwork::plan(&NodeSpec::with_dual_stack(), &nodes, &members);
         let routes: Vec<_> = plan.routes.iter().map(|(to, via)| format!("{to} {via}")).collect();
         assert_eq!(routes, ["10.244.1.0/24 10.0.0.2", "fd00:1:0:1::/64 fd00::2"]);
+    }
+
+    #[test]
+    fn the_filter_rules_are_checked_except_right_after_a_plan_without_a_subnet() {
+        let without = PodNetwork::plan(&NodeSpec::example(), &Objects::new(), &BTreeMap::new());
+        let with = PodNetwork { own: vec!["10.244.0.0/24".parse().unwrap()], ..without.clone() };
+        assert!(with.adds_first_subnet(Some(&without)));
+        assert!(!with.adds_first_subnet(None) && !with.adds_first_subnet(Some(&with)));
+        assert!(!without.adds_first_subnet(Some(&without)));
     }
 
     /// The bug: the bridge kept the old subnet, and with it the route to what became the pods of another node.
