@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
+use muster_gossip::LivenessView;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::Cache;
 use muster_kubernetes::api::{self, Client};
@@ -59,6 +60,7 @@ pub struct KubernetesController {
     /// Directory of images and logs.
     pub state_dir: PathBuf,
     pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub liveness: watch::Receiver<LivenessView>,
     pub node_calls: Arc<NodeCalls>,
     pub status: StatusWriter,
 }
@@ -182,7 +184,8 @@ impl KubernetesController {
         let (sender, specs) = watch::channel(Arc::new(spec));
         let (balancer, trust) = (Balancer::new(&specs), self.node_calls.status.trust.clone());
         tasks.spawn("api-endpoint", balancer.clone().serve(listener));
-        tasks.spawn("api-servers", network::follow_api_servers(balancer.clone(), trust));
+        let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
+        tasks.spawn("api-servers", follow);
         if has_dns {
             tasks.spawn("dns", network::serve_dns(specs, self.status.clone()));
         }

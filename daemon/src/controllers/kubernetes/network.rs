@@ -1,11 +1,12 @@
 //! Controllers of what connects this node's pods: the servers of the API endpoint, the pod network, DNS. Each
 //! runs until it is dropped.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_gossip::{LivenessState, LivenessView};
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::Cache;
 use muster_kubernetes::balancer::Balancer;
@@ -15,6 +16,7 @@ use muster_kubernetes::network::PodNetwork;
 use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::Trust;
+use muster_types::NodeId;
 use muster_types::kubernetes::API_SERVER_PORT;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -29,16 +31,44 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const BIND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Lets the balancer use the control-plane nodes of the directory, which is on this node's disk.
-pub(super) async fn follow_api_servers(balancer: Balancer, mut trust: watch::Receiver<Arc<Trust>>) {
-    let servers = |trust: &Trust| -> BTreeSet<SocketAddr> {
-        let addresses = trust.control_plane().filter_map(|(_, peer)| peer.addresses.first());
-        addresses.map(|address| SocketAddr::new(address.ip(), API_SERVER_PORT)).collect()
+pub(super) async fn follow_api_servers(
+    balancer: Balancer,
+    mut trust: watch::Receiver<Arc<Trust>>,
+    mut liveness: watch::Receiver<LivenessView>,
+) {
+    let servers = |trust: &Trust| -> BTreeMap<NodeId, SocketAddr> {
+        let nodes = trust
+            .control_plane()
+            .filter_map(|(id, peer)| Some((*id, peer.addresses.first()?.ip())));
+        nodes.map(|(id, ip)| (id, SocketAddr::new(ip, API_SERVER_PORT))).collect()
     };
     loop {
         let known = servers(&trust.borrow());
+        let addresses = known.values().copied().collect();
         tokio::select! {
-            () = balancer.probe(&known) => {}
+            () = balancer.probe(&addresses) => {}
+            () = follow_liveness(&balancer, &known, &mut liveness) => {}
             Ok(_) = trust.wait_for(|trust| servers(trust) != known) => {}
+        }
+    }
+}
+
+/// Passes gossip's view to the balancer, and never returns. A suspicion does not count: all nodes would probe at each.
+async fn follow_liveness(
+    balancer: &Balancer,
+    servers: &BTreeMap<NodeId, SocketAddr>,
+    liveness: &mut watch::Receiver<LivenessView>,
+) {
+    loop {
+        {
+            let view = liveness.borrow_and_update();
+            let is_down =
+                |id: &NodeId| view.get(id).is_some_and(|node| node.state == LivenessState::Down);
+            let down = servers.iter().filter(|(id, _)| is_down(id)).map(|(_, address)| *address);
+            balancer.set_liveness(view.len(), down.collect());
+        }
+        if liveness.changed().await.is_err() {
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -17,21 +17,23 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, sleep_until, timeout};
 use tracing::info;
 
-use self::servers::{ServerHealth, Servers};
+use self::servers::{ProbeSchedule, ServerHealth, Servers};
 use crate::api::Client;
 use crate::host::failed;
 use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 
-/// Interval of the probes of each server. One that stops as planned stays for longer than this.
+/// Interval of the probes of each server in a small cluster, and the time for which a probe admits new connections
+/// in a large one. A server that stops as planned stays for longer than this.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same for this node's own server, until it is first ready. The other units wait for that.
+/// Least interval of requested probes. Also that of this node's own server until it is first ready, because the
+/// other units wait for it.
 const START_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time limit of a probe. The server's own limit for etcd is 2 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time limit of a TCP handshake. Then the next server is tried.
+/// Time limit of a TCP handshake, or of the wait for a stale server's probe. Then the next server is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for which a new connection waits for a server: the limit of client-go for its TLS handshake.
@@ -53,17 +55,32 @@ pub struct Balancer {
     /// The server's name and the certificate of the probes. Tests probe with plain HTTP.
     tls: Option<(&'static str, KeyFile)>,
     servers: watch::Sender<Servers>,
+    schedule: watch::Sender<ProbeSchedule>,
 }
 
 impl Balancer {
     pub fn new(specs: &SpecReceiver) -> Self {
         let tls = Some((API_SERVER_NAME, KeyFile::KubeletClient));
-        Self { specs: specs.clone(), tls, servers: watch::Sender::default() }
+        Self {
+            specs: specs.clone(),
+            tls,
+            servers: watch::Sender::default(),
+            schedule: watch::Sender::default(),
+        }
     }
 
     /// Returns true if an API server is ready.
     pub fn has_ready_server(&self) -> bool {
         self.servers.borrow().has_ready()
+    }
+
+    /// Takes gossip's view: the number of members, and the servers whose node is down.
+    pub fn set_liveness(&self, members: usize, down: BTreeSet<SocketAddr>) {
+        self.schedule.send_modify(|schedule| {
+            for address in schedule.on_gossip(members, down) {
+                self.servers.send_if_modified(|all| all.demote(&address, ServerHealth::Suspect));
+            }
+        });
     }
 
     /// Uses exactly these servers, and probes them until the future is dropped.
@@ -90,6 +107,7 @@ impl Balancer {
         let mut last_ready = None;
         loop {
             let begun = Instant::now();
+            self.schedule.send_if_modified(|schedule| schedule.requested.remove(&address));
             let error = tokio::select! {
                 answer = client.probe("/readyz", PROBE_TIMEOUT) => answer.err(),
                 () = Box::pin(self.probe_again(address)) => None,
@@ -105,9 +123,44 @@ impl Balancer {
                 info!(%address, ?health, error = error.map(|error| error.to_string()), "health of an API server changed");
             }
             let is_starting = last_ready.is_none() && address.ip() == self.specs.borrow().address;
-            // No pause follows a probe that has timed out, so a silent server is noticed soon after its return.
-            sleep_until(begun + if is_starting { START_INTERVAL } else { PROBE_INTERVAL }).await;
+            tokio::select! {
+                () = self.wait_for_turn(address, begun) => {}
+                () = self.wait_for_request(address, begun) => {}
+                () = sleep_until(begun + START_INTERVAL), if is_starting => {}
+            }
+            if health.is_ready() {
+                // A long pause does not use up the time for which a failing server keeps its connections.
+                last_ready = last_ready.max(Instant::now().into_std().checked_sub(PROBE_INTERVAL));
+            }
         }
+    }
+
+    /// Returns when the steady probe after the one at `begun` is due.
+    async fn wait_for_turn(&self, address: SocketAddr, begun: Instant) {
+        let own = self.specs.borrow().address;
+        let members = self.schedule.borrow().members;
+        let pause = self.servers.borrow().pause(&address, own, members);
+        if pause.is_zero() {
+            // No pause follows a probe that has timed out, so a silent server is noticed soon after its return.
+            sleep_until(begun + PROBE_INTERVAL).await;
+            return;
+        }
+        sleep(PROBE_INTERVAL).await;
+        self.servers.send_if_modified(|all| all.demote(&address, ServerHealth::Stale));
+        // Nodes that probed together drift apart.
+        let pause = pause.mul_f64(0.5 + rand::random::<f64>());
+        let mut servers = self.servers.subscribe();
+        timeout(pause, servers.wait_for(|all| !all.has_ready())).await.ok();
+    }
+
+    async fn wait_for_request(&self, address: SocketAddr, begun: Instant) {
+        sleep_until(begun + START_INTERVAL).await;
+        let mut schedules = self.schedule.subscribe();
+        schedules.wait_for(|schedule| schedule.requested.contains(&address)).await.ok();
+    }
+
+    fn request_probe(&self, address: SocketAddr) {
+        self.schedule.send_if_modified(|schedule| schedule.requested.insert(address));
     }
 
     /// Probes on new connections while no server is ready, and returns at the first success. A probe that was sent
@@ -123,14 +176,20 @@ impl Balancer {
         }
     }
 
-    /// Returns true if it has changed.
+    /// Returns true if it has changed, unless a stale server is confirmed.
     fn set_health(&self, address: SocketAddr, health: ServerHealth) -> bool {
-        self.servers.send_if_modified(|servers| {
+        let is_confirmed = health.is_ready() && self.is_stale(address);
+        let has_changed = self.servers.send_if_modified(|servers| {
             servers
                 .0
                 .get_mut(&address)
                 .is_some_and(|known| std::mem::replace(known, health) != health)
-        })
+        });
+        has_changed && !is_confirmed
+    }
+
+    fn is_stale(&self, address: SocketAddr) -> bool {
+        self.servers.borrow().0.get(&address) == Some(&ServerHealth::Stale)
     }
 
     /// Opens the port of the endpoint.
@@ -183,10 +242,17 @@ impl Balancer {
             let own = self.specs.borrow().address;
             let candidates = self.servers.borrow().candidates(own, rand::random::<u16>().into());
             for address in candidates {
+                if self.is_stale(address) {
+                    // The probe's result changes its health, and `connect` starts again.
+                    self.request_probe(address);
+                    sleep(CONNECT_TIMEOUT).await;
+                    continue;
+                }
                 if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
                 {
                     return (address, stream);
                 }
+                self.request_probe(address);
             }
             sleep(RETRY_DELAY).await;
         }

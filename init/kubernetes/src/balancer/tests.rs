@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-use super::ServerHealth::{Down, Ready};
+use super::ServerHealth::{Down, Ready, Stale, Suspect};
 use super::*;
 use crate::spec::NodeSpec;
 
@@ -157,4 +157,59 @@ async fn without_keys_connections_go_to_a_server_that_accepts_them() {
     assert!(!balancer.has_ready_server(), "units would start");
     sender.send_replace(spec_with_keys());
     balancer.servers.subscribe().wait_for(Servers::has_ready).await.unwrap();
+}
+
+/// Members with which no steady probe falls into a test.
+const MANY: usize = 100_000;
+
+/// Waits for a change of a server's health. Returns the new one.
+async fn next_health(balancer: &Balancer, address: SocketAddr, from: ServerHealth) -> ServerHealth {
+    let mut servers = balancer.servers.subscribe();
+    let changed = servers.wait_for(|all| all.0[&address] != from);
+    timeout(Duration::from_secs(10), changed).await.unwrap().unwrap().0[&address]
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_cluster_a_new_connection_brings_the_probe_forward() {
+    let (_sender, specs) = watch::channel(spec_with_keys());
+    let mut tasks = JoinSet::new();
+    let (address, code) = start_server(&mut tasks, 200).await;
+    let (balancer, endpoint) = start_balancer(&mut tasks, &specs, [address].into()).await;
+    balancer.set_liveness(MANY, BTreeSet::new());
+    request(endpoint).await;
+    assert_eq!(next_health(&balancer, address, Ready).await, Stale);
+    request(endpoint).await;
+    code.send_replace(Some(500));
+    sleep(Duration::from_secs(8)).await;
+    assert!(balancer.is_stale(address), "it was probed without a reason");
+    let _client = TcpStream::connect(endpoint).await.unwrap();
+    assert_eq!(next_health(&balancer, address, Stale).await, Suspect, "it keeps its connections");
+}
+
+#[tokio::test(start_paused = true)]
+async fn gossip_holds_a_server_back_until_its_probe_and_without_a_ready_one_all_are_probed() {
+    let (_sender, specs) = watch::channel(spec_with_keys());
+    let mut tasks = JoinSet::new();
+    let (a, one) = start_server(&mut tasks, 200).await;
+    let (b, other) = start_server(&mut tasks, 500).await;
+    let (balancer, _) = start_balancer(&mut tasks, &specs, [a, b].into()).await;
+    balancer.set_liveness(MANY, BTreeSet::new());
+    sleep(Duration::from_secs(4)).await;
+    balancer.set_liveness(MANY, [a].into());
+    assert!(!balancer.has_ready_server());
+    assert_eq!(next_health(&balancer, a, Suspect).await, Ready, "the probe overrules gossip");
+    sleep(Duration::from_secs(4)).await;
+    one.send_replace(Some(500));
+    other.send_replace(Some(200));
+    balancer.set_liveness(MANY, BTreeSet::new());
+    assert_eq!(next_health(&balancer, b, Down).await, Ready);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_connect_requests_a_probe() {
+    let (_sender, specs) = watch::channel(spec_with_keys());
+    let (balancer, closed) = (Balancer::new(&specs), SocketAddr::from(([127, 0, 0, 1], 1)));
+    balancer.servers.send_replace(Servers([(closed, Ready)].into()));
+    assert!(timeout(HOLD_TIME, balancer.connect()).await.is_err());
+    assert!(balancer.schedule.borrow().requested.contains(&closed));
 }
