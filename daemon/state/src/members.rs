@@ -1,6 +1,7 @@
 //! The registry: members, and removed nodes that may never return.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -78,10 +79,38 @@ pub enum PowerAction {
 
 /// Members and tombstones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "StoredRegistry")]
 pub(super) struct Registry {
     members: BTreeMap<NodeId, Arc<Member>>,
     removed: BTreeMap<NodeId, Arc<Tombstone>>,
+    /// The members by the hash of their name, which never changes. With the names themselves, a copy would
+    /// allocate for each member.
+    #[serde(skip)]
+    names: Arc<BTreeSet<(u64, NodeId)>>,
+}
+
+/// The encoded fields of a [`Registry`].
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredRegistry {
+    members: BTreeMap<NodeId, Arc<Member>>,
+    removed: BTreeMap<NodeId, Arc<Tombstone>>,
+}
+
+impl From<StoredRegistry> for Registry {
+    fn from(StoredRegistry { members, removed }: StoredRegistry) -> Self {
+        let mut names = BTreeSet::new();
+        for (id, member) in &members {
+            names.insert((name_hash(&member.name), *id));
+        }
+        Self { members, removed, names: Arc::new(names) }
+    }
+}
+
+fn name_hash(name: &NodeName) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(name.as_str().as_bytes());
+    hasher.finish()
 }
 
 impl Registry {
@@ -94,7 +123,10 @@ impl Registry {
     }
 
     pub(super) fn by_name(&self, name: &NodeName) -> Option<&Member> {
-        self.members.values().map(Arc::as_ref).find(|m| m.name == *name)
+        let hash = name_hash(name);
+        let candidates =
+            self.names.range((hash, NodeId::default())..).take_while(|(other, _)| *other == hash);
+        candidates.filter_map(|(_, id)| self.get(id)).find(|member| member.name == *name)
     }
 
     pub(super) fn tombstone(&self, id: &NodeId) -> Option<&Tombstone> {
@@ -107,12 +139,14 @@ impl Registry {
     }
 
     pub(super) fn insert(&mut self, member: Member) {
+        Arc::make_mut(&mut self.names).insert((name_hash(&member.name), member.id));
         self.members.insert(member.id, Arc::new(member));
     }
 
     pub(super) fn remove(&mut self, id: &NodeId, at: ApplyContext, reset: Option<PowerAction>) {
         if let Some(member) = self.members.remove(id) {
             let name = member.name.clone();
+            Arc::make_mut(&mut self.names).remove(&(name_hash(&name), *id));
             let tombstone = Tombstone { name, removed_index: at.index, removed_at: at.now, reset };
             self.removed.insert(*id, Arc::new(tombstone));
         }
@@ -243,6 +277,20 @@ mod tests {
         assert!(registry.has_capacity());
         registry.insert(Member { id: numbered(0), ..template.clone() });
         assert!(!registry.has_capacity());
+    }
+
+    #[test]
+    fn names_are_found_after_a_removal_and_after_decoding() {
+        let replica = crate::fixtures::Replica::founded(3);
+        let [gone, kept] = [0, 1].map(|at| replica.state.members().nth(at).unwrap());
+        let mut registry = replica.state.members.clone();
+        let at = ApplyContext { index: LogIndex(9), now: UnixMillis::default() };
+        registry.remove(&gone.id, at, None);
+        let bytes = crate::codec::encode(&registry);
+        let decoded: Registry = crate::codec::decode(&bytes, "registry").unwrap();
+        assert_eq!(decoded, registry);
+        assert_eq!(decoded.by_name(&gone.name), None);
+        assert_eq!(decoded.by_name(&kept.name), Some(kept));
     }
 
     #[test]
