@@ -102,7 +102,10 @@ impl AuditLog {
 
 /// Makes the text one line of bounded length: untrusted text must not look like two entries.
 fn clip(text: &mut String, max: usize) {
-    *text = sanitize_within(text, max);
+    // Nearly all texts are short and printable ASCII, and need no copy.
+    if text.len() > max || !text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        *text = sanitize_within(text, max);
+    }
 }
 
 const fn etcd_action(change: &EtcdChange) -> AuditAction {

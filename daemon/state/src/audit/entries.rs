@@ -51,7 +51,11 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: AuditEntry) {
-        *self.counts.entry(entry.actor.clone()).or_default() += 1;
+        if let Some(count) = self.counts.get_mut(&entry.actor) {
+            *count += 1;
+        } else {
+            self.counts.insert(entry.actor.clone(), 1);
+        }
         self.entries.push_back(Arc::new(entry));
     }
 
