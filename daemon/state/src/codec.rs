@@ -5,8 +5,8 @@
 mod fuzz;
 
 use muster_types::limits::MAX_NESTING;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize as _, Serialize};
 
 /// Bytes that are not MessagePack of the expected type.
 #[derive(Debug, thiserror::Error)]
@@ -34,20 +34,31 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T
     decode_prefix(bytes).map(|(value, _)| value).map_err(|source| DecodeError { what, source })
 }
 
-/// Decodes the value at the start of `bytes`. Returns it with the bytes after it.
+/// Decodes the value at the start of `bytes`. Returns it, and true if more bytes follow.
 pub fn decode_prefix<T: DeserializeOwned>(
     bytes: &[u8],
-) -> Result<(T, &[u8]), rmp_serde::decode::Error> {
-    let mut reader = rmp_serde::Deserializer::new(bytes);
+) -> Result<(T, bool), rmp_serde::decode::Error> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(MAX_NESTING);
     let value = T::deserialize(&mut reader)?;
-    Ok((value, *reader.get_ref()))
+    // This reader does not report its position. Only at the end does it find no further marker.
+    let next = bool::deserialize(&mut reader);
+    Ok((value, !matches!(next, Err(rmp_serde::decode::Error::InvalidMarkerRead(_)))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Outcome;
+
+    #[test]
+    fn any_byte_after_the_value_is_reported() {
+        assert_eq!(decode_prefix::<Option<u8>>(&[7]).unwrap(), (Some(7), false));
+        assert_eq!(decode_prefix::<Option<u8>>(&[0xc0]).unwrap(), (None, false));
+        for byte in 0..=u8::MAX {
+            assert_eq!(decode_prefix::<u8>(&[7, byte]).unwrap(), (7, true), "{byte}");
+        }
+    }
 
     /// rmp-serde allows 1,024 levels, with which skipping a field of a later version overflowed the
     /// stack of a thread and aborted the process.

@@ -52,6 +52,6 @@ pub(crate) fn pack<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
 }
 
 pub(crate) fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (value, rest) = decode_prefix(bytes).map_err(|e| e.to_string())?;
-    if rest.is_empty() { Ok(value) } else { Err(format!("{} trailing bytes", rest.len())) }
+    let (value, has_more) = decode_prefix(bytes).map_err(|e| e.to_string())?;
+    if has_more { Err("trailing bytes".to_owned()) } else { Ok(value) }
 }
