@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod fuzz;
 
+use std::io;
+
 use muster_types::limits::MAX_NESTING;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize as _, Serialize};
@@ -25,7 +27,40 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Encodes a value of our own types.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("MessagePack can encode all our types")
+    try_encode(value).expect("MessagePack can encode all our types")
+}
+
+/// Encodes a value of any type.
+pub fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    let mut buffer = EncodeBuffer(Vec::with_capacity(FIRST_CAPACITY));
+    rmp_serde::encode::write_named(&mut buffer, value)?;
+    Ok(buffer.0)
+}
+
+/// Bytes that are reserved for an encoding: enough for a heartbeat and for most commands.
+const FIRST_CAPACITY: usize = 512;
+
+/// Output of the encoder. Ids and keys are arrays of numbers, so most writes are of one byte. A vector
+/// calls `memcpy` for each of them in a build that is optimised for size.
+struct EncodeBuffer(Vec<u8>);
+
+impl io::Write for EncodeBuffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Decodes bytes that a member sent. `what` names the value in the error. Bytes after the value are
@@ -50,6 +85,12 @@ pub fn decode_prefix<T: DeserializeOwned>(
 mod tests {
     use super::*;
     use crate::Outcome;
+
+    #[test]
+    fn the_buffer_changes_no_byte() {
+        let state = crate::fixtures::Replica::founded(3).state;
+        assert_eq!(encode(&state), rmp_serde::to_vec_named(&state).unwrap());
+    }
 
     #[test]
     fn any_byte_after_the_value_is_reported() {

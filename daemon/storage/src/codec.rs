@@ -1,6 +1,6 @@
 //! Encoding of stored values: MessagePack with named fields, so that the format can evolve.
 
-use muster_state::codec::decode_prefix;
+use muster_state::codec::{decode_prefix, try_encode};
 use muster_types::format::NewerFormat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,7 +48,7 @@ pub(crate) fn unpack_record<T: DeserializeOwned>(
 }
 
 pub(crate) fn pack<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    rmp_serde::to_vec_named(value).map_err(|e| e.to_string())
+    try_encode(value).map_err(|e| e.to_string())
 }
 
 pub(crate) fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
