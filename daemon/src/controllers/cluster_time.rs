@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -15,7 +14,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
 pub async fn run(group: Group, stop: CancellationToken) {
-    while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
         if !group.has_wrong_time() {
             continue;
         }

@@ -123,7 +123,7 @@ async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>)
     let Some(group) = status.wait_for_group().await else { return };
     let mut recorded_term = 0;
     loop {
-        sleep(INTERVAL).await;
+        group.sleep_as_leader(INTERVAL).await;
         let (state, term) = (group.state(), group.metrics().borrow().current_term);
         if !group.is_leader() || state.feature_level() < EVENTS {
             continue;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -14,9 +14,6 @@ use muster_state::{ClusterState, QuorumEvidence};
 /// Interval at which the leader checks the membership.
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Interval at which another node checks if it leads.
-const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Time limit for one change, after which it is evaluated again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,8 +23,7 @@ pub async fn run(group: Group, stop: CancellationToken) {
         let have = group.raft_membership();
         state.birth().and_then(|_| next_change(&state.control_plane_ids(), &have, evidence))
     };
-    let pause = || sleep(if group.is_leader() { LEADER_INTERVAL } else { FOLLOWER_INTERVAL });
-    while stop.run_until_cancelled(pause()).await.is_some() {
+    while stop.run_until_cancelled(group.sleep_as_leader(LEADER_INTERVAL)).await.is_some() {
         if !group.is_leader() || next(&group.state(), &group.recent_evidence()).is_none() {
             continue;
         }

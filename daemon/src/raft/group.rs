@@ -2,13 +2,14 @@
 //! calls are in `client` (propose, read), `membership`, `health` and `receive` (Raft's messages).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_state::ClusterState;
 use muster_transport::endpoint::Endpoint;
 use muster_types::{FeatureLevel, LogIndex, NodeId};
 use openraft::Vote;
 use tokio::sync::{Mutex, RwLock, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::error::LocalRaftError;
 use super::quorum_watch::WatchChannels;
@@ -99,6 +100,15 @@ impl Group {
     /// for the next: while one is held, a command copies the whole state.
     pub(crate) fn watch_state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.state.clone()
+    }
+
+    /// Waits until this node leads, and then for `pause`. A loop that acts only on the leader thus has no
+    /// timer on other nodes. Only pauses once Raft has stopped.
+    pub(crate) async fn sleep_as_leader(&self, pause: Duration) {
+        // Unlike the other metrics, these do not change with each heartbeat.
+        let mut server = self.raft.server_metrics();
+        server.wait_for(|metrics| metrics.current_leader == Some(self.me)).await.ok();
+        sleep(pause).await;
     }
 
     pub fn metrics(&self) -> watch::Receiver<Metrics> {

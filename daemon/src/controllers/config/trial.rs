@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_state::Command;
 use muster_state::command::EndTrial;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -16,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
 pub async fn run(group: Group, stop: CancellationToken) {
-    while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
         let state = group.state();
         let is_over = |ends_at| ends_at <= clock::cluster_now(&state);
         if !group.is_leader() || !state.config_trial().is_some_and(|trial| is_over(trial.ends_at)) {
