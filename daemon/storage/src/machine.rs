@@ -35,6 +35,11 @@ pub trait ReplicatedState:
     /// Outcome of an entry without a command.
     fn empty_outcome() -> Self::Outcome;
 
+    /// Encodes the state for a snapshot.
+    fn pack(&self) -> Result<Vec<u8>, String> {
+        codec::pack(self)
+    }
+
     /// The feature level that a reader needs for this state.
     fn feature_level(&self) -> FeatureLevel {
         FeatureLevel::FIRST
@@ -240,7 +245,7 @@ where
         };
         let state = Arc::clone(&self.state);
         let packed = move || {
-            let bytes = codec::pack(&*state).map_err(StoreError::Stopped)?;
+            let bytes = state.pack().map_err(StoreError::Stopped)?;
             Ok(SnapshotBody { feature_level: state.feature_level(), state: bytes.into() })
         };
         let body = blocking(packed).await.map_err(error)?;

@@ -2,6 +2,7 @@
 
 use muster_types::{FeatureLevel, LogIndex, NodeId};
 
+use crate::codec;
 use crate::machine::ReplicatedState;
 use crate::snapshot::SnapshotBody;
 use muster_state::{ClusterState, Outcome, TimestampedCommand};
@@ -27,6 +28,11 @@ impl ReplicatedState for ClusterState {
 
     fn empty_outcome() -> Outcome {
         Outcome::Unchanged
+    }
+
+    /// Not generic, so that it is compiled in this crate, which a release optimises for speed.
+    fn pack(&self) -> Result<Vec<u8>, String> {
+        codec::pack(self)
     }
 
     fn feature_level(&self) -> FeatureLevel {
