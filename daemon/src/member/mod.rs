@@ -248,7 +248,7 @@ impl MemberRuntime {
         self.trim_heap(&mut member_tasks);
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
-        self.run_kubernetes(&mut member_tasks, &gossip);
+        self.run_kubernetes(&mut member_tasks, cluster, &gossip);
         let events = events::run(
             Arc::clone(&self.node_calls.status),
             gossip.liveness(),
@@ -316,10 +316,16 @@ impl MemberRuntime {
     }
 
     /// Starts Kubernetes, if the configuration has its programs.
-    fn run_kubernetes(&self, member_tasks: &mut MemberTasks, gossip: &muster_gossip::Gossip) {
+    fn run_kubernetes(
+        &self,
+        member_tasks: &mut MemberTasks,
+        cluster: ClusterId,
+        gossip: &muster_gossip::Gossip,
+    ) {
         let Some(file) = self.prepared.config.kubernetes.clone() else { return };
         let controller = KubernetesController {
             me: self.me(),
+            cluster,
             file,
             state_dir: StateDir::kubernetes_in(self.prepared.state.path()),
             config: member_tasks.config.subscribe(),

@@ -38,6 +38,9 @@ pub(crate) const CNI_CONFIG: &str = "10-muster.conflist";
 /// Has the socket of the runtime that has run pods in this boot.
 const RUNTIME_FILE: &str = "/run/muster/runtime";
 
+/// Has the last zone of DNS for pods.
+pub(crate) const DNS_ZONE_FILE: &str = "/run/muster/dns-zone.json";
+
 /// The directory in which other runtimes look for it, and other pod networks install theirs.
 pub(crate) const USUAL_CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
 

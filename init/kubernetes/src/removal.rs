@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::host::{CNI_CONFIG, Host, RUN_DIR, failed};
+use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, Host, RUN_DIR, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
@@ -24,6 +24,7 @@ pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
     }));
     // Another node will get its subnet.
     tokio::fs::remove_file(host.cni_config_dir().join(CNI_CONFIG)).await.ok();
+    tokio::fs::remove_file(DNS_ZONE_FILE).await.ok();
     let units =
         units::of_node(spec.role, &spec.network).filter(|unit| host.runs(unit.name.as_str()));
     for directory in units.map(units::Definition::directory) {

@@ -28,8 +28,8 @@ use muster_kubernetes::spec::{KeyFile, Keys, NodeSpec, SpecReceiver};
 use muster_kubernetes::units::{self, Dependency, Unit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
-use muster_types::NodeId;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
+use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -56,6 +56,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct KubernetesController {
     pub me: NodeId,
+    pub cluster: ClusterId,
     pub file: KubernetesConfig,
     /// Directory of images and logs.
     pub state_dir: PathBuf,
@@ -187,7 +188,7 @@ impl KubernetesController {
         let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
         tasks.spawn("api-servers", follow);
         if has_dns {
-            tasks.spawn("dns", network::serve_dns(specs, self.status.clone()));
+            tasks.spawn("dns", network::serve_dns(specs, self.cluster, self.status.clone()));
         }
         Ok(PodServices { specs: sender, balancer })
     }

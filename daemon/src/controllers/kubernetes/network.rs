@@ -16,8 +16,8 @@ use muster_kubernetes::network::PodNetwork;
 use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::Trust;
-use muster_types::NodeId;
 use muster_types::kubernetes::API_SERVER_PORT;
+use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -145,9 +145,9 @@ fn off_link(
 }
 
 /// Serves DNS, once its port is free.
-pub(super) async fn serve_dns(specs: SpecReceiver, status: StatusWriter) {
+pub(super) async fn serve_dns(specs: SpecReceiver, cluster: ClusterId, status: StatusWriter) {
     loop {
-        let listening = DnsServer::listen(&specs).await;
+        let listening = DnsServer::listen(&specs, cluster).await;
         let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
         status.set_kubernetes_waiting(KubernetesPart::Dns, problem.as_deref());
         match listening {
@@ -157,7 +157,7 @@ pub(super) async fn serve_dns(specs: SpecReceiver, status: StatusWriter) {
     }
 }
 
-/// Serves DNS. The node is not ready until the server knows the services.
+/// Serves DNS. The node is not ready until the server has read the services from the API.
 async fn serve_and_report(server: DnsServer, status: &StatusWriter) {
     let condition = "DNS for pods to read the services from the API";
     status.set_kubernetes_waiting(KubernetesPart::DnsZone, Some(condition));

@@ -6,6 +6,7 @@ mod client_tasks;
 mod forward;
 #[cfg(test)]
 mod fuzz;
+mod last_zone;
 mod objects;
 mod port;
 #[cfg(test)]
@@ -17,17 +18,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_types::ClusterId;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::watch::Sender;
+use tokio::sync::watch::{Receiver, Sender};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use self::answer::{Protocol, Reply};
 use self::client_tasks::ClientTasks;
+use self::last_zone::LastZone;
+use self::objects::{EndpointSlice, Service};
 use self::zone::Zone;
 use crate::api::Client;
-use crate::api::watch::{self, Cache};
+use crate::api::watch::{self, Cache, Objects};
+use crate::host::DNS_ZONE_FILE;
 use crate::network::kernel;
 use crate::spec::{KeyFile, SpecReceiver};
 
@@ -45,8 +50,14 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shortest interval between two versions of the zone, and the delay after a failed accept.
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// Shortest interval between two writes of the zone. It is less than the time to live of a record.
+const WRITE_PAUSE: Duration = Duration::from_secs(2);
+
 /// Interval at which the machine's DNS servers are read.
 const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A reader of a [`Cache`].
+type Changes<T> = Receiver<Option<Objects<T>>>;
 
 /// The server, with its sockets.
 #[derive(Debug)]
@@ -55,22 +66,26 @@ pub struct DnsServer {
     tcp: TcpListener,
     specs: SpecReceiver,
     zone: Sender<Arc<Zone>>,
+    last_zone: LastZone,
     upstreams: Sender<Vec<SocketAddr>>,
 }
 
 impl DnsServer {
-    /// Adds the server's address to this machine and listens on it.
-    pub async fn listen(specs: &SpecReceiver) -> io::Result<Self> {
+    /// Adds the server's address to this machine and listens on it. Starts with the zone of an earlier process.
+    pub async fn listen(specs: &SpecReceiver, cluster: ClusterId) -> io::Result<Self> {
         let address = SocketAddr::new(specs.borrow().dns_address(), forward::PORT);
         kernel::add_local_address(address.ip())?;
         let refused = |error| port::cannot_listen(address, error);
         let udp = UdpSocket::bind(address).await.map_err(refused)?;
         let tcp = TcpListener::bind(address).await.map_err(refused)?;
-        let zone = Sender::new(Arc::new(Zone::new(&specs.borrow().network)));
-        Ok(Self { udp, tcp, specs: specs.clone(), zone, upstreams: Sender::default() })
+        // Queries wait in the sockets meanwhile.
+        let last_zone = LastZone { path: DNS_ZONE_FILE.into(), cluster };
+        let (file, spec) = (last_zone.clone(), Arc::clone(&specs.borrow()));
+        let zone = Sender::new(Arc::new(spawn_blocking(move || file.read(&spec.network)).await?));
+        Ok(Self { udp, tcp, specs: specs.clone(), zone, last_zone, upstreams: Sender::default() })
     }
 
-    /// Returns a future that ends once the server knows the services. Until then it answers SERVFAIL for them.
+    /// Returns a future that ends once the server has read the services from the API.
     pub fn first_sync(&self) -> impl Future<Output = ()> + use<> {
         let mut zone = self.zone.subscribe();
         async move {
@@ -97,13 +112,7 @@ impl DnsServer {
         let rebuild = async {
             let (mut services, mut slices) = (services.subscribe(), slices.subscribe());
             loop {
-                tokio::select! {
-                    _ = services.changed() => {}
-                    _ = slices.changed() => {}
-                }
-                let both =
-                    services.borrow_and_update().clone().zip(slices.borrow_and_update().clone());
-                let Some((services, slices)) = both else { continue };
+                let (services, slices) = next_version(&mut services, &mut slices).await;
                 let zone = Zone::new(&self.specs.borrow().network);
                 if let Ok(zone) = spawn_blocking(move || zone.with(&services, &slices)).await {
                     if !zone.incomplete.is_subset(&self.zone.borrow().incomplete) {
@@ -116,7 +125,33 @@ impl DnsServer {
         };
         // kube-proxy may read exactly what DNS needs.
         let client = || Client::local(&self.specs, KeyFile::ProxyClient);
-        tokio::join!(watch::run(client(), &services), watch::run(client(), &slices), rebuild);
+        let record = self.record_zone(services.subscribe(), slices.subscribe());
+        tokio::join!(
+            watch::run(client(), &services),
+            watch::run(client(), &slices),
+            rebuild,
+            record
+        );
+    }
+
+    /// Keeps the file for the next process current.
+    async fn record_zone(
+        &self,
+        mut services: Changes<Service>,
+        mut slices: Changes<EndpointSlice>,
+    ) {
+        let mut has_failed = false;
+        loop {
+            let (services, slices) = next_version(&mut services, &mut slices).await;
+            let file = self.last_zone.clone();
+            if let Ok(written) = spawn_blocking(move || file.write(services, slices)).await {
+                if !has_failed && let Err(error) = &written {
+                    warn!(%error, "cannot record the DNS zone for a restart");
+                }
+                has_failed = written.is_err();
+            }
+            sleep(WRITE_PAUSE).await;
+        }
     }
 
     async fn follow_resolv_conf(&self) {
@@ -200,5 +235,22 @@ impl DnsServer {
         let request = forward::read_message(stream).await?;
         let reply = self.reply(&request, Protocol::Tcp).ok_or(io::ErrorKind::InvalidData)?;
         forward::write_message(stream, &self.finish(reply, Protocol::Tcp).await?).await
+    }
+}
+
+/// Waits until both collections are known and one has changed. Returns their copies.
+async fn next_version(
+    services: &mut Changes<Service>,
+    slices: &mut Changes<EndpointSlice>,
+) -> (Objects<Service>, Objects<EndpointSlice>) {
+    loop {
+        tokio::select! {
+            _ = services.changed() => {}
+            _ = slices.changed() => {}
+        }
+        let both = services.borrow_and_update().clone().zip(slices.borrow_and_update().clone());
+        if let Some(both) = both {
+            return both;
+        }
     }
 }

@@ -1,14 +1,15 @@
-//! The parts of services and their endpoints that DNS needs.
+//! The parts of services and their endpoints that DNS needs. They are also a stored format (`last_zone.rs`).
 
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::watch::WatchedResource;
+use crate::api::watch::{Objects, WatchedResource};
 use crate::api::{items, text};
 
 /// A service. A headless one has neither addresses nor an external name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Service {
     pub(super) addresses: Vec<IpAddr>,
     pub(super) external_name: Option<String>,
@@ -16,7 +17,7 @@ pub(super) struct Service {
 }
 
 /// Endpoints of a headless service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointSlice {
     pub(super) service: String,
     /// Host name and address of each ready endpoint.
@@ -24,7 +25,7 @@ pub(super) struct EndpointSlice {
     pub(super) ports: Vec<NamedPort>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NamedPort {
     /// `_NAME._PROTOCOL`.
     pub(super) labels: String,
@@ -68,6 +69,16 @@ impl WatchedResource for EndpointSlice {
             ports: ports(&object["ports"]),
         }
     }
+}
+
+/// Returns true for a slice of a headless service. No other slice has records.
+pub(super) fn is_of_headless(
+    namespace: &str,
+    slice: &EndpointSlice,
+    services: &Objects<Service>,
+) -> bool {
+    let service = services.get(&(namespace.to_owned(), slice.service.clone()));
+    service.is_some_and(|service| service.addresses.is_empty() && service.external_name.is_none())
 }
 
 fn ports(list: &Value) -> Vec<NamedPort> {

@@ -1,8 +1,13 @@
+use std::fs;
+
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
+use muster_types::ClusterId;
 use serde_json::{Value, json};
 
 use super::answer::{Protocol, Reply};
+use super::last_zone::LastZone;
+use super::objects::{EndpointSlice, Service};
 use super::zone::Zone;
 use crate::api::watch::{Objects, WatchedResource};
 use crate::spec::NodeSpec;
@@ -12,7 +17,7 @@ fn objects<T: WatchedResource>(by_name: &Value) -> Objects<T> {
     all.map(|(name, object)| (("default".to_owned(), name.clone()), T::read(object))).collect()
 }
 
-pub(super) fn zone() -> Zone {
+fn example() -> (Objects<Service>, Objects<EndpointSlice>) {
     let ports =
         json!([{"name": "https", "protocol": "TCP", "port": 443}, {"protocol": "TCP", "port": 80}]);
     let alias = |to| json!({"spec": {"type": "ExternalName", "externalName": to}});
@@ -36,7 +41,22 @@ pub(super) fn zone() -> Zone {
         "empty": slice("empty", json!([{"addresses": ["10.244.0.5"], "conditions": {"ready": false}}])),
         "big": slice("big", (0..100).map(|n| json!({"addresses": [format!("10.244.9.{n}")]})).collect()),
     });
-    Zone::new(&NodeSpec::example().network).with(&objects(&services), &objects(&slices))
+    (objects(&services), objects(&slices))
+}
+
+pub(super) fn zone() -> Zone {
+    let (services, slices) = example();
+    Zone::new(&NodeSpec::example().network).with(&services, &slices)
+}
+
+/// Returns a file with the example, without its big slice.
+fn last_zone(dir: &tempfile::TempDir) -> LastZone {
+    let (services, mut slices) = example();
+    slices.retain(|_, slice| slice.service != "big");
+    let (path, cluster) = (dir.path().join("run/zone.json"), ClusterId::from_bytes([1; 32]));
+    let file = LastZone { path, cluster };
+    file.write(services, slices).unwrap();
+    file
 }
 
 /// Encodes `TYPE NAME`. `@` stands for the services of the namespace `default`.
@@ -94,6 +114,59 @@ fn no_name_is_denied_before_the_services_are_known() {
     let zone = Zone::new(&NodeSpec::example().network);
     assert_eq!(answer(&zone, "A web.@"), "ServFail");
     assert_eq!(answer(&zone, "A example.com."), "ask example.com.");
+}
+
+/// The bug: pods kept running through a restart of `musterd`, but got SERVFAIL until it had reached the API.
+#[test]
+fn a_new_process_answers_from_the_last_zone() {
+    let dir = tempfile::tempdir().unwrap();
+    let zone = last_zone(&dir).read(&NodeSpec::example().network);
+    for (query, expected) in [
+        ("A inner.@", "10.96.0.7, web.@, NoError"),
+        ("SRV _https._tcp.db.@", "0 100 443 10-244-0-3.db.@, 0 100 443 db-0.db.@, NoError"),
+        ("A 10-244-3-4.default.pod.cluster.local.", "10.244.3.4, NoError"),
+        // These may have been created meanwhile.
+        ("A new.@", "ServFail"),
+        ("A db-1.db.@", "ServFail"),
+        ("PTR 99.0.96.10.in-addr.arpa.", "ServFail"),
+        // The search list of a pod makes these.
+        ("A web.default.svc.cluster.local.@", "NXDomain, SOA"),
+        ("A example.com.@", "NXDomain, SOA"),
+        ("A example.com.svc.cluster.local.", "NXDomain, SOA"),
+        ("A example.com.cluster.local.", "NXDomain, SOA"),
+    ] {
+        assert_eq!(answer(&zone, query), expected, "{query}");
+    }
+}
+
+#[test]
+fn a_last_zone_of_another_cluster_or_a_damaged_one_is_ignored() {
+    let (dir, network) = (tempfile::tempdir().unwrap(), NodeSpec::example().network);
+    let file = last_zone(&dir);
+    let other = LastZone { cluster: ClusterId::from_bytes([2; 32]), ..file.clone() };
+    assert_eq!(answer(&other.read(&network), "A web.@"), "ServFail");
+    fs::write(&file.path, "{").unwrap();
+    assert_eq!(answer(&file.read(&network), "A web.@"), "ServFail");
+}
+
+#[test]
+fn a_zone_that_is_too_large_leaves_no_older_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = last_zone(&dir);
+    let alias = json!({"spec": {"type": "ExternalName", "externalName": "a".repeat(16 << 20)}});
+    file.write(objects(&json!({"long": alias})), Objects::new()).unwrap_err();
+    assert!(!file.path.exists());
+}
+
+#[test]
+fn the_last_zone_is_read_as_it_was_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = last_zone(&dir);
+    let sample = muster_compat::check("node/dns-zone.json", &fs::read(&file.path).unwrap());
+    assert!(!String::from_utf8_lossy(&sample).contains("10.244.0.4"), "`web` is not headless");
+    fs::write(&file.path, muster_compat::with_new_fields_json(&sample, &[])).unwrap();
+    let zone = file.read(&NodeSpec::example().network);
+    assert_eq!(answer(&zone, "A db.@"), "10.244.0.2, 10.244.0.3, NoError");
 }
 
 #[test]

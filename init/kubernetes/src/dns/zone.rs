@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use muster_types::Subnet;
 use muster_types::kubernetes::ClusterNetwork;
 
-use super::objects::{EndpointSlice, NamedPort, Service};
+use super::objects::{EndpointSlice, NamedPort, Service, is_of_headless};
 use crate::api::watch::Objects;
 
 /// Time to live of records and of negative answers, in seconds.
@@ -29,7 +29,7 @@ pub(super) enum Lookup {
     /// Its records of the requested type, or its alias. May be empty.
     Found(Vec<RData>),
     Missing,
-    /// It is a name of the cluster, and the services are not known yet.
+    /// It is a name of the cluster, and the current services are not known yet.
     Unknown,
     /// It is no name of the cluster.
     Foreign,
@@ -44,6 +44,8 @@ pub(super) struct Zone {
     records: HashMap<Name, Vec<(RecordType, HashSet<RData>)>>,
     /// Namespaces with hosts that were left out, because of the limits.
     pub(super) incomplete: BTreeSet<String>,
+    /// The records are those of an earlier process, so newer ones may be missing.
+    pub(super) is_restored: bool,
 }
 
 impl Zone {
@@ -55,6 +57,7 @@ impl Zone {
             subnets: network.pod_subnets().chain(network.service_subnets()).collect(),
             records: HashMap::new(),
             incomplete: BTreeSet::new(),
+            is_restored: false,
         }
     }
 
@@ -88,10 +91,7 @@ impl Zone {
             }
         }
         for ((namespace, _), slice) in slices {
-            let service = services.get(&(namespace.clone(), slice.service.clone()));
-            if service.is_some_and(|service| {
-                service.addresses.is_empty() && service.external_name.is_none()
-            }) {
+            if is_of_headless(namespace, slice, services) {
                 let name = format!("{}.{namespace}.svc", slice.service);
                 for (host, address) in
                     slice.endpoints.iter().take_while(|_| fits(namespace, &slice.ports))
@@ -176,11 +176,16 @@ impl Zone {
             Lookup::Foreign
         } else if self.records.is_empty() {
             Lookup::Unknown
+        } else if let Some(mut found) = self.pod(name).filter(|_| is_in_zone) {
+            found.retain(|data| is_asked(data.record_type()));
+            Lookup::Found(found)
+        } else if self.is_restored && (!is_in_zone || self.records.contains_key(&name.base_name()))
+        {
+            // It may be new. Names below a missing one are denied: a search list makes them of every name with a
+            // dot, and musl ends its search at a SERVFAIL.
+            Lookup::Unknown
         } else {
-            self.pod(name).filter(|_| is_in_zone).map_or(Lookup::Missing, |mut found| {
-                found.retain(|data| is_asked(data.record_type()));
-                Lookup::Found(found)
-            })
+            Lookup::Missing
         }
     }
 
