@@ -77,7 +77,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
 }
 
 /// Repeats `check` from the start of `work` until its end. No check may fail.
-fn repeat_during(
+pub(super) fn repeat_during(
     check: impl Fn() -> Result<()> + Send,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<()> {

@@ -7,6 +7,7 @@ use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
 use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
+use super::availability::repeat_during;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
 use super::{cordons, debug, restore, rotation};
@@ -73,7 +74,7 @@ fn a_worker_is_drained_rebooted_and_reset_and_then_the_cluster_is_restored() {
         let line = "get pods -o jsonpath={..containerID}";
         let containers = kubectl.run(line)?.success()?;
         debug::a_container_gets_its_input_and_ends_with_its_caller(&cluster)?;
-        debug::no_container_outlives_musterd(&cluster, "restart -n worker-1 --settle 1s --watch")?;
+        no_lookup_fails_during_a_restart_of_musterd(&cluster)?;
         kubectl.until(line, &containers)?;
         rotation::keys_are_rotated_while_the_pods_run(&cluster)?;
         kubectl.until(line, &containers)?;
@@ -118,6 +119,20 @@ fn a_worker_is_drained_rebooted_and_reset_and_then_the_cluster_is_restored() {
             &kubectl,
         )
     });
+}
+
+/// `dig` repeats a query without an answer. A refusal uses up its tries at once, and it does not repeat a SERVFAIL.
+fn no_lookup_fails_during_a_restart_of_musterd(cluster: &Cluster) -> Result<()> {
+    let host = cluster.node("worker-1").host.clone();
+    let line = "+tries=60 +timeout=1 @fda9:fe14::10 kubernetes.default.svc.cluster.local AAAA";
+    let lookup = || {
+        let answer = output_of(host.command("dig").args(line.split(' ')))?;
+        ensure!(answer.out.contains("status: NOERROR"), "{answer:?}");
+        Ok(())
+    };
+    repeat_during(lookup, || {
+        debug::no_container_outlives_musterd(cluster, "restart -n worker-1 --settle 1s --watch")
+    })
 }
 
 /// It joins again with a clock that is two hours behind. Only `musterd` has that clock: Go ignores libfaketime.

@@ -13,6 +13,7 @@ use muster_init::facts::is_container_interface;
 use muster_types::Subnet;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
+use tracing::debug;
 
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::Objects;
@@ -33,6 +34,8 @@ const IPV6: &str = "/proc/sys/net/ipv6/conf";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetwork {
     address: IpAddr,
+    /// Address of DNS for pods, if Muster runs it.
+    dns: Option<IpAddr>,
     /// One for each address family.
     all: Vec<Subnet>,
     /// Empty until Kubernetes has assigned them.
@@ -54,6 +57,7 @@ impl PodNetwork {
     ) -> Self {
         let mut plan = Self {
             address: spec.address,
+            dns: spec.network.has_dns.then(|| spec.dns_address()),
             all: spec.network.pod_subnets().collect(),
             own: Vec::new(),
             routes: BTreeMap::new(),
@@ -120,6 +124,12 @@ impl PodNetwork {
                 add_filter_rules(host, *pods).await?;
             }
         }
+        // Pods work without this rule, so a kernel that rejects it holds back nothing.
+        if let Some(dns) = self.dns
+            && let Err(error) = drop_refusals(host, dns).await
+        {
+            debug!(%error, "DNS queries are refused while musterd restarts");
+        }
         let (this, dir) = (self.clone(), host.cni_config_dir());
         spawn_blocking(move || {
             this.all.iter().try_for_each(|pods| enable_forwarding(*pods))?;
@@ -154,10 +164,24 @@ async fn add_filter_rules(host: &Host, pods: Subnet) -> io::Result<()> {
         format!("FORWARD -s {pods} -j ACCEPT"),
         format!("FORWARD -d {pods} -j ACCEPT"),
     ] {
-        let with = |action| ["-w", action].into_iter().chain(rule.split(' ')).collect::<Vec<_>>();
-        if program::run(&iptables, &with("-C")).await.is_err() {
-            program::run(&iptables, &with("-A")).await?;
-        }
+        add_rule(&iptables, &rule).await?;
+    }
+    Ok(())
+}
+
+/// Drops the kernel's refusal of a query that arrives while `musterd` restarts. A resolver repeats a query without an
+/// answer, but fails at once after a refusal.
+async fn drop_refusals(host: &Host, dns: IpAddr) -> io::Result<()> {
+    let (filter, icmp) = if dns.is_ipv6() { ("ip6tables", "icmpv6") } else { ("iptables", "icmp") };
+    let rule = format!("OUTPUT -s {dns} -p {icmp} --{icmp}-type port-unreachable -j DROP");
+    add_rule(&host.program(filter), &rule).await
+}
+
+/// Appends a rule unless it exists.
+async fn add_rule(iptables: &Path, rule: &str) -> io::Result<()> {
+    let with = |action| ["-w", action].into_iter().chain(rule.split(' ')).collect::<Vec<_>>();
+    if program::run(iptables, &with("-C")).await.is_err() {
+        program::run(iptables, &with("-A")).await?;
     }
     Ok(())
 }
@@ -277,6 +301,7 @@ mod tests {
         let subnets = |texts: [&str; 2]| texts.map(|text| text.parse::<Subnet>().unwrap()).to_vec();
         let plan = PodNetwork {
             address: [10, 0, 0, 1].into(),
+            dns: None,
             all: subnets(["10.244.0.0/16", "fd00:1::/56"]),
             own: subnets(["10.244.2.0/24", "fd00:1:0:2::/64"]),
             routes: BTreeMap::new(),
