@@ -303,7 +303,9 @@ impl ClusterState {
             Outcome::Unchanged | Outcome::Admitted { already_member: true, .. } => return,
             Outcome::Refused(_) if !record_refusals => return,
             Outcome::Refused(refusal) => refusal.message.clone(),
-            Outcome::Done | Outcome::Admitted { .. } | Outcome::Removed { .. } => "ok".to_owned(),
+            Outcome::Done | Outcome::Admitted { .. } | Outcome::Removed { .. } => {
+                AuditEntry::OK.to_owned()
+            }
         };
         let (index, time, action) = (at.index, at.now, action.to_string());
         let origin = actor.origin();

@@ -301,7 +301,7 @@ fn page(new: &[&AuditEntry], max: usize, is_incomplete: bool) -> Option<wire::Wa
 pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::AuditEntry> {
     let is_admission = |entry: &&AuditEntry| entry.action == AuditAction::Admit.as_str();
     let admissions: Vec<_> =
-        state.audit().filter(is_admission).filter(|entry| entry.outcome == "ok").collect();
+        state.audit().filter(is_admission).filter(|entry| entry.is_ok()).collect();
     let mut subjects = BTreeSet::new();
     state
         .rejections()
@@ -343,10 +343,10 @@ pub fn audit_entry(entry: &AuditEntry) -> wire::AuditEntry {
         _ => ActorKind::Operator,
     };
     let outcome_kind = match outcome.as_str() {
-        "ok" => OutcomeKind::Ok,
-        "begun" => OutcomeKind::Begun,
-        text if text.starts_with("interrupted: ") => OutcomeKind::Interrupted,
-        text if text.starts_with("failed: ") => OutcomeKind::Failed,
+        AuditEntry::OK => OutcomeKind::Ok,
+        AuditEntry::BEGUN => OutcomeKind::Begun,
+        text if text.starts_with(AuditEntry::INTERRUPTED_PREFIX) => OutcomeKind::Interrupted,
+        text if text.starts_with(AuditEntry::FAILED_PREFIX) => OutcomeKind::Failed,
         _ => OutcomeKind::Refused,
     };
     wire::AuditEntry {

@@ -20,7 +20,7 @@ use crate::clock::cluster_now;
 use crate::raft::{Group, GroupError};
 use muster_state::command::RecordAudit;
 use muster_state::limits::MAX_AUDIT_TEXT;
-use muster_state::{AuditAction, ClusterState, Command, view};
+use muster_state::{AuditAction, AuditEntry, ClusterState, Command, view};
 
 /// Time limit for an audit entry to be committed: longer than an election, shorter than an operator
 /// waits.
@@ -109,7 +109,7 @@ impl OperatorContext {
             operator: Some(caller.key),
             action: action.to_string(),
             subject: subject.to_owned(),
-            outcome: "begun".to_owned(),
+            outcome: AuditEntry::BEGUN.to_owned(),
             address: has_address.then_some(caller.address),
             is_denial: false,
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use muster_services::BoxStream;
 use muster_state::command::RecordAudit;
-use muster_state::{Command, Outcome};
+use muster_state::{AuditEntry, Command, Outcome};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::warn;
@@ -27,12 +27,12 @@ impl BegunAction {
     /// Records the result, and returns it.
     pub(super) async fn finish<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
         let outcome = match &result {
-            Ok(_) => "ok".to_owned(),
+            Ok(_) => AuditEntry::OK.to_owned(),
             // The action may have taken place.
             Err(status) if matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable) => {
-                format!("interrupted: {}", status.message())
+                format!("{}{}", AuditEntry::INTERRUPTED_PREFIX, status.message())
             }
-            Err(status) => format!("failed: {}", status.message()),
+            Err(status) => format!("{}{}", AuditEntry::FAILED_PREFIX, status.message()),
         };
         if let Some(proposal) = self.propose(outcome) {
             timeout(ENTRY_TIMEOUT, proposal).await.ok();
@@ -67,6 +67,6 @@ impl BegunAction {
 
 impl Drop for BegunAction {
     fn drop(&mut self) {
-        self.propose("interrupted: the call has ended".to_owned());
+        self.propose(format!("{}the call has ended", AuditEntry::INTERRUPTED_PREFIX));
     }
 }

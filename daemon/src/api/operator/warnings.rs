@@ -232,7 +232,7 @@ fn old_snapshot(
 ) -> Option<String> {
     let taken = state
         .audit()
-        .rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str() && entry.outcome == "ok");
+        .rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str() && entry.is_ok());
     let nodes = nodes.iter().filter(|node| is_control_plane(state, &node.name));
     let uploaded = nodes.filter_map(|node| node.snapshots.as_ref()?.last_upload_ms);
     let last = uploaded

@@ -19,12 +19,28 @@ pub struct AuditEntry {
     pub actor: String,
     pub action: String,
     pub subject: String,
-    /// "ok", the message of a refusal, or "begun" before an action outside of the state. A second entry has the
-    /// result of that: "ok", "failed: …" or "interrupted: …".
+    /// [`Self::OK`], the message of a refusal, or [`Self::BEGUN`]. An action that has begun has its result in a
+    /// second entry: [`Self::OK`], [`Self::FAILED_PREFIX`] or [`Self::INTERRUPTED_PREFIX`].
     pub outcome: String,
     /// The operator's key and address; `None` for other actors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<OperatorOrigin>,
+}
+
+impl AuditEntry {
+    /// Outcome of an action that took place.
+    pub const OK: &str = "ok";
+    /// Outcome that is recorded before an action outside of the state.
+    pub const BEGUN: &str = "begun";
+    /// Start of the outcome of an action that failed. The reason follows.
+    pub const FAILED_PREFIX: &str = "failed: ";
+    /// Start of the outcome of an action that may or may not have taken place. The reason follows.
+    pub const INTERRUPTED_PREFIX: &str = "interrupted: ";
+
+    /// Returns true if the action took place.
+    pub fn is_ok(&self) -> bool {
+        self.outcome == Self::OK
+    }
 }
 
 /// The newest entries of one kind, oldest first. Encoded as their sequence.

@@ -32,7 +32,7 @@ impl ClusterState {
     /// The kept events with a higher log index, oldest first.
     pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
         let mut events = self.audit_after(index);
-        events.retain(|entry| entry.outcome == "ok");
+        events.retain(|entry| entry.is_ok());
         events.extend(self.audit.observations.entries.after(index));
         events.sort_by_key(|entry| entry.index);
         events
@@ -98,7 +98,7 @@ impl ClusterState {
             actor,
             action: action.to_owned(),
             subject: sanitize_within(subject, limits::MAX_AUDIT_TEXT),
-            outcome: "ok".to_owned(),
+            outcome: AuditEntry::OK.to_owned(),
             origin: None,
         });
     }

@@ -154,9 +154,9 @@ pub fn is_slot_kept_for_operator(state: &ClusterState, now: UnixMillis) -> bool 
     let is_recent = |time: UnixMillis| now.abs_diff(time) < OPERATOR_PRIORITY;
     let of_operators = state.rollouts().filter(|rollout| !rollout.disruption.is_routine());
     // An abort may change no node, and the restart of a kubelet is not kept.
-    let aborts = state.audit().filter(|entry| {
-        entry.action == AuditAction::AbortRollout.as_str() && entry.outcome == "ok"
-    });
+    let aborts = state
+        .audit()
+        .filter(|entry| entry.action == AuditAction::AbortRollout.as_str() && entry.is_ok());
     let changes = of_operators.flat_map(|rollout| &rollout.nodes).map(|node| node.since);
     changes.chain(aborts.map(|entry| entry.time)).any(is_recent)
 }
