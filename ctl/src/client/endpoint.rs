@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use muster_pki::token::{Token, TokenError};
 use muster_types::DEFAULT_PORT;
+use muster_types::name::is_host_name;
 use muster_types::number::parse_digits;
 
 /// Longest endpoint: a DNS name with a port.
@@ -28,21 +29,8 @@ fn parse_parts(text: &str) -> Option<ParsedEndpoint<'_>> {
         Some((name, port)) => (name, parse_digits(port).filter(|port| *port != 0)?),
         None => (text, DEFAULT_PORT),
     };
-    is_name(name).then_some(ParsedEndpoint::Name(name, port))
-}
-
-/// Returns true for a valid host name. A name that ends in a number is a mistyped address. A token
-/// looks like a name too, but its secret must not be sent to DNS.
-fn is_name(text: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
-    let mut labels = text.strip_suffix('.').unwrap_or(text).split('.');
-    let is_number = |label: &str| label.bytes().all(|b| b.is_ascii_digit());
-    labels.clone().all(is_label)
-        && labels.next_back().is_some_and(|last| !is_number(last))
-        && !is_token(text)
+    // A token looks like a name too, but its secret must not be sent to DNS.
+    (is_host_name(name) && !is_token(name)).then_some(ParsedEndpoint::Name(name, port))
 }
 
 /// Returns true for a token, even a mistyped one.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+use muster_types::name::is_host_name;
 use muster_types::number::parse_digits;
 use muster_types::text::counted;
 
@@ -55,15 +56,6 @@ impl FromStr for StaticPeer {
             Err(invalid())
         }
     }
-}
-
-fn is_host_name(name: &str) -> bool {
-    let labels = name.strip_suffix('.').unwrap_or(name);
-    name.len() <= 253
-        && labels.split('.').all(|label| {
-            (1..=63).contains(&label.len())
-                && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-        })
 }
 
 /// The parsed entries of the config.

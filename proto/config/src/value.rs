@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::limits::{MAX_SNAPSHOTS, SNAPSHOT_INTERVALS};
 use super::manifest_objects::split_manifest;
-use muster_types::name::is_operator_name;
+use muster_types::name::{is_domain_name, is_host_name, is_operator_name};
 use muster_types::number::parse_digits;
 use muster_types::text::quoted;
 use muster_types::{
@@ -116,17 +116,10 @@ pub(super) fn expect(text: &str) -> Result<u8, String> {
     Ok(expect)
 }
 
-/// A DNS name: labels of letters, digits, '-' and '_', at most 253 characters (RFC 1035).
+/// A DNS name, in lower case and without a final dot.
 pub(super) fn domain(text: &str) -> Result<String, String> {
-    let bare = text.strip_suffix('.').unwrap_or(text);
-    let label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    if bare.len() <= 253 && bare.split('.').all(label) {
-        Ok(bare.to_ascii_lowercase())
+    if is_domain_name(text) {
+        Ok(text.trim_end_matches('.').to_ascii_lowercase())
     } else {
         Err(format!("{} is not a DNS name", quoted(text)))
     }
@@ -172,8 +165,8 @@ pub(super) fn peer(text: &str) -> Result<HostPort, String> {
         },
     };
     let port = port.map(|p| parse_digits::<u16>(p).filter(|p| *p != 0).ok_or_else(wrong));
-    let numeric = host.rsplit('.').next().is_some_and(|l| l.bytes().all(|b| b.is_ascii_digit()));
-    if numeric && host.parse::<IpAddr>().is_err() {
+    let is_address = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
+    if !is_address && !is_host_name(&host) {
         return Err(format!("{} is neither an IP address nor a DNS name", quoted(text)));
     }
     Ok(HostPort { host, port: port.transpose()? })
@@ -193,8 +186,7 @@ pub(super) fn label_key(text: &str) -> Result<String, String> {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, text),
     };
-    if prefix.is_none_or(|prefix| domain(prefix).is_ok()) && is_label_text(name) && !name.is_empty()
-    {
+    if prefix.is_none_or(is_domain_name) && is_label_text(name) && !name.is_empty() {
         Ok(text.to_owned())
     } else {
         Err(format!("{} is not a label such as zone or example.com/rack", quoted(text)))

@@ -31,6 +31,9 @@ pub const MAX_FOUNDING_OPERATORS: usize = 16;
 /// Bytes of a node's, cluster's or operator's name: a DNS label (RFC 1035, section 2.3.4).
 pub const MAX_NAME: usize = 63;
 
+/// Bytes of a DNS name without a final dot: 255 in the encoding of RFC 1035, section 2.3.4.
+pub const MAX_DNS_NAME: usize = 253;
+
 /// Birth fields in a greeting.
 pub const MAX_BIRTH_FIELDS: usize = 32;
 

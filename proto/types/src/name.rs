@@ -1,11 +1,11 @@
-//! Names of nodes and operators.
+//! Names of nodes, operators and hosts.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::MAX_NAME;
+use super::limits::{MAX_DNS_NAME, MAX_NAME};
 
 /// A node's name, unique among members; a taken name is rejected. A lower-case RFC 1123 DNS label,
 /// because Kubernetes and certificates will use it.
@@ -71,6 +71,30 @@ pub fn is_operator_name(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.@".contains(&b))
 }
 
+/// Returns true for a name that may be looked up in place of an address. A name that ends in a number is a
+/// mistyped address (RFC 1123, section 2.1).
+pub fn is_host_name(text: &str) -> bool {
+    let is_number = |label: &str| label.bytes().all(|b| b.is_ascii_digit());
+    dns_labels(text).and_then(|mut labels| labels.next_back()).is_some_and(|last| !is_number(last))
+}
+
+/// Returns true for a DNS name that a configuration may have: no label begins or ends with '-' (RFC 1035,
+/// section 2.3.1). Nodes of all versions must agree on this rule.
+pub fn is_domain_name(text: &str) -> bool {
+    dns_labels(text).is_some_and(|mut labels| labels.all(|label| label.trim_matches('-') == label))
+}
+
+/// Returns the labels of a name with an optional final dot. `None` unless all are of letters, digits, '-' and '_',
+/// and within the bounds of DNS.
+fn dns_labels(text: &str) -> Option<impl DoubleEndedIterator<Item = &str>> {
+    let bare = text.strip_suffix('.').unwrap_or(text);
+    let is_label = |label: &str| {
+        (1..=MAX_NAME).contains(&label.len())
+            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    (bare.len() <= MAX_DNS_NAME && bare.split('.').all(is_label)).then(|| bare.split('.'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +106,31 @@ mod tests {
         }
         for bad in ["", "-a", "a-", "A", "a.b", "a_b", "ä", &"x".repeat(64)] {
             assert!(bad.parse::<NodeName>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn host_names_and_domain_names_have_the_syntax_and_the_bounds_of_dns() {
+        let longest = format!("{}a", "a.".repeat(126));
+        for good in ["a", "CP-1.example.", "_a.b_c", "1.a", &"x".repeat(63), &format!("{longest}.")]
+        {
+            assert!(is_host_name(good) && is_domain_name(good), "{good}");
+        }
+        for bad in
+            ["", ".", "a..", ".a", "a b", "a:1", "ä", &"x".repeat(64), &format!("{longest}a")]
+        {
+            assert!(!is_host_name(bad) && !is_domain_name(bad), "{bad}");
+        }
+    }
+
+    /// Stored contexts may have the first kind, and stored configurations the second.
+    #[test]
+    fn only_a_host_name_may_have_an_outer_hyphen_and_only_a_domain_name_a_final_number() {
+        for host in ["a-.example", "a.-b"] {
+            assert!(is_host_name(host) && !is_domain_name(host), "{host}");
+        }
+        for domain in ["10.0.0", "rack.1."] {
+            assert!(is_domain_name(domain) && !is_host_name(domain), "{domain}");
         }
     }
 }
