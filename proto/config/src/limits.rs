@@ -58,3 +58,21 @@ pub(super) const SNAPSHOT_INTERVALS: std::ops::RangeInclusive<u64> = 5..=30 * 86
 
 /// Most snapshots that a node keeps. Its status lists them all.
 pub(super) const MAX_SNAPSHOTS: u8 = 100;
+
+/// Bytes of a path: Linux's `PATH_MAX` without the final NUL.
+pub(super) const MAX_PATH: usize = 4095;
+
+/// Bytes of a label's value, and of its key after the prefix. Kubernetes has this bound.
+pub(super) const MAX_LABEL_TEXT: usize = 63;
+
+/// Bytes of a kernel parameter's name. The kernel's own, with the name of an interface, have less than half.
+pub(super) const MAX_SYSCTL_NAME: usize = 200;
+
+/// Bytes of a kernel parameter's value. The kernel takes a page in one write; this fits into the smallest.
+pub(super) const MAX_SYSCTL_VALUE: usize = 1024;
+
+/// Bytes of a flag's name. The longest ones of Kubernetes have about 60.
+pub(super) const MAX_FLAG_NAME: usize = 100;
+
+/// Bytes of a flag's value. Any path fits, and [`MAX_FLAGS`] of them fit into a command line.
+pub(super) const MAX_FLAG_VALUE: usize = 4096;

@@ -7,7 +7,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{MAX_SNAPSHOTS, SNAPSHOT_INTERVALS};
+use super::limits::{
+    MAX_FLAG_NAME, MAX_FLAG_VALUE, MAX_LABEL_TEXT, MAX_PATH, MAX_SNAPSHOTS, MAX_SYSCTL_NAME,
+    MAX_SYSCTL_VALUE, SNAPSHOT_INTERVALS,
+};
 use super::manifest_objects::split_manifest;
 use muster_types::name::{is_domain_name, is_host_name, is_operator_name};
 use muster_types::number::parse_digits;
@@ -87,7 +90,7 @@ pub(super) fn address(text: &str) -> Result<IpAddr, String> {
 }
 
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
-    if text.starts_with('/') && !text.contains('\0') && text.len() < 4096 {
+    if text.starts_with('/') && !text.contains('\0') && text.len() <= MAX_PATH {
         Ok(PathBuf::from(text))
     } else {
         Err(format!("{} is not an absolute path", quoted(text)))
@@ -197,15 +200,15 @@ pub(super) fn label_value(text: &str) -> Result<String, String> {
     if is_label_text(text) {
         return Ok(text.to_owned());
     }
-    let rule = "at most 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
-    Err(format!("{} is not the value of a label: {rule}", quoted(text)))
+    let rule = "letters, digits, '-', '_' or '.', with a letter or digit at both ends";
+    Err(format!("{} is not the value of a label: at most {MAX_LABEL_TEXT} {rule}", quoted(text)))
 }
 
 fn is_label_text(text: &str) -> bool {
     let is_inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
     let is_end = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
     let bytes = text.as_bytes();
-    bytes.len() <= 63
+    bytes.len() <= MAX_LABEL_TEXT
         && bytes.iter().copied().all(is_inner)
         && is_end(bytes.first())
         && is_end(bytes.last())
@@ -232,7 +235,7 @@ pub(super) fn sysctl(text: &str) -> Result<String, String> {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.' | b':'))
     };
-    if first_separator.is_some() && path.len() <= 200 && path.split('/').all(is_part) {
+    if first_separator.is_some() && path.len() <= MAX_SYSCTL_NAME && path.split('/').all(is_part) {
         Ok(path)
     } else {
         Err(format!("{} is not a kernel parameter such as net.ipv4.ip_forward", quoted(text)))
@@ -297,7 +300,10 @@ pub(super) fn snapshots_kept(text: &str) -> Result<u8, String> {
 pub(super) fn sysctl_value(text: &str) -> Result<String, String> {
     not_redacted(text)?;
     let words: Vec<_> = text.split([' ', '\t']).filter(|word| !word.is_empty()).collect();
-    if words.is_empty() || text.len() > 1024 || text.chars().any(|c| c.is_control() && c != '\t') {
+    if words.is_empty()
+        || text.len() > MAX_SYSCTL_VALUE
+        || text.chars().any(|c| c.is_control() && c != '\t')
+    {
         return Err(format!("{} is not one line with a value", quoted(text)));
     }
     Ok(words.join(" "))
@@ -420,7 +426,7 @@ const RESERVED_FLAGS: &[&str] = &[
 pub(super) fn flag(text: &str) -> Result<String, String> {
     let is_inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if !text.starts_with(|c: char| c.is_ascii_lowercase())
-        || text.len() > 100
+        || text.len() > MAX_FLAG_NAME
         || !text.bytes().all(is_inner)
     {
         return Err(format!(
@@ -435,8 +441,8 @@ pub(super) fn flag(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn flag_value(text: &str) -> Result<String, String> {
-    if text.len() > 4096 || text.chars().any(char::is_control) {
-        return Err(format!("{} is not one line of at most 4,096 bytes", quoted(text)));
+    if text.len() > MAX_FLAG_VALUE || text.chars().any(char::is_control) {
+        return Err(format!("{} is not one line of at most {MAX_FLAG_VALUE} bytes", quoted(text)));
     }
     Ok(text.to_owned())
 }
