@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_types::name::is_host_name;
 use muster_types::number::parse_digits;
-use muster_types::text::counted;
+use muster_types::text::{counted, quoted};
 
 use super::dns::{LookupSchedule, Resolver};
 use super::{ALL_SEARCHES, MAX_HINTS_PER_SOURCE, Reporter};
@@ -24,16 +24,16 @@ pub enum StaticPeer {
 
 /// The text is not a valid entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{found:?} is not an address or a host name with an optional port, such as host:50000")]
+#[error("{quoted} is not an address or a host name with an optional port, such as host:50000")]
 pub struct StaticPeerError {
-    found: String,
+    quoted: String,
 }
 
 impl FromStr for StaticPeer {
     type Err = StaticPeerError;
 
     fn from_str(text: &str) -> Result<Self, StaticPeerError> {
-        let invalid = || StaticPeerError { found: text.chars().take(80).collect() };
+        let invalid = || StaticPeerError { quoted: quoted(text) };
         if let Ok(address) = text.parse::<SocketAddr>() {
             return match address.port() {
                 0 => Err(invalid()),
@@ -180,5 +180,11 @@ mod tests {
         ] {
             assert!(invalid.parse::<StaticPeer>().is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn an_error_shows_that_a_long_entry_is_cut() {
+        let error = "x".repeat(100).parse::<StaticPeer>().unwrap_err().to_string();
+        assert!(error.contains("x\"… is not an address"), "{error}");
     }
 }
