@@ -78,13 +78,22 @@ async fn mount(directory: &Path, target: &str) -> io::Result<()> {
     for path in
         programs.iter().map(AsRef::as_ref).filter(|path: &&Path| path.exists()).chain([directory])
     {
-        let opened = fs::set_permissions(path, Permissions::from_mode(0o755));
+        let opened = ensure_mode(path, 0o755);
         opened.map_err(failed(format!("let every user run {}", path.display())))?;
     }
     make_directory(Path::new(RUN_DIR), (0, 0), 0o711)?;
     make_directory(Path::new(target), (0, 0), 0o755)?;
     let source = directory.to_string_lossy();
     program::run(Path::new("mount"), &["--bind", &source, target]).await.map(drop)
+}
+
+/// Sets a mode only if it differs. Every `chmod` changes the ctime, by which [`program::printed_version`]
+/// recognises a file.
+fn ensure_mode(path: &Path, mode: u32) -> io::Result<()> {
+    if path.metadata()?.permissions().mode() & 0o7777 == mode {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// Removes a mount point with its mounts.
@@ -99,5 +108,20 @@ async fn unmount(target: &str) -> io::Result<()> {
             }
             _ => return Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each attempt to start changed the ctime of the programs, so each ran `--version` again.
+    #[test]
+    fn a_mode_is_set_only_if_it_differs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        ensure_mode(file.path(), 0o755).unwrap();
+        assert_eq!(file.path().metadata().unwrap().permissions().mode() & 0o7777, 0o755);
+        // The kernel refuses every `chmod` of this directory. A ctime is too coarse to show one.
+        ensure_mode(Path::new("/proc/self"), 0o555).unwrap();
     }
 }
