@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -49,30 +49,52 @@ pub(crate) async fn run_with(
     program: &Path,
     arguments: &[&str],
 ) -> io::Result<String> {
-    let mut command = command(program);
-    command.args(arguments);
-    privileges.apply_to(command.as_std_mut());
-    let (kind, why) = match timeout(TIMEOUT, command.output()).await {
-        Ok(Ok(output)) if output.status.success() => {
+    let (kind, why) = match output_of(privileges, program, arguments).await {
+        Ok(output) if output.status.success() => {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        Ok(Ok(output)) => {
-            // Old versions of Kubernetes print their stacks after the cause.
-            let mut lines = LastLines::new(2);
-            lines.feed(output.stderr.trim_ascii_end());
-            let last = lines.finish().pop();
+        Ok(output) => {
+            let last = last_line(&output.stderr);
             (
                 io::ErrorKind::Other,
                 last.map_or_else(|| output.status.to_string(), |line| sanitize(&line)),
             )
         }
-        Ok(Err(error)) => (error.kind(), error.to_string()),
-        Err(_) => (io::ErrorKind::TimedOut, "it does not end".to_owned()),
+        Err(error) => (error.kind(), error.to_string()),
     };
     Err(io::Error::new(
         kind,
         format!("cannot run `{} {}`: {why}", program.display(), arguments.join(" ")),
     ))
+}
+
+/// Runs a program and returns its last line, if it exits with an error. A killed one has reported none.
+pub(crate) async fn last_error(
+    privileges: Privileges,
+    program: &Path,
+    arguments: &[&str],
+) -> Option<String> {
+    let output = output_of(privileges, program, arguments).await.ok()?;
+    last_line(&output.stderr).filter(|_| output.status.code().is_some_and(|code| code != 0))
+}
+
+async fn output_of(
+    privileges: Privileges,
+    program: &Path,
+    arguments: &[&str],
+) -> io::Result<Output> {
+    let mut command = command(program);
+    command.args(arguments);
+    privileges.apply_to(command.as_std_mut());
+    let ended = timeout(TIMEOUT, command.output()).await;
+    ended.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "it does not end"))?
+}
+
+fn last_line(printed: &[u8]) -> Option<String> {
+    // Old versions of Kubernetes print their stacks after the cause.
+    let mut lines = LastLines::new(2);
+    lines.feed(printed.trim_ascii_end());
+    lines.finish().pop()
 }
 
 /// Returns the output of `--version`. It is kept for a moment, unless the file changes: a program of Kubernetes needs up

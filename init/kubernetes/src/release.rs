@@ -50,7 +50,7 @@ async fn replace_mount(directory: Option<&Path>, target: &str) -> io::Result<()>
     }
 }
 
-/// Lets a program of a release that is not installed yet parse an operator's flags. `scratch` is a directory
+/// Lets a program of a release that is not installed yet check an operator's flags. `scratch` is a directory
 /// for its copy, which is deleted afterwards.
 pub async fn check_flags(
     host: &Host,

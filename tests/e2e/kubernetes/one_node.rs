@@ -194,6 +194,20 @@ fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> R
     Ok(())
 }
 
+fn each_program_judges_its_values(cluster: &Cluster) -> Result<()> {
+    for (section, unit, flag, complaint) in [
+        ("machine", "kubelet", "max-pods: -1", "must not be a negative number"),
+        ("cluster", "proxy", "proxy-mode: bogus", "Invalid value: \"bogus\""),
+        ("cluster", "apiServer", "enable-admission-plugins: Bogus", "\"Bogus\" is unknown"),
+        ("cluster", "controllerManager", "controllers: bogus", "not in the list of known"),
+        ("cluster", "scheduler", "feature-gates: Bogus=true", "feature gate: Bogus"),
+    ] {
+        let patch = format!("{section}: {{{unit}: {{extraArgs: {{{flag}}}}}}}");
+        until_shown(complaint, || cluster.ctl(&["config", "patch", "--dry-run", "-p", &patch]))?;
+    }
+    Ok(())
+}
+
 fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     let dry_run = |flag: &str| {
         cluster.ctl(&[
@@ -220,11 +234,12 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
         refused.code != Some(0) && refused.err.contains("unknown flag: --max-pots"),
         "{refused:?}"
     );
-    // kubelet checks this value only when it starts.
-    configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: -1}}}")?;
+    each_program_judges_its_values(cluster)?;
+    // kubelet checks this value only after its validation.
+    configure(cluster, "machine: {kubelet: {extraArgs: {tls-min-version: bogus}}}")?;
     until_shown("musterctl config rollout", || cluster.ctl(&["config", "status"]))?;
     cluster.ctl(&["config", "rollout", "--settle", "1s", "--allow-outage"])?.success()?;
-    until_shown("must not be a negative number", || cluster.ctl(&["status", "-o", "json"]))?;
+    until_shown("unknown tls version", || cluster.ctl(&["status", "-o", "json"]))?;
     cluster.until_shown("services -n cp-1", "LAST LINES")?;
     cluster.until_shown("status", "LAST LINES")?;
     configure(cluster, "machine: {kubelet: {extraArgs: {max-pods: 77}}}")?;

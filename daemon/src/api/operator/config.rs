@@ -120,7 +120,7 @@ impl OperatorContext {
         Ok(reply)
     }
 
-    /// Refuses new flags that the program of their unit does not parse. Nodes that do not answer refuse nothing: the
+    /// Refuses new flags that the program of their unit rejects. Nodes that do not answer refuse nothing: the
     /// change may be their repair.
     async fn check_flags(
         &self,

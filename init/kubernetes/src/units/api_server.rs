@@ -34,6 +34,8 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[API_SERVER_PORT],
     privileges: own_user(API_SERVER),
     check: UnitProbe::ApiServer,
+    // Before its validation it would create a certificate for any other port, and look for a default route.
+    invalid_flags: &["--secure-port=0", "--advertise-address=192.0.2.1"],
     render,
 };
 

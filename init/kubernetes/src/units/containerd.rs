@@ -19,6 +19,7 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[],
     privileges: Privileges::ContainerHost,
     check: UnitProbe::Runtime,
+    invalid_flags: &[],
     render,
 };
 

@@ -15,6 +15,7 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10257],
     privileges: own_user(CONTROLLER_MANAGER),
     check: UnitProbe::Controller,
+    invalid_flags: &["--secure-port=-1"],
     render,
 };
 

@@ -12,7 +12,7 @@ use muster_types::kubernetes::{Flags, UnitRow};
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::version;
+use super::{validation, version};
 use crate::host::{Host, RUN_DIR};
 use crate::program;
 use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec};
@@ -39,6 +39,8 @@ pub struct Definition {
     pub(crate) ports: &'static [u16],
     pub(super) privileges: Privileges,
     pub(super) check: UnitProbe,
+    /// Arguments that every version rejects in the validation of its options, before it acts.
+    pub(super) invalid_flags: &'static [&'static str],
     pub(super) render: fn(&mut Renderer<'_>),
 }
 
@@ -96,18 +98,17 @@ impl Definition {
         format!("{}/{}.pem", self.directory(), file.as_str())
     }
 
-    /// Lets the installed program parse an operator's flags. It runs without privileges, and only prints its help.
+    /// Lets the installed program parse and validate an operator's flags. It runs without privileges, and exits
+    /// before it acts.
     pub async fn check_flags(&self, host: &Host, flags: &Flags) -> io::Result<()> {
-        let flags: Vec<_> = flags.iter().map(|(name, value)| format!("--{name}={value}")).collect();
-        let arguments: Vec<_> = flags.iter().map(String::as_str).chain(["--help"]).collect();
-        program::run_with(
-            Privileges::User(UNPRIVILEGED_USER),
-            &host.program(self.name.as_str()),
-            &arguments,
-        )
-        .await
-        .map(drop)
-        .map_err(shorten_unknown_flag)
+        let (user, path) = (Privileges::User(UNPRIVILEGED_USER), host.program(self.name.as_str()));
+        let given: Vec<_> = flags.iter().map(|(name, value)| format!("--{name}={value}")).collect();
+        let arguments: Vec<_> = given.iter().map(String::as_str).chain(["--help"]).collect();
+        program::run_with(user, &path, &arguments).await.map_err(shorten_unknown_flag)?;
+        if self.invalid_flags.is_empty() {
+            return Ok(());
+        }
+        validation::check_values(user, &path, flags, self.invalid_flags).await
     }
 
     /// Returns each flag that would make the unit listen on a TCP port in use, with the port. The unit itself may have

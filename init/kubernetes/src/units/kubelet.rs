@@ -17,6 +17,7 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10248, 10250],
     privileges: Privileges::ContainerHost,
     check: UnitProbe::Node,
+    invalid_flags: &["--healthz-port=-1"],
     render,
 };
 

@@ -14,6 +14,7 @@ mod scheduler;
 #[cfg(test)]
 mod tests;
 mod unit;
+mod validation;
 mod version;
 
 use std::io;

@@ -44,6 +44,7 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10256, 10249],
     privileges: Privileges::Network(USER),
     check: UnitProbe::Http,
+    invalid_flags: &["--oom-score-adj=-1001"],
     render,
 };
 

@@ -15,5 +15,6 @@ pub(super) static UNIT: Definition = Definition {
     ports: &[10259],
     privileges: own_user(SCHEDULER),
     check: UnitProbe::Controller,
+    invalid_flags: &["--secure-port=-1"],
     render: |unit| unit.controller(KEYS),
 };
