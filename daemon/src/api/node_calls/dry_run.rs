@@ -7,6 +7,7 @@ use muster_kubernetes::host::Host;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
 use muster_types::Role;
+use muster_types::kubernetes::Flags;
 use tonic::Status;
 
 use super::NodeCalls;
@@ -38,11 +39,13 @@ impl NodeCalls {
                 let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str()) else {
                     continue;
                 };
-                let present = self
-                    .status
-                    .status
-                    .get(|node| node.config.flags.get(unit.name.as_str()).cloned());
-                for (flag, port) in unit.busy_ports(flags, &present.unwrap_or_default()) {
+                // Until its restart, the unit has the ports of an earlier version.
+                let present: Vec<Flags> = self.status.status.get(|node| {
+                    let agreed = node.config.flags.get(unit.name.as_str());
+                    let started = node.kubernetes.started_flags.get(&unit.name);
+                    agreed.into_iter().chain(started).cloned().collect()
+                });
+                for (flag, port) in unit.busy_ports(flags, &present) {
                     problems.insert(
                         format!("{} --{flag}", unit.name),
                         format!("TCP port {port} is in use; see `musterctl netstat --listening`"),

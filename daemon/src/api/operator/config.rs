@@ -139,20 +139,8 @@ impl OperatorContext {
             units.extend(own);
         }
         let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
-        for node in self.ask_machines(caller, names, &request).await {
-            if let Some(problem) =
-                node.problems.iter().find(|one| units.contains(&one.path.as_str()))
-            {
-                return Err(Status::invalid_argument(format!(
-                    "{0} on {1} would not start: {2}\nnothing was changed\n\
-                     try: correct its extraArgs; `{0} --help` lists its flags",
-                    problem.path,
-                    node.node,
-                    sanitize(&problem.message)
-                )));
-            }
-        }
-        Ok(())
+        let nodes = self.ask_machines(caller, names, &request).await;
+        nodes.iter().find_map(|node| flag_refusal(&units, node)).map_or(Ok(()), Err)
     }
 
     /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
@@ -233,6 +221,19 @@ impl OperatorContext {
             nodes: nodes.into_iter().map(of_node).collect(),
         })
     }
+}
+
+/// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag.
+fn flag_refusal(units: &[&str], node: &wire::NodeConfigStatus) -> Option<Status> {
+    node.problems.iter().find_map(|problem| {
+        let unit = problem.path.split(' ').next().filter(|unit| units.contains(unit))?;
+        Some(Status::invalid_argument(format!(
+            "{unit} on {} would not start: {}\nnothing was changed\n\
+             try: correct its extraArgs; `{unit} --help` lists its flags",
+            node.node,
+            sanitize(&problem.message)
+        )))
+    })
 }
 
 /// Reports new settings of Kubernetes in a cluster that has none, once for each group of nodes.
@@ -366,6 +367,21 @@ mod tests {
     use muster_types::FeatureLevel;
 
     use super::*;
+
+    /// The bug: only a dry run reported a busy port, because the path of that problem has the flag too.
+    #[test]
+    fn any_problem_of_a_unit_with_new_flags_is_a_refusal() {
+        for (path, is_refused) in [
+            ("kubelet", true),
+            ("kubelet --read-only-port", true),
+            ("kube-proxy --metrics-port", false),
+            ("machine.files", false),
+        ] {
+            let problem = wire::ConfigProblem { path: path.to_owned(), message: String::new() };
+            let node = wire::NodeConfigStatus { problems: vec![problem], ..Default::default() };
+            assert_eq!(flag_refusal(&["kubelet"], &node).is_some(), is_refused, "{path}");
+        }
+    }
 
     #[test]
     fn a_newer_field_is_refused_until_the_cluster_has_its_feature_level() {

@@ -113,9 +113,10 @@ impl Definition {
 
     /// Returns each flag that would make the unit listen on a TCP port in use, with the port. The unit itself may have
     /// its usual ports, and those of the `present` flags.
-    pub fn busy_ports<'a>(&self, flags: &'a Flags, present: &Flags) -> Vec<(&'a str, u16)> {
+    pub fn busy_ports<'a>(&self, flags: &'a Flags, present: &[Flags]) -> Vec<(&'a str, u16)> {
         let is_own = |port: u16| {
-            self.ports.contains(&port) || listeners(present).any(|(_, own)| own.port() == port)
+            self.ports.contains(&port)
+                || present.iter().flat_map(listeners).any(|(_, own)| own.port() == port)
         };
         let is_busy = |at: SocketAddr| {
             TcpListener::bind(at).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)

@@ -1,7 +1,7 @@
 use std::fmt::Write as _;
 
 use muster_types::Role;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY, SCHEDULER, UNITS};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, Flags, KUBELET, PROXY, SCHEDULER, UNITS};
 
 use super::version::{
     MINORS, RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems,
@@ -230,4 +230,14 @@ fn only_a_new_minor_version_for_the_control_plane_comes_in_stages() {
     };
     assert!(needs(33, 33, "cp") && needs(34, 33, "cp"));
     assert!(!needs(34, 34, "cp") && !needs(33, 33, "w"));
+}
+
+#[test]
+fn a_port_is_busy_unless_any_present_flags_give_it_to_the_unit() {
+    let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let flags = Flags::from([("read-only-port".to_owned(), port.to_string())]);
+    let unit = &super::kubelet::UNIT;
+    assert_eq!(unit.busy_ports(&flags, &[Flags::new()]), [("read-only-port", port)]);
+    assert!(unit.busy_ports(&flags, &[Flags::new(), flags.clone()]).is_empty());
 }
