@@ -10,11 +10,16 @@ use muster_state::{AuditAction, Authorities, ClusterState, rotation};
 use muster_types::text::{counted, sanitize};
 use muster_types::{NodeName, UnixMillis, VERSION};
 
+use crate::agreed_config;
+
 /// Log entries that a replica may be behind. The nodes are not asked in the same instant.
 const MAX_LAG: u64 = 1_000;
 
-/// Age of the last snapshot of etcd: a daily one, with time to take it.
-const MAX_SNAPSHOT_AGE: Duration = Duration::from_hours(26);
+/// Interval of an operator's snapshots of etcd, unless that of the schedule is longer.
+const DAILY: Duration = Duration::from_hours(24);
+
+/// Time by which a snapshot may be late. An upload may take an hour, and may be repeated.
+const SNAPSHOT_SLACK: Duration = Duration::from_hours(2);
 
 /// Time before its expiry at which an authority is reported. kubelet's certificate needs 60 days of it.
 const AUTHORITY_NOTICE: Duration = Duration::from_hours(180 * 24);
@@ -49,6 +54,7 @@ impl HealthInputs {
             })
         });
         let other_version = nodes().filter(|node| node.version != VERSION);
+        let interval = agreed_config::of_state(state).ok().and_then(|all| all.snapshots().interval);
         let mut checks = vec![
             warning(
                 "raft's replicas are caught up",
@@ -72,7 +78,7 @@ impl HealthInputs {
             warning(
                 "etcd has a recent snapshot",
                 "etcd snapshot FILE",
-                old_snapshot(state, &self.nodes, now),
+                old_snapshot(state, &self.nodes, interval, now),
             ),
             warning(
                 "scheduled snapshots succeed",
@@ -224,10 +230,12 @@ fn unfinished(state: &ClusterState) -> Option<String> {
     }
 }
 
-/// Counts only the snapshots that survive the loss of the machines: those of operators, and uploaded ones.
+/// Counts only the snapshots that survive the loss of the machines: those of operators, and uploaded ones. An upload
+/// is due after the `interval` of the schedule.
 fn old_snapshot(
     state: &ClusterState,
     nodes: &[wire::NodeStatusReply],
+    interval: Option<Duration>,
     now: UnixMillis,
 ) -> Option<String> {
     let taken = state
@@ -235,13 +243,25 @@ fn old_snapshot(
         .rfind(|entry| entry.action == AuditAction::EtcdSnapshot.as_str() && entry.is_ok());
     let nodes = nodes.iter().filter(|node| is_control_plane(state, &node.name));
     let uploaded = nodes.filter_map(|node| node.snapshots.as_ref()?.last_upload_ms);
-    let last = uploaded
+    let interval = interval.unwrap_or(DAILY);
+    let (of_upload, of_operator) =
+        (interval + SNAPSHOT_SLACK, interval.max(DAILY) + SNAPSHOT_SLACK);
+    let uploaded = uploaded
         .map(UnixMillis::from_millis)
-        .filter(|time| *time <= now.saturating_add(MAX_SNAPSHOT_AGE))
-        .chain(taken.map(|entry| entry.time))
+        .filter(|time| *time <= now.saturating_add(of_upload))
         .max();
-    let age = now.saturating_duration_since(last.unwrap_or(state.birth()?.founded_at));
-    (age > MAX_SNAPSHOT_AGE)
+    let taken = taken.map(|entry| entry.time);
+    let is_recent =
+        |time: UnixMillis, limit: Duration| now.saturating_duration_since(time) <= limit;
+    if uploaded.is_some_and(|time| is_recent(time, of_upload)) {
+        return None;
+    }
+    let founded_at = state.birth()?.founded_at;
+    // A new cluster has as much time for its first one as an operator.
+    let awaited = taken.or(uploaded.is_none().then_some(founded_at));
+    let age = now.saturating_duration_since(uploaded.max(taken).unwrap_or(founded_at));
+    awaited
+        .is_none_or(|time| !is_recent(time, of_operator))
         .then(|| format!("none has left the cluster for {} h", age.as_secs() / (60 * 60)))
 }
 
@@ -274,7 +294,37 @@ mod tests {
             });
             let node =
                 wire::NodeStatusReply { name: name.to_owned(), snapshots, ..Default::default() };
-            assert_eq!(old_snapshot(&state, &[node], now).is_none(), uploaded && name != "worker");
+            assert_eq!(
+                old_snapshot(&state, &[node], None, now).is_none(),
+                uploaded && name != "worker"
+            );
+        }
+    }
+
+    /// The bug: the limit was always 26 hours. Weekly uploads caused a warning, and hourly ones could stop for a day.
+    #[test]
+    fn the_age_of_a_snapshot_is_measured_by_the_schedule() {
+        let state = Replica::with_etcd(3).state;
+        let at = |hours| state.now().saturating_add(Duration::from_hours(hours));
+        // In hours: the interval, the time of the last upload, and the last time without a warning.
+        for (interval, upload, limit) in [
+            (Some(1), Some(5), 8),
+            (Some(168), Some(5), 175),
+            (None, Some(5), 31),
+            (Some(1), None, 25),
+            (Some(168), None, 169),
+        ] {
+            let last_upload_ms = upload.map(|hours| at(hours).as_millis());
+            let nodes = [wire::NodeStatusReply {
+                name: "node-1".to_owned(),
+                snapshots: Some(wire::SavedSnapshots { last_upload_ms, ..Default::default() }),
+                ..Default::default()
+            }];
+            let warns = |hours| {
+                old_snapshot(&state, &nodes, interval.map(Duration::from_hours), at(hours))
+                    .is_some()
+            };
+            assert_eq!((warns(limit), warns(limit + 2)), (false, true), "{interval:?} {upload:?}");
         }
     }
 
