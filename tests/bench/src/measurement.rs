@@ -129,6 +129,13 @@ impl Measurement {
         Self { target: Some(Target { text: text.into(), met }), ..self }
     }
 
+    /// Sets a target: every sample is below this value.
+    #[must_use]
+    pub fn all_below(self, limit: f64, text: impl Into<String>) -> Self {
+        let met = self.values.values().all(|value| *value < limit);
+        Self { target: Some(Target { text: text.into(), met }), ..self }
+    }
+
     #[must_use]
     pub fn note(self, note: impl Into<String>) -> Self {
         Self { note: Some(note.into()), ..self }
@@ -262,5 +269,13 @@ mod tests {
         let measurement = Measurement::spread(("a wait", "musterd"), "s", &samples, 95);
         assert!(measurement.clone().at_most(1.0, "1 s").target.unwrap().met);
         assert!(!measurement.at_most(0.9, "0.9 s").target.unwrap().met);
+    }
+
+    #[test]
+    fn one_long_gap_misses_a_target_for_all_samples() {
+        let gaps =
+            Measurement::spread(("a gap", "musterd"), "s", &Samples(vec![0.1, 0.1, 2.0]), 50);
+        assert!(!gaps.clone().all_below(1.0, "1 s").target.unwrap().met);
+        assert!(gaps.all_below(3.0, "3 s").target.unwrap().met);
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn run(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig)
         }
         for ((client, _), Writes { gaps, .. }) in CLIENTS.iter().zip(&writes) {
             let gap = Measurement::spread((what("longest gap"), client), "s", gaps, 95);
-            bench.report.add(gap.at_most(1.0, "p50 below 1 s"));
+            bench.report.add(gap.all_below(1.0, "max below 1 s"));
         }
     }
     Ok(())
