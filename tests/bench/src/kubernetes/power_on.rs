@@ -36,10 +36,16 @@ pub(super) fn add(bench: &mut Bench, nodes: u8, ours: &Times, theirs: &Times) {
         ),
     ] {
         let what = format!("{nodes} nodes of Kubernetes: power-on to {end}");
-        for (subject, samples) in [("musterd", ours), ("kubeadm", theirs)] {
-            bench.report.add(Measurement::spread((&what, subject), "s", samples, 95));
+        for measurement in compare(&what, ours, theirs) {
+            bench.report.add(measurement);
         }
     }
+}
+
+fn compare(what: &str, ours: &Samples, theirs: &Samples) -> [Measurement; 2] {
+    let kubeadm = Measurement::spread((what, "kubeadm"), "s", theirs, 95);
+    let musterd = Measurement::spread((what, "musterd"), "s", ours, 95);
+    [musterd.at_most(kubeadm.main() / 3.0, "p50 within a third of kubeadm's"), kubeadm]
 }
 
 /// Returns the running cluster. Its worker is not started.
@@ -111,4 +117,20 @@ fn count_ready(list: &[u8]) -> Result<usize> {
     let nodes = list["items"].as_array().context("no list of Nodes")?.iter();
     let conditions = nodes.filter_map(|node| node["status"]["conditions"].as_array()).flatten();
     Ok(conditions.filter(|one| one["type"] == "Ready" && one["status"] == "True").count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_is_a_third_of_the_time_of_kubeadm() {
+        for (seconds, is_met) in [(6.0, true), (8.0, false)] {
+            let (mut ours, mut theirs) = (Samples::default(), Samples::default());
+            ours.push(seconds);
+            theirs.push(21.0);
+            let [musterd, _] = compare("power-on", &ours, &theirs);
+            assert_eq!(musterd.target.unwrap().met, is_met);
+        }
+    }
 }
