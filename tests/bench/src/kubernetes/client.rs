@@ -1,5 +1,7 @@
-//! Client of the API of Kubernetes. It speaks HTTP/2, as client-go does, but repeats no request.
+//! Client of the API of Kubernetes. Like client-go, it speaks HTTP/2 and sends an unprocessed request again. It repeats
+//! no other.
 
+use std::error::Error as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 /// The API endpoint of a node of Muster.
@@ -26,6 +28,15 @@ pub(super) const ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOC
 
 /// Time limit of a request, with its connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause of client-go before it sends a request for the third time. It doubles; the second time has none.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+/// The errors of a stream that a graceful GOAWAY excludes, and of `REFUSED_STREAM`. hyper does not export their type.
+const UNPROCESSED: [&str; 2] = [
+    "connection error received: not a result of an error",
+    "stream error received: refused stream",
+];
 
 /// The first server and the first user of a kubeconfig with embedded certificates.
 #[derive(Debug)]
@@ -59,7 +70,7 @@ impl Kubeconfig {
 
     /// Returns a client of this address. Its first request connects.
     pub(super) fn client(&self, address: SocketAddr) -> Client {
-        Client { address, tls: Arc::clone(&self.tls), connection: None, connections: 0 }
+        Client { address, tls: Arc::clone(&self.tls), connection: None, connections: 0, resent: 0 }
     }
 }
 
@@ -70,6 +81,8 @@ pub(super) struct Client {
     connection: Option<Connection>,
     /// Number of connections that it has opened.
     pub(super) connections: usize,
+    /// Number of times that it has sent an unprocessed request again.
+    pub(super) resent: u32,
 }
 
 /// Drop closes it.
@@ -83,18 +96,27 @@ impl Client {
         self.send(Method::GET, path, String::new()).await
     }
 
-    /// Sends a request once. After a failure the next request gets a new connection.
+    /// Sends a request until a server may have processed it. After a failure the next one gets a new connection.
     pub(super) async fn send(&mut self, method: Method, path: &str, body: String) -> Result<Bytes> {
         let request = Request::builder()
             .method(method)
             .uri(format!("https://{}{path}", self.address))
-            .body(body.into())?;
+            .body(Full::<Bytes>::from(body))?;
         let exchange = async {
-            let mut connection = match self.connection.take() {
-                Some(connection) if !connection.sender.is_closed() => connection,
-                _ => self.connect().await?,
+            let mut pause = Duration::ZERO;
+            let (connection, response) = loop {
+                let mut connection = match self.connection.take() {
+                    Some(connection) if !connection.sender.is_closed() => connection,
+                    _ => self.connect().await?,
+                };
+                match connection.sender.send_request(request.clone()).await {
+                    Err(error) if is_unprocessed(&error) => self.resent += 1,
+                    other => break (connection, other?),
+                }
+                sleep(pause).await;
+                pause = BACKOFF.max(pause * 2);
             };
-            let (head, body) = connection.sender.send_request(request).await?.into_parts();
+            let (head, body) = response.into_parts();
             let body = body.collect().await?.to_bytes();
             ensure!(head.status.is_success(), "{}", head.status);
             self.connection = Some(connection);
@@ -117,5 +139,56 @@ impl Client {
         driver.spawn(connection);
         self.connections += 1;
         Ok(Connection { sender, _driver: driver })
+    }
+}
+
+/// Returns true if the server has declared the request unprocessed (RFC 9113, 8.7), or it has not been sent.
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let cause = error.source().map(ToString::to_string).unwrap_or_default();
+    error.is_canceled() || UNPROCESSED.iter().any(|text| cause.starts_with(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    /// Returns the error of a request whose server reads it, sends these frames, and sends nothing more.
+    async fn error_after(frames: &[u8]) -> hyper::Error {
+        const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let (near, mut far) = duplex(4096);
+        let (mut sender, connection) =
+            handshake(TokioExecutor::new(), TokioIo::new(near)).await.unwrap();
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        let request = Request::get("https://a/").body(Full::<Bytes>::default()).unwrap();
+        let response = sender.send_request(request);
+        // The preface, and frames up to HEADERS.
+        far.read_exact(&mut [0; 24]).await.unwrap();
+        let mut header = [0_u8; 9];
+        while header[3] != 1 {
+            far.read_exact(&mut header).await.unwrap();
+            far.read_exact(&mut vec![0; header[2].into()]).await.unwrap();
+        }
+        far.write_all(&[&SETTINGS[..], frames].concat()).await.unwrap();
+        far.shutdown().await.unwrap();
+        response.await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn only_a_request_that_the_server_has_declared_unprocessed_is_sent_again() {
+        let go_away = |last: u8| vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last, 0, 0, 0, 0];
+        let reset = |code: u8| vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code];
+        for (frames, expected) in [
+            (go_away(0), true),
+            (reset(7), true),
+            (go_away(1), false),
+            (reset(2), false),
+            (Vec::new(), false),
+        ] {
+            let error = error_after(&frames).await;
+            assert_eq!(is_unprocessed(&error), expected, "{frames:?}: {error:?}");
+        }
     }
 }

@@ -39,6 +39,8 @@ struct Writes {
     sent: usize,
     /// Number of failures by their cause.
     failures: BTreeMap<String, u32>,
+    /// Number of times that an unprocessed write was sent again.
+    resent: u32,
     /// Longest time between two successful writes, for each stop.
     gaps: Samples,
 }
@@ -68,6 +70,10 @@ pub(super) fn run(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig)
                 Stop::Planned => failed.at_most(0.0, "none"),
                 Stop::Killed => failed,
             });
+        }
+        for ((client, _), Writes { sent, resent, .. }) in CLIENTS.iter().zip(&writes) {
+            let name = (what("unprocessed and sent again"), *client);
+            bench.report.add(Measurement::one(name, "writes", f64::from(*resent), *sent));
         }
         for ((client, _), Writes { gaps, .. }) in CLIENTS.iter().zip(&writes) {
             let gap = Measurement::spread((what("longest gap"), client), "s", gaps, 95);
@@ -147,5 +153,6 @@ async fn write(
         sleep(PAUSE).await;
     }
     writes.gaps.push_seconds(longest);
+    writes.resent += client.resent;
     Ok(client.connections)
 }
