@@ -222,11 +222,7 @@ impl Checked {
         if StateDir::is_volatile(&self.state_dir) {
             warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
         }
-        if let Some(problem) =
-            self.config.kubernetes.as_ref().and_then(|_| preflight::swap_warning())
-        {
-            warn!(problem, "this machine has swap");
-        }
+        self.log_swap();
         if let Some(ignored) = &self.ignored_name {
             warn!(name = %self.config.name, ignored, "a member keeps its name");
         }
@@ -235,6 +231,14 @@ impl Checked {
         }
         if let Some(problem) = &self.etcd_problem {
             warn!(problem, "etcd cannot start yet");
+        }
+    }
+
+    fn log_swap(&self) {
+        if let Some(problem) =
+            self.config.kubernetes.as_ref().and_then(|_| preflight::swap_warning())
+        {
+            warn!(problem, "this machine has swap");
         }
     }
 
@@ -250,6 +254,10 @@ impl Checked {
             );
         }
         problems.extend(self.check_kubernetes().err());
+        // A check that passes logs it with the other warnings.
+        if !problems.is_empty() {
+            self.log_swap();
+        }
         if problems.len() > 1 {
             let lines: Vec<_> = problems.iter().map(Fatal::operator_message).collect();
             return Err(Fatal::Machine(lines.join("\n")));

@@ -19,21 +19,31 @@ fn all_problems_of_a_machine_are_reported_at_once() {
         let mut document = cluster.document()?;
         document["cluster"]["network"] = json!({"podSubnet": "10.77.0.0/16"});
         document["machine"]["etcd"] = json!({"binary": "/nowhere/etcd"});
+        cluster.write_hook("programs/kubelet", "echo Kubernetes v1.19.16")?;
+        document["machine"]["kubernetes"]["binaries"] =
+            json!(cluster.config.with_file_name("programs"));
         cluster.write_config(&cluster.config, &document)?;
+        let swaps = cluster.config.with_file_name("swaps");
+        std::fs::write(&swaps, "Filename Type\n/swapfile file\n")?;
         let host = &cluster.node("cp-1").host;
         let _taken = inside(host, async || {
             let listen = |port: u16| std::net::TcpListener::bind(("0.0.0.0", port));
             Ok([listen(6443)?, listen(50000)?, listen(2380)?, listen(53)?])
         })?;
-        let mut check = host.command(binary("musterd")?);
+        let mut check = host.command("unshare");
         check
+            .args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/swaps && exec "$@""#])
+            .arg(swaps)
+            .arg(binary("musterd")?)
             .args(["--check", "--config"])
             .arg(&cluster.config)
             .arg("--state-dir")
             .arg(host.dir().join("state"));
         let printed = output_of(&mut check)?.failure(78)?;
         for problem in [
-            "/run/kubernetes lacks",
+            "programs lacks",
+            "kubelet is version 1.19.16: install 1.20 to",
+            "swapoff -a",
             "is in cluster.network.podSubnet",
             "TCP port 6443",
             ":50000",
