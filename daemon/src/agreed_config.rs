@@ -6,7 +6,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use muster_config::{ANY_REGISTRY, ClusterConfig, NodeSettings, RequiredDevices};
-use muster_init::settings::{Content, Resource, Settings};
+use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
 use muster_kubernetes::host::REGISTRY_CONFIG_DIR;
 use muster_messages::node::ConfigFile;
 use muster_state::ClusterState;
@@ -25,7 +25,7 @@ pub fn of_files(files: &[ConfigFile]) -> Result<ClusterConfig, String> {
 }
 
 /// Returns the kernel parameters and files among the settings. One of `machine.files` replaces that of a mirror.
-pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> Settings {
+pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSettings {
     let NodeSettings {
         sysctls,
         files,
@@ -36,25 +36,26 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> Settings {
         snapshots: _,
     } = settings;
     let parameters = sysctls.into_iter().map(|(path, value)| {
-        (Resource::KernelParameter(path), Content::of_kernel_parameter(&value))
+        (ManagedResource::KernelParameter(path), ResourceContent::of_kernel_parameter(&value))
     });
-    let files = files
-        .into_iter()
-        .map(|(path, file)| (Resource::File(path), Content::of_file(&file.content, file.mode)));
+    let files = files.into_iter().map(|(path, file)| {
+        (ManagedResource::File(path), ResourceContent::of_file(&file.content, file.mode))
+    });
     let mirrors = kubernetes.mirrors.iter().filter(|_| has_kubernetes);
-    let mut all: Settings = mirrors.map(|(registry, urls)| hosts_file(registry, urls)).collect();
+    let mut all: MachineSettings =
+        mirrors.map(|(registry, urls)| hosts_file(registry, urls)).collect();
     all.extend(parameters.chain(files));
     all
 }
 
 /// Returns the file in which containerd looks up the mirrors of a registry, at each pull.
-fn hosts_file(registry: &str, urls: &[String]) -> (Resource, Content) {
+fn hosts_file(registry: &str, urls: &[String]) -> (ManagedResource, ResourceContent) {
     let directory = if registry == ANY_REGISTRY { "_default" } else { registry };
     let path = Path::new(REGISTRY_CONFIG_DIR).join(directory).join("hosts.toml");
     let table =
         |url: &String| format!("[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n");
     let tables: Vec<_> = urls.iter().map(table).collect();
-    (Resource::File(path), Content::of_file(&tables.concat(), 0o644))
+    (ManagedResource::File(path), ResourceContent::of_file(&tables.concat(), 0o644))
 }
 
 /// Returns the settings that have no effect on this node, each with the reason.
@@ -110,7 +111,7 @@ mod tests {
         let settings = config.settings(&"a".parse().unwrap(), Role::Worker);
         let file = |directory: &str, text: &str| {
             let path = format!("/etc/containerd/certs.d/{directory}/hosts.toml");
-            (Resource::File(path.into()), Content::of_file(text, 0o644))
+            (ManagedResource::File(path.into()), ResourceContent::of_file(text, 0o644))
         };
         let hosts = r#"[host."https://b"]
 capabilities = ["pull", "resolve"]
@@ -118,7 +119,10 @@ capabilities = ["pull", "resolve"]
 capabilities = ["pull", "resolve"]
 "#;
         let own = file("own.example", "own");
-        assert_eq!(resources(settings.clone(), false), Settings::from([own.clone()]));
-        assert_eq!(resources(settings, true), Settings::from([file("_default", hosts), own]));
+        assert_eq!(resources(settings.clone(), false), MachineSettings::from([own.clone()]));
+        assert_eq!(
+            resources(settings, true),
+            MachineSettings::from([file("_default", hosts), own])
+        );
     }
 }

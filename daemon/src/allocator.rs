@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::Role;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -41,7 +41,7 @@ fn set(parameter: libc::c_int, value: libc::c_int) {
 /// the directory. The heap of a control-plane node may be large, and all allocations wait meanwhile.
 pub async fn trim_heap(
     role: Role,
-    mut trust: watch::Receiver<Arc<Trust>>,
+    mut trust: watch::Receiver<Arc<ClusterTrust>>,
     stop: CancellationToken,
 ) {
     let trimming = async {

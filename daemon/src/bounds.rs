@@ -6,19 +6,20 @@ use std::fmt::Write as _;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::SystemTime;
 
-use muster_config::Document;
-use muster_formation::birth::{Certificate, Draft, Founder, Proposal};
+use muster_config::ConfigDocument;
+use muster_formation::birth::{BirthCertificate, Founder, Proposal, ProposalDraft};
 use muster_gossip::{Liveness, LivenessState, NodeMeta};
 use muster_messages::hello::{
-    Admitted, BirthCertificate, Credentials, Peer, Proposal as WireProposal, Signature,
+    Admitted, BirthCertificate as WireCertificate, Credentials, Peer, Proposal as WireProposal,
+    Signature,
 };
 use muster_pki::authority::{Authority, AuthorityKind};
-use muster_pki::identity::Identity;
-use muster_pki::leaf::{self, KeyPair, Profile};
-use muster_state::fixtures::{self, Replica};
+use muster_pki::identity::IdentityKey;
+use muster_pki::leaf::{self, CertificateProfile, KeyPair};
+use muster_state::fixtures::{self, TestReplica};
 use muster_state::limits::MAX_MEMBERS;
 use muster_state::view::{self, LiveStatus};
-use muster_state::{ClusterState, Command, Operator, Outcome, command};
+use muster_state::{ClusterState, Command, CommandOutcome, Operator, command};
 use muster_types::limits::{
     MAX_ADDRESSES, MAX_FOUNDERS, MAX_FOUNDING_OPERATORS, MAX_GOSSIP_ADDRESSES, MAX_MESSAGE,
     MAX_NAME, MAX_VERSION, MAX_VIEW,
@@ -28,7 +29,7 @@ use prost::Message as _;
 
 use crate::controllers::directory::with_gossip_addresses;
 use crate::convert;
-use crate::membership::Membership;
+use crate::membership::NodeMembership;
 
 /// Checks a config with so many founders, operators and addresses of a node.
 fn config(founders: usize, operators: usize, addresses: usize) -> Result<(), String> {
@@ -43,23 +44,23 @@ fn config(founders: usize, operators: usize, addresses: usize) -> Result<(), Str
         let key = fixtures::key(u8::try_from(n).unwrap());
         writeln!(text, "    - {{name: op-{n}, publicKey: \"{key}\", role: admin}}").unwrap();
     }
-    let document = Document::parse(&text, &|_| Ok(())).map_err(|e| e.in_file("node.yaml"))?;
+    let document = ConfigDocument::parse(&text, &|_| Ok(())).map_err(|e| e.in_file("node.yaml"))?;
     document.effective(&"cp-0".parse().unwrap()).map_err(|e| e.in_file("node.yaml"))?;
     Ok(())
 }
 
 /// The proposal of so many founders with so many addresses each.
-fn proposal(founders: usize, addresses: usize) -> Result<(Proposal, Vec<Identity>), String> {
-    let mut identities: Vec<_> = (0..founders).map(|_| Identity::generate()).collect();
-    identities.sort_by_key(Identity::node_id);
+fn proposal(founders: usize, addresses: usize) -> Result<(Proposal, Vec<IdentityKey>), String> {
+    let mut identities: Vec<_> = (0..founders).map(|_| IdentityKey::generate()).collect();
+    identities.sort_by_key(IdentityKey::node_id);
     let listed = |n: usize| SocketAddr::from(([192, 0, 2, u8::try_from(n).unwrap()], 50_000));
-    let founder = |(n, identity): (usize, &Identity)| Founder {
+    let founder = |(n, identity): (usize, &IdentityKey)| Founder {
         public_key: identity.public_key(),
         name: format!("cp-{n}").parse().unwrap(),
         addresses: (0..addresses).map(listed).collect(),
         epoch: 0,
     };
-    let draft = Draft {
+    let draft = ProposalDraft {
         token_id: "abcdefghij".to_owned(),
         founders: identities.iter().enumerate().map(founder).collect(),
         nonce: [7; 32],
@@ -90,15 +91,15 @@ fn certificate_refusal(founders: usize) -> String {
         proposer: vec![0; 32],
     };
     let signatures = (0..founders).map(signature).collect();
-    let certificate = BirthCertificate { proposal: proposal.encode_to_vec(), signatures };
-    Certificate::try_from(certificate).unwrap_err().to_string()
+    let certificate = WireCertificate { proposal: proposal.encode_to_vec(), signatures };
+    BirthCertificate::try_from(certificate).unwrap_err().to_string()
 }
 
 fn founding(change: impl FnOnce(&mut command::FoundCluster), founders: usize) -> bool {
     let mut found = fixtures::found(u8::try_from(founders).unwrap());
     change(&mut found);
-    let mut replica = Replica::new();
-    matches!(replica.run(Command::FoundCluster(Box::new(found))), Outcome::Done)
+    let mut replica = TestReplica::new();
+    matches!(replica.run(Command::FoundCluster(Box::new(found))), CommandOutcome::Done)
 }
 
 #[test]
@@ -150,7 +151,7 @@ fn an_address_too_many_is_refused_everywhere() {
     let authority = Authority::create(AuthorityKind::Etcd, "demo", &cluster, now);
     let leaf = |count: usize| {
         let addresses = listed[..count].iter().map(SocketAddr::ip).collect();
-        let profile = Profile::EtcdPeer { name: fixtures::name(1), addresses };
+        let profile = CertificateProfile::EtcdPeer { name: fixtures::name(1), addresses };
         leaf::issue(&authority, &profile, &KeyPair::generate().public(), now).is_ok()
     };
     assert!(leaf(MAX_ADDRESSES) && !leaf(MAX_ADDRESSES + 1));
@@ -165,8 +166,8 @@ fn long_address(number: usize) -> SocketAddr {
 
 /// A cluster with one worker that has the longest name and the most addresses.
 fn largest_worker() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Admit(command::Admit {
+    let mut replica = TestReplica::founded(1);
+    replica.done(Command::Admit(command::AdmitMember {
         name: "w".repeat(MAX_NAME).parse().unwrap(),
         addresses: (0..MAX_ADDRESSES).map(long_address).collect(),
         version: "1".repeat(MAX_VERSION).into(),
@@ -209,12 +210,12 @@ fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file
     };
     let admitted =
         Admitted { cluster_id: vec![9; 32], credentials: Some(credentials), ..Admitted::default() };
-    let mut membership = Membership::from_admission(&admitted, Role::Worker).unwrap();
+    let mut membership = NodeMembership::from_admission(&admitted, Role::Worker).unwrap();
     membership.set_peers(&with_gossip_addresses(known, &seen));
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("membership.json");
     membership.save(&path).unwrap();
-    let read = Membership::load(&path).unwrap().unwrap();
+    let read = NodeMembership::load(&path).unwrap().unwrap();
     assert_eq!(read.directory().len(), MAX_MEMBERS);
     assert!(read == membership);
 }

@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
-use muster_pki::leaf::{self, Profile, SubjectKey};
+use muster_pki::leaf::{self, CertificateProfile, SubjectKey};
 use muster_pki::tls::ServerCertificate;
 use muster_types::ClusterId;
 use muster_types::limits::MAX_ADDRESSES;
 use tracing::warn;
 
 use crate::membership::NodeCertificate;
-use muster_state::{Authorities, ClusterState, Member};
+use muster_state::{ClusterAuthorities, ClusterState, Member};
 
 /// Returns the certificate profile of a member.
-pub fn profile(member: &Member) -> Profile {
-    Profile::Node { id: member.id, role: member.role }
+pub fn profile(member: &Member) -> CertificateProfile {
+    CertificateProfile::Node { id: member.id, role: member.role }
 }
 
 /// Returns the member's distinct addresses without ports, for the certificates of its etcd.
@@ -63,9 +63,9 @@ pub fn generate_authorities(
     cluster_name: &str,
     cluster_id: &ClusterId,
     now: SystemTime,
-) -> Authorities {
+) -> ClusterAuthorities {
     let create = |kind| Authority::create(kind, cluster_name, cluster_id, now);
-    Authorities {
+    ClusterAuthorities {
         machine: create(AuthorityKind::Machine),
         etcd: create(AuthorityKind::Etcd),
         kubernetes: create(AuthorityKind::Kubernetes),

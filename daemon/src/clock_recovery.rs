@@ -8,7 +8,7 @@ use muster_init::units::etcd::policy;
 use muster_transport::endpoint::MAX_REDIAL_PAUSE;
 use tokio::time::Instant;
 
-use crate::clock_steps::ClockSteps;
+use crate::clock_steps::ClockStepDetector;
 use crate::controllers::{cluster_time, cluster_view, membership_check};
 use crate::raft::timing::ELECTION_MAX;
 
@@ -19,7 +19,7 @@ const SILENT_MEMBERS: u32 = 3;
 #[tokio::test(start_paused = true)]
 async fn every_node_works_within_a_minute_of_the_right_time() {
     let corrected = Instant::now();
-    ClockSteps::default().next_check().await;
+    ClockStepDetector::default().next_check().await;
     let certificates = corrected.elapsed();
     // A lease, and the wait after it.
     let leader = certificates + MAX_REDIAL_PAUSE + ELECTION_MAX * 2;

@@ -21,11 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Notices steps of the wall clock. The default value notices none, so its pauses never end early.
 #[derive(Debug, Default)]
-pub(crate) struct ClockSteps {
+pub(crate) struct ClockStepDetector {
     timer: Option<AsyncFd<OwnedFd>>,
 }
 
-impl ClockSteps {
+impl ClockStepDetector {
     /// Starts to watch the clock. Falls back to the default value if the kernel refuses.
     pub(crate) fn watch() -> Self {
         open_timer().and_then(Self::reported_by).unwrap_or_else(|error| {
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn each_step_ends_one_pause() {
         let kernel = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).unwrap();
-        let steps = ClockSteps::reported_by(kernel.try_clone().unwrap()).unwrap();
+        let steps = ClockStepDetector::reported_by(kernel.try_clone().unwrap()).unwrap();
         let long = Duration::from_hours(1);
         for _ in 0..2 {
             assert!(steps.pause(long).now_or_never().is_none());

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use muster_formation::FormationError;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_init::logs::Log;
+use muster_init::logs::ProcessLog;
 use muster_services::node::node_server::NodeServer;
-use muster_sources::{self, Sources, mdns};
-use muster_transport::endpoint::{Bind, Endpoint, service};
+use muster_sources::{self, DiscoverySources, mdns};
+use muster_transport::endpoint::{Endpoint, EndpointOptions, service};
 use muster_transport::hello::{self, HelloHandler};
 use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
 use tokio::sync::{mpsc, watch};
@@ -21,39 +21,39 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use crate::api::hello::{HelloService, JoinLimiter, audit, rejection_queue};
-use crate::api::instances::Instances;
+use crate::api::instances::CallerInstances;
 use crate::api::node::NodeService;
 use crate::api::node_calls::NodeCalls;
 use crate::api::node_status::NodeStatusProvider;
 use crate::clock;
-use crate::disruptions::Disruptions;
-use crate::fatal::Fatal;
+use crate::disruptions::DisruptionExecutor;
+use crate::fatal::FatalError;
 use crate::member::MemberRuntime;
 use crate::node_paths::NodePaths;
 use crate::node_reset;
 use crate::own_addresses::AddressWatcher;
 use crate::ports::{self, OperatorPort};
-use crate::prepare::Prepared;
-use crate::releases::Releases;
+use crate::prepare::PreparedNode;
+use crate::releases::NodeReleases;
 use crate::state_dir::StateDir;
 use crate::status::{StatusReader, StatusWriter};
-use crate::tasks::Tasks;
+use crate::tasks::CriticalTasks;
 use crate::trust_store::{self, TrustStore};
 
 /// Time limit for the tasks to stop, and then for the endpoint. `TimeoutStopSec` of
 /// `deploy/musterd.service` is longer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A composed node. It starts when [`Node::run`] is polled.
+/// A composed node. It starts when [`Daemon::run`] is polled.
 #[derive(Debug)]
-pub struct Node {
-    tasks: Tasks,
+pub struct Daemon {
+    tasks: CriticalTasks,
     stop: CancellationToken,
     /// Endpoint and its dependencies. They stop last, because gossip sends its goodbye over it.
-    endpoint_tasks: Tasks,
+    endpoint_tasks: CriticalTasks,
     stop_endpoint: CancellationToken,
     /// Fatal errors that stop the node.
-    fatal: mpsc::Receiver<Fatal>,
+    fatal: mpsc::Receiver<FatalError>,
     /// True once a rollout restarts the node.
     restart: watch::Receiver<bool>,
     status: StatusReader,
@@ -63,19 +63,22 @@ pub struct Node {
 
 /// The reason for an orderly stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
+pub enum ShutdownReason {
     /// By a signal.
     Requested,
     /// `musterd` is to start again.
     Restart,
 }
 
-impl Node {
+impl Daemon {
     /// Runs until `signal`, an order to restart, a fatal error or an unexpected task exit. Then stops cleanly.
-    pub async fn run(mut self, signal: impl Future<Output = ()>) -> Result<Stop, Fatal> {
+    pub async fn run(
+        mut self,
+        signal: impl Future<Output = ()>,
+    ) -> Result<ShutdownReason, FatalError> {
         let outcome = tokio::select! {
-            () = signal => Ok(Stop::Requested),
-            Ok(_) = self.restart.wait_for(|ordered| *ordered) => Ok(Stop::Restart),
+            () = signal => Ok(ShutdownReason::Requested),
+            Ok(_) = self.restart.wait_for(|ordered| *ordered) => Ok(ShutdownReason::Restart),
             Some(fatal) = self.fatal.recv() => Err(fatal),
             Some(ended) = self.tasks.next_exit() => Err(unexpected_exit(ended)),
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
@@ -96,27 +99,27 @@ impl Node {
     }
 }
 
-fn unexpected_exit((name, panicked): (&'static str, bool)) -> Fatal {
-    if panicked { Fatal::TaskPanicked(name) } else { Fatal::TaskExited(name) }
+fn unexpected_exit((name, panicked): (&'static str, bool)) -> FatalError {
+    if panicked { FatalError::TaskPanicked(name) } else { FatalError::TaskExited(name) }
 }
 
-/// Composes the node. Waits while its UDP port is busy. Sends nothing before [`Node::run`].
-pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
-    let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
+/// Composes the node. Waits while its UDP port is busy. Sends nothing before [`Daemon::run`].
+pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, FatalError> {
+    let (stop, mut tasks) = (CancellationToken::new(), CriticalTasks::default());
     let (fatal_sender, fatal) = mpsc::channel(4);
-    let Prepared { config, identity, state, addresses, membership, .. } = &prepared;
+    let PreparedNode { config, identity, state, addresses, membership, .. } = &prepared;
     info!(name = %config.name, id = %identity.node_id(), role = %config.role, "starting");
     info!(role = %config.role, because = prepared.role_origin, "role of this node");
 
     let (trust_store, trust_task) =
         trust_store::create(Arc::clone(identity), state.membership(), membership.clone());
-    let (endpoint, quic) = ports::open_endpoint(|| Bind {
+    let (endpoint, quic) = ports::open_endpoint(|| EndpointOptions {
         address: addresses.bind,
         identity: Arc::clone(identity),
         trust: trust_store.trust(),
     })
     .await?;
-    let (mut endpoint_tasks, stop_endpoint) = (Tasks::default(), CancellationToken::new());
+    let (mut endpoint_tasks, stop_endpoint) = (CriticalTasks::default(), CancellationToken::new());
     // Open sessions need the trust store until the endpoint closes.
     endpoint_tasks.spawn("trust-store", trust_task.run(stop_endpoint.clone()));
     let status = status(&prepared);
@@ -140,7 +143,7 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
         status: status.reader(),
         trust: trust_store.trust(),
         endpoint: endpoint.clone(),
-        instances: Instances::default(),
+        instances: CallerInstances::default(),
     };
     let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
     let hello_handler = Arc::new(HelloService {
@@ -154,7 +157,8 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
         joins: JoinLimiter::default(),
     });
     let hello_service =
-        hello::Server::new(Arc::clone(&hello_handler) as Arc<dyn HelloHandler>).service();
+        hello::AuthenticatingHelloServer::new(Arc::clone(&hello_handler) as Arc<dyn HelloHandler>)
+            .service();
     let node_service = node_server(&node_calls);
     let quic = quic.with_rejections(rejections);
     endpoint_tasks
@@ -174,17 +178,17 @@ pub async fn compose(prepared: Prepared, log: Log) -> Result<Node, Fatal> {
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
     let status = status.reader();
-    Ok(Node { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
+    Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
 }
 
 /// Creates the calls about this node, and the order to restart `musterd`.
 fn node_calls(
     status: NodeStatusProvider,
-    log: Log,
+    log: ProcessLog,
     paths: &NodePaths,
 ) -> (Arc<NodeCalls>, watch::Receiver<bool>) {
-    let releases = Releases::new(&paths.state_dir);
-    let (disruptions, restart) = Disruptions::new(paths.clone(), releases.clone());
+    let releases = NodeReleases::new(&paths.state_dir);
+    let (disruptions, restart) = DisruptionExecutor::new(paths.clone(), releases.clone());
     (Arc::new(NodeCalls::new(status, log, disruptions, releases)), restart)
 }
 
@@ -195,7 +199,7 @@ fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {
 }
 
 /// Creates the status of this node, with its addresses.
-fn status(prepared: &Prepared) -> StatusWriter {
+fn status(prepared: &PreparedNode) -> StatusWriter {
     let cluster = prepared.membership.as_ref().map(|membership| membership.cluster_id);
     let status = StatusWriter::new(cluster, Vec::new());
     let own = prepared
@@ -214,13 +218,13 @@ fn status(prepared: &Prepared) -> StatusWriter {
 
 /// Starts the discovery sources. They and this node's own addresses follow each other.
 fn sources(
-    tasks: &mut Tasks,
-    prepared: &Prepared,
+    tasks: &mut CriticalTasks,
+    prepared: &PreparedNode,
     status: &StatusWriter,
     trust_store: &TrustStore,
     stop: &CancellationToken,
-) -> Sources {
-    let Prepared { config, identity, state, addresses, token, .. } = prepared;
+) -> DiscoverySources {
+    let PreparedNode { config, identity, state, addresses, token, .. } = prepared;
     let discovery = &config.discovery;
     // mDNS on a loopback address would reach only other programs on this machine.
     let mdns = (discovery.mdns && !addresses.bind.ip().is_loopback()).then(|| {
@@ -232,7 +236,7 @@ fn sources(
             interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
         }
     });
-    let settings = muster_sources::SourceSettings {
+    let settings = muster_sources::DiscoverySettings {
         port: config.network.port,
         own: addresses.first.announced.iter().copied().collect(),
         static_peers: discovery.static_peers.clone(),
@@ -241,7 +245,7 @@ fn sources(
         mdns,
         remembered: state.peers(),
     };
-    let (sources, sources_task) = Sources::new(settings, stop.clone());
+    let (sources, sources_task) = DiscoverySources::new(settings, stop.clone());
     tasks.spawn("sources", sources_task.run());
     let watcher = AddressWatcher {
         addresses: addresses.clone(),
@@ -256,17 +260,17 @@ fn sources(
 
 /// Prepares formation. On a founder, it also answers late messages about the birth.
 fn formation(
-    prepared: &Prepared,
+    prepared: &PreparedNode,
     endpoint: &Endpoint,
-    sources: &Sources,
+    sources: &DiscoverySources,
     status: &StatusWriter,
 ) -> Result<
     (muster_formation::Formation, muster_formation::FormationTask<muster_formation::QuicNetwork>),
-    Fatal,
+    FatalError,
 > {
     let config = &prepared.config;
     let hook = FailPointHook::from_environment()
-        .map_err(|error| Fatal::start("arm a fail point", error))?;
+        .map_err(|error| FatalError::start("arm a fail point", error))?;
     let settings = muster_formation::FormationSettings {
         identity: Arc::clone(&prepared.identity),
         name: config.name.clone(),
@@ -284,26 +288,26 @@ fn formation(
     let store = prepared.promises.store.clone();
     let network =
         muster_formation::QuicNetwork::new(endpoint.clone(), prepared.token.token.clone());
-    let discovery = muster_formation::Discovery {
+    let discovery = muster_formation::DiscoveryInputs {
         hints: sources.hints(),
         searches: sources.searches(),
         answered: sources.answered(),
     };
     muster_formation::prepare(settings, store, network, discovery)
-        .map_err(|error| Fatal::start("read this node's promises", error))
+        .map_err(|error| FatalError::start("read this node's promises", error))
 }
 
 /// Runs formation. Only an error stops the node.
 async fn run_formation(
     task: muster_formation::FormationTask<muster_formation::QuicNetwork>,
-    fatal_sender: mpsc::Sender<Fatal>,
+    fatal_sender: mpsc::Sender<FatalError>,
     stop: CancellationToken,
 ) {
     if let Err(error) = task.run(stop.clone()).await {
         let why = muster_types::error::chain(&error);
         let fatal = match error {
-            FormationError::Store(_) => Fatal::Store(why),
-            FormationError::Outdated(_) => Fatal::Machine(why),
+            FormationError::Store(_) => FatalError::Store(why),
+            FormationError::Outdated(_) => FatalError::Machine(why),
         };
         fatal_sender.send(fatal).await.ok();
     }

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use muster_init::units::etcd::client::{
-    Deadlines, EtcdClient, EtcdTls, EtcdTlsError, MemberClient,
+    EtcdCallTimeouts, EtcdClient, EtcdTls, EtcdTlsError, MemberClient,
 };
-use muster_init::units::etcd::{Credential, TrustedAuthorities};
+use muster_init::units::etcd::{CertificateWithKey, TrustedAuthorities};
 use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
-use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
 use muster_types::etcd::EtcdMember;
 use muster_types::{ETCD_CLIENT_PORT, NodeId};
 use ring::digest;
@@ -55,7 +55,7 @@ pub enum EtcdClientError {
 #[derive(Debug)]
 pub struct EtcdClients {
     key: KeyPair,
-    tls: Option<(EtcdTls, Leaf)>,
+    tls: Option<(EtcdTls, LeafCertificate)>,
     /// The authorities that `tls` was made with.
     trusted: Vec<muster_pki::CertificateDer<'static>>,
     client: Option<(Vec<SocketAddr>, EtcdClient)>,
@@ -81,7 +81,7 @@ impl EtcdClients {
         {
             return Ok(client.clone());
         }
-        let client = EtcdClient::new(&endpoints, &tls, Deadlines::default());
+        let client = EtcdClient::new(&endpoints, &tls, EtcdCallTimeouts::default());
         let client = client.ok_or(EtcdClientError::NoMember)?;
         self.client = Some((endpoints, client.clone()));
         Ok(client)
@@ -95,7 +95,7 @@ impl EtcdClients {
         now: SystemTime,
     ) -> Result<MemberClient, EtcdClientError> {
         let address = members(state).find(|(id, _)| id == node).ok_or(EtcdClientError::NoMember)?.1;
-        Ok(MemberClient::new(address, &self.tls(state, now)?, Deadlines::default()))
+        Ok(MemberClient::new(address, &self.tls(state, now)?, EtcdCallTimeouts::default()))
     }
 
     /// Returns the TLS configuration of this node's own calls.
@@ -112,13 +112,17 @@ impl EtcdClients {
             return Ok(tls.clone());
         }
         let authority = &state.authorities().ok_or(EtcdClientError::NoAuthority)?.etcd;
-        let profile =
-            Profile::EtcdClient { common_name: COMMON_NAME.to_owned(), lifetime: LIFETIME };
+        let profile = CertificateProfile::EtcdClient {
+            common_name: COMMON_NAME.to_owned(),
+            lifetime: LIFETIME,
+        };
         let leaf = leaf::issue(authority, &profile, &self.key.public(), now)?;
         let authorities =
             TrustedAuthorities::new(trusted.clone()).expect("the authorities are installed");
-        let tls =
-            EtcdTls::new(&authorities, &Credential::new(leaf.chain.clone(), self.key.to_pkcs8()))?;
+        let tls = EtcdTls::new(
+            &authorities,
+            &CertificateWithKey::new(leaf.chain.clone(), self.key.to_pkcs8()),
+        )?;
         self.tls = Some((tls.clone(), leaf));
         self.client = None;
         self.trusted = trusted;

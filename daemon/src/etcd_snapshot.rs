@@ -9,7 +9,7 @@ use crate::etcd_clients::EtcdClientError;
 
 /// Free space that a snapshot must leave on the disk.
 #[derive(Debug, Clone, Copy)]
-pub struct Reserve {
+pub struct MinFreeSpace {
     /// As a multiple of the snapshot's size.
     pub copies: u64,
     /// In addition to that.
@@ -17,7 +17,7 @@ pub struct Reserve {
 }
 
 /// The reserve of the snapshot before a rollout: etcd's growth, and a defragmentation.
-pub const ROLLOUT_RESERVE: Reserve = Reserve { copies: 2, bytes: 0 };
+pub const ROLLOUT_RESERVE: MinFreeSpace = MinFreeSpace { copies: 2, bytes: 0 };
 
 /// Error of a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum SnapshotError {
 pub async fn save(
     member: &MemberClient,
     file: &Path,
-    reserve: Reserve,
+    reserve: MinFreeSpace,
 ) -> Result<VerifiedSnapshot, SnapshotError> {
     let size = member.status().await?.db_size;
     let needed = size.saturating_mul(1 + reserve.copies).saturating_add(reserve.bytes);

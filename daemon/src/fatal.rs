@@ -13,7 +13,7 @@ use muster_types::error::chain;
 
 /// Reason for an exit of `musterd` that was not requested.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalError {
     #[error("cannot read the configuration {}", path.display())]
     ReadConfig { path: PathBuf, source: io::Error },
     #[error("invalid configuration {}; nothing was changed", path.display())]
@@ -42,7 +42,7 @@ pub enum Fatal {
     TaskPanicked(&'static str),
 }
 
-impl Fatal {
+impl FatalError {
     /// Wraps `source` as the failure of the start-up step `what`.
     pub fn start(what: &'static str, source: impl Error + Send + Sync + 'static) -> Self {
         Self::Start { what, source: Box::new(source) }
@@ -138,8 +138,8 @@ mod tests {
     fn only_what_cannot_pass_ends_with_code_78() {
         let code = |errno: Errno| {
             let (path, source) = (PathBuf::from("/x"), io::Error::from(errno));
-            let state = Fatal::state(&path, "problem".to_owned(), &source);
-            let config = Fatal::ReadConfig { path, source };
+            let state = FatalError::state(&path, "problem".to_owned(), &source);
+            let config = FatalError::ReadConfig { path, source };
             let codes = [state, config].map(|fatal| format!("{:?}", fatal.exit_code()));
             assert_eq!(codes[0], codes[1], "{errno}");
             codes[0].clone()

@@ -17,7 +17,7 @@ const MAX_OUTPUT: usize = 4 << 10;
 
 /// A program that only the user of `musterd`, or root, can have written.
 #[derive(Debug, Clone)]
-pub struct Hook(PathBuf);
+pub struct HookProgram(PathBuf);
 
 /// Error of a run.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-impl Hook {
+impl HookProgram {
     /// Finds the hook at a path below `directory`.
     pub fn find(directory: &Path, name: &str) -> Result<Self, String> {
         let path = directory.join(name);
@@ -143,13 +143,13 @@ mod tests {
         ] {
             fs::set_permissions(&directory, Permissions::from_mode(of_directory)).unwrap();
             fs::set_permissions(&path, Permissions::from_mode(of_file)).unwrap();
-            assert_eq!(Hook::find(directory.path(), "driver").is_ok(), is_found);
+            assert_eq!(HookProgram::find(directory.path(), "driver").is_ok(), is_found);
         }
     }
 
     #[tokio::test]
     async fn a_failure_has_the_last_line_and_an_endless_program_is_ended() {
-        let shell = Hook("/bin/sh".into());
+        let shell = HookProgram("/bin/sh".into());
         let failed =
             shell.run(&["-c", "seq 100000 >&2; exit 1"], Duration::from_mins(1)).await.unwrap_err();
         assert_eq!((failed.reason.as_str(), failed.is_interrupted), ("100000", false));
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_missing_driver_is_explained() {
         let directory = tempfile::tempdir().unwrap();
-        let error = Hook::driver(directory.path()).unwrap_err();
+        let error = HookProgram::driver(directory.path()).unwrap_err();
         assert!(error.starts_with("it has no driver") && error.contains("install one"), "{error}");
     }
 }

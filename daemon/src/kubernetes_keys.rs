@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, SystemTime};
 
-use muster_init::units::etcd::Credential;
+use muster_init::units::etcd::CertificateWithKey;
 use muster_kubernetes::api::rbac;
 use muster_kubernetes::preflight::address_problem;
-use muster_kubernetes::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile, Keys};
+use muster_kubernetes::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile, KubernetesKeyFiles};
 use muster_messages::node::JoinKubernetesReply;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::bundle::TrustBundle;
-use muster_pki::leaf::{self, KeyPair, Leaf, NODE_LIFETIME, Profile, SubjectKey};
+use muster_pki::leaf::{
+    self, CertificateProfile, KeyPair, LeafCertificate, NODE_LIFETIME, SubjectKey,
+};
 use muster_state::command::KubernetesParameters;
 use muster_state::rotation::RotatedKey;
-use muster_state::{Authorities, ClusterState, Member};
+use muster_state::{ClusterAuthorities, ClusterState, Member};
 use muster_types::NodeId;
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY, UNITS};
@@ -38,9 +40,9 @@ const KUBELET_SERVER_SPREAD: Duration = Duration::from_hours(20 * 24);
 #[derive(Debug, Clone)]
 pub struct NodeKeys {
     pub network: ClusterNetwork,
-    pub keys: Keys,
+    pub keys: KubernetesKeyFiles,
     /// The certificates among them, each with its issuer.
-    pub leaves: BTreeMap<KeyFile, (AuthorityKind, Leaf)>,
+    pub leaves: BTreeMap<KeyFile, (AuthorityKind, LeafCertificate)>,
 }
 
 impl NodeKeys {
@@ -48,7 +50,8 @@ impl NodeKeys {
     pub fn from_reply(reply: JoinKubernetesReply, key: &KeyPair) -> Result<Self, String> {
         let network =
             decode(&reply.network, "network").map_err(|status| status.message().to_owned())?;
-        let mut this = Self { network, keys: Keys::default(), leaves: BTreeMap::new() };
+        let mut this =
+            Self { network, keys: KubernetesKeyFiles::default(), leaves: BTreeMap::new() };
         let authority =
             TrustBundle::from_der([vec![reply.authority], reply.other_authorities].concat())
                 .map_err(|error| chain(&error))?;
@@ -58,7 +61,8 @@ impl NodeKeys {
             (KeyFile::KubeletClient, reply.kubelet_client),
             (KeyFile::ProxyClient, reply.proxy_client),
         ] {
-            let leaf = Leaf::from_chain(vec![certificate.into()]).map_err(|error| chain(&error))?;
+            let leaf = LeafCertificate::from_chain(vec![certificate.into()])
+                .map_err(|error| chain(&error))?;
             this.add(file, AuthorityKind::Kubernetes, leaf, key);
         }
         Ok(this)
@@ -71,8 +75,8 @@ impl NodeKeys {
         reply: JoinKubernetesReply,
         key: &KeyPair,
     ) -> Result<Self, String> {
-        let leaf =
-            Leaf::from_chain(vec![reply.proxy_client.into()]).map_err(|error| chain(&error))?;
+        let leaf = LeafCertificate::from_chain(vec![reply.proxy_client.into()])
+            .map_err(|error| chain(&error))?;
         self.add(KeyFile::ProxyClient, AuthorityKind::Kubernetes, leaf, key);
         Ok(self)
     }
@@ -86,17 +90,17 @@ impl NodeKeys {
         }
     }
 
-    fn add(&mut self, file: KeyFile, issuer: AuthorityKind, leaf: Leaf, key: &KeyPair) {
-        self.keys.insert(file, Credential::from_leaf(&leaf, key).to_pem());
+    fn add(&mut self, file: KeyFile, issuer: AuthorityKind, leaf: LeafCertificate, key: &KeyPair) {
+        self.keys.insert(file, CertificateWithKey::from_leaf(&leaf, key).to_pem());
         self.leaves.insert(file, (issuer, leaf));
     }
 }
 
 /// Issues the certificates of one member.
 #[derive(Debug)]
-pub struct Issuer<'a> {
+pub struct KubernetesCertificateIssuer<'a> {
     state: &'a ClusterState,
-    authorities: &'a Authorities,
+    authorities: &'a ClusterAuthorities,
     parameters: &'a KubernetesParameters,
     member: &'a Member,
     /// The DNS names and addresses that all API servers have.
@@ -104,7 +108,7 @@ pub struct Issuer<'a> {
     now: SystemTime,
 }
 
-impl<'a> Issuer<'a> {
+impl<'a> KubernetesCertificateIssuer<'a> {
     /// `cert_sans` are those of the configuration.
     pub fn new(
         state: &'a ClusterState,
@@ -148,7 +152,7 @@ impl<'a> Issuer<'a> {
     pub fn control_plane(&self) -> Result<NodeKeys, String> {
         let key = KeyPair::generate();
         let mut all = NodeKeys::from_reply(self.join(&key.public())?, &key)?;
-        let Authorities { kubernetes, service_account, .. } = self.authorities;
+        let ClusterAuthorities { kubernetes, service_account, .. } = self.authorities;
         let trusted = |kind| self.state.trusted_pem(RotatedKey::Authority(kind));
         all.keys.insert(KeyFile::SigningAuthority, kubernetes.certificate_pem());
         all.keys.insert(KeyFile::AuthorityKey, kubernetes.key_pem());
@@ -164,7 +168,7 @@ impl<'a> Issuer<'a> {
         all.keys.insert(KeyFile::EncryptionKeys, lines.join("\n"));
         let name = &self.member.name;
         let own = ips(self.member).into_iter().map(|ip| ip.to_string()).chain([name.to_string()]);
-        let to_etcd = Profile::EtcdClient {
+        let to_etcd = CertificateProfile::EtcdClient {
             common_name: etcd_clients::common_name(API_SERVER),
             lifetime: NODE_LIFETIME,
         };
@@ -172,7 +176,7 @@ impl<'a> Issuer<'a> {
             (KeyFile::ApiServer, server(API_SERVER, self.api_names.iter().cloned().chain(own))),
             (KeyFile::ApiServerToEtcd, to_etcd),
             (KeyFile::ApiServerToKubelet, client(API_SERVER.to_owned(), Some(rbac::API_SERVERS))),
-            (KeyFile::FrontProxyClient, Profile::FrontProxyClient),
+            (KeyFile::FrontProxyClient, CertificateProfile::FrontProxyClient),
             (KeyFile::ProxyClient, client(format!("system:{PROXY}"), None)),
             (KeyFile::AdminClient, client(format!("musterd:{name}"), Some("system:masters"))),
         ];
@@ -185,7 +189,7 @@ impl<'a> Issuer<'a> {
 
     /// A member chooses its name and reports its addresses itself. Those under which it could pass for an API
     /// server are left out.
-    fn kubelet_server(&self) -> Profile {
+    fn kubelet_server(&self) -> CertificateProfile {
         let servers = self
             .state
             .members()
@@ -205,14 +209,18 @@ impl<'a> Issuer<'a> {
         server_with_lifetime(KUBELET, names, kubelet_server_lifetime(&self.member.id))
     }
 
-    fn issue(&self, profile: &Profile, key: &SubjectKey) -> Result<Leaf, String> {
+    fn issue(
+        &self,
+        profile: &CertificateProfile,
+        key: &SubjectKey,
+    ) -> Result<LeafCertificate, String> {
         leaf::issue(self.authorities.get(profile.authority()), profile, key, self.now)
             .map_err(|error| chain(&error))
     }
 }
 
 /// Returns the certificates of each unit whose row has an identity.
-fn controller_profiles() -> impl Iterator<Item = (KeyFile, Profile)> {
+fn controller_profiles() -> impl Iterator<Item = (KeyFile, CertificateProfile)> {
     let controllers = UNITS.iter().filter_map(|row| Some((row.name, row.identity?)));
     controllers.flat_map(|(unit, own)| {
         [
@@ -222,8 +230,8 @@ fn controller_profiles() -> impl Iterator<Item = (KeyFile, Profile)> {
     })
 }
 
-fn client(user: String, group: Option<&'static str>) -> Profile {
-    Profile::KubernetesClient { user, group, lifetime: NODE_LIFETIME }
+fn client(user: String, group: Option<&'static str>) -> CertificateProfile {
+    CertificateProfile::KubernetesClient { user, group, lifetime: NODE_LIFETIME }
 }
 
 fn kubelet_server_lifetime(node: &NodeId) -> Duration {
@@ -232,7 +240,7 @@ fn kubelet_server_lifetime(node: &NodeId) -> Duration {
         + Duration::from_secs(u64::from(number) % KUBELET_SERVER_SPREAD.as_secs())
 }
 
-fn server(unit: &str, hosts: impl IntoIterator<Item = String>) -> Profile {
+fn server(unit: &str, hosts: impl IntoIterator<Item = String>) -> CertificateProfile {
     server_with_lifetime(unit, hosts, NODE_LIFETIME)
 }
 
@@ -241,7 +249,7 @@ fn server_with_lifetime(
     unit: &str,
     hosts: impl IntoIterator<Item = String>,
     lifetime: Duration,
-) -> Profile {
+) -> CertificateProfile {
     let (mut names, mut addresses) = (Vec::new(), Vec::new());
     for host in hosts {
         match host.parse() {
@@ -249,31 +257,41 @@ fn server_with_lifetime(
             Err(_) => names.push(host),
         }
     }
-    Profile::KubernetesServer { common_name: unit.to_owned(), names, addresses, lifetime }
+    CertificateProfile::KubernetesServer {
+        common_name: unit.to_owned(),
+        names,
+        addresses,
+        lifetime,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use muster_state::command::Admit;
+    use muster_state::command::AdmitMember;
     use muster_state::fixtures::{
-        Replica, START, address, admit, enable_kubernetes, id, install, report,
+        START, TestReplica, address, admit, enable_kubernetes, id, install, report,
     };
-    use muster_state::{Command, Report};
+    use muster_state::{Command, MemberReport};
     use muster_types::{FeatureLevel, Role};
 
     use super::*;
 
     fn with_worker(name: &str, addresses: &[&str]) -> ClusterState {
-        let mut replica = Replica::founded(1);
-        replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+        let mut replica = TestReplica::founded(1);
+        replica.done(Command::Report(MemberReport {
+            feature_level: Some(FeatureLevel(2)),
+            ..report(1)
+        }));
         replica.done(install(0, 1));
         replica.done(enable_kubernetes("10.244.0.0/16", 1));
-        replica
-            .run(Command::Admit(Admit { name: name.parse().unwrap(), ..admit(7, Role::Worker) }));
+        replica.run(Command::Admit(AdmitMember {
+            name: name.parse().unwrap(),
+            ..admit(7, Role::Worker)
+        }));
         let addresses = addresses.iter().map(|ip| format!("{ip}:7").parse().unwrap()).collect();
-        replica.done(Command::Report(Report { addresses, feature_level: None, ..report(7) }));
+        replica.done(Command::Report(MemberReport { addresses, feature_level: None, ..report(7) }));
         replica.restored()
     }
 
@@ -283,7 +301,9 @@ mod tests {
         let claimed =
             ["192.0.2.7", "127.0.0.1", "10.96.0.1", "[::ffff:10.96.0.1]", floating, &control_plane];
         let state = with_worker("kubernetes", &claimed);
-        let issuer = Issuer::new(&state, &id(7), &[floating.to_owned()], START.into()).unwrap();
+        let issuer =
+            KubernetesCertificateIssuer::new(&state, &id(7), &[floating.to_owned()], START.into())
+                .unwrap();
         let (hosts, lifetime) = (["192.0.2.7".to_owned()], kubelet_server_lifetime(&id(7)));
         assert_eq!(issuer.kubelet_server(), server_with_lifetime(KUBELET, hosts, lifetime));
     }
@@ -301,7 +321,12 @@ mod tests {
     fn a_renewal_replaces_kubelets_server_certificate_only_when_that_is_due() {
         let state = with_worker("worker", &["192.0.2.7"]);
         let day = |number: u64| SystemTime::from(START) + Duration::from_hours(24 * number);
-        let issue = |now| Issuer::new(&state, &id(1), &[], now).unwrap().control_plane().unwrap();
+        let issue = |now| {
+            KubernetesCertificateIssuer::new(&state, &id(1), &[], now)
+                .unwrap()
+                .control_plane()
+                .unwrap()
+        };
         let old = issue(day(0));
         for (now, is_kept) in [(day(19), true), (day(31), false)] {
             let mut new = issue(now);
@@ -317,7 +342,10 @@ mod tests {
     #[test]
     fn a_control_plane_node_has_every_key_of_its_units() {
         let state = with_worker("worker", &["192.0.2.7"]);
-        let all = Issuer::new(&state, &id(1), &[], START.into()).unwrap().control_plane().unwrap();
+        let all = KubernetesCertificateIssuer::new(&state, &id(1), &[], START.into())
+            .unwrap()
+            .control_plane()
+            .unwrap();
         for unit in muster_kubernetes::units::of_node(Role::ControlPlane, &all.network) {
             assert!(unit.keys.iter().all(|file| !all.keys.get(*file).is_empty()), "{}", unit.name);
         }
@@ -330,7 +358,7 @@ mod tests {
     fn the_longest_name_of_a_node_fits_into_its_certificate() {
         let name = "n".repeat(63);
         let state = with_worker(&name, &["192.0.2.7"]);
-        let issuer = Issuer::new(&state, &id(7), &[], START.into()).unwrap();
+        let issuer = KubernetesCertificateIssuer::new(&state, &id(7), &[], START.into()).unwrap();
         let reply = issuer.join(&KeyPair::generate().public()).unwrap();
         let subject = muster_pki::inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
         assert_eq!(subject, format!("O=system:nodes, CN=system:node:{name}"));
@@ -339,7 +367,8 @@ mod tests {
     #[test]
     fn kube_proxy_does_not_have_the_key_of_kubelet() {
         let state = with_worker("worker", &["192.0.2.7"]);
-        let of = |node| Issuer::new(&state, &id(node), &[], START.into()).unwrap();
+        let of =
+            |node| KubernetesCertificateIssuer::new(&state, &id(node), &[], START.into()).unwrap();
         let [first, second] = [(); 2].map(|()| KeyPair::generate());
         let reply = |key: &KeyPair| of(7).join(&key.public()).unwrap();
         let worker = NodeKeys::from_reply(reply(&first), &first).unwrap();

@@ -8,15 +8,15 @@ use std::time::Duration;
 use clap::Parser;
 use musterd::allocator;
 use musterd::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
-use musterd::compose::{self, Stop};
+use musterd::compose::{self, ShutdownReason};
 use musterd::core_dump;
-use musterd::fatal::Fatal;
+use musterd::fatal::FatalError;
 use musterd::log_output::LogOutput;
 use musterd::node_paths::config_dir;
 use musterd::node_reset;
 use musterd::open_files;
 use musterd::operator_reset::{self, Reset};
-use musterd::prepare::{self, NotReady};
+use musterd::prepare::{self, StartupBlocker};
 use musterd::restart::CurrentExecutable;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
@@ -35,7 +35,7 @@ fn main() -> ExitCode {
     let outputs = match LogOutput::stderr() {
         Ok(stderr) => Outputs { stderr, kept: LogOutput::default() },
         // Without a thread there is no node, and nothing that could report it.
-        Err(error) => return Fatal::Runtime(error).exit_code(),
+        Err(error) => return FatalError::Runtime(error).exit_code(),
     };
     let program = CurrentExecutable::current();
     let exit = run(&outputs);
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
                 outputs.stderr.print(&format!("musterd: cannot start again: {error}"));
                 outputs.stderr.flush();
                 // The service manager starts it.
-                Fatal::Missing(String::new()).exit_code()
+                FatalError::Missing(String::new()).exit_code()
             })
         }
     }
@@ -87,14 +87,15 @@ fn run(outputs: &Outputs) -> Exit {
         return Exit::Code(reset_operators(reset, &args, outputs));
     }
     let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
-        Fatal::Removed(state_dir) if !args.check => {
-            node_reset::proceed(&state_dir, &config_dir(&args.config)).map(|()| Stop::Restart)
+        FatalError::Removed(state_dir) if !args.check => {
+            node_reset::proceed(&state_dir, &config_dir(&args.config))
+                .map(|()| ShutdownReason::Restart)
         }
         fatal => Err(fatal),
     });
     match stop {
-        Ok(Stop::Requested) => Exit::Code(ExitCode::SUCCESS),
-        Ok(Stop::Restart) => Exit::Restart,
+        Ok(ShutdownReason::Requested) => Exit::Code(ExitCode::SUCCESS),
+        Ok(ShutdownReason::Restart) => Exit::Restart,
         Err(fatal) => {
             report(&fatal, format, outputs);
             Exit::Code(fatal.exit_code())
@@ -129,7 +130,7 @@ fn report_usage(error: &clap::Error, stderr: &LogOutput) -> ExitCode {
 }
 
 /// Prints a configuration or machine error for the operator; logs any other error.
-fn report(fatal: &Fatal, format: LogFormat, outputs: &Outputs) {
+fn report(fatal: &FatalError, format: LogFormat, outputs: &Outputs) {
     if fatal.is_for_operator() && format == LogFormat::Text {
         let line = format!("musterd: {}", fatal.operator_message());
         outputs.stderr.print(&line);
@@ -157,17 +158,17 @@ fn log_panics() {
     }));
 }
 
-fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
+fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
     let checked = prepare::check(args.clone());
     if args.check {
-        let checked = checked.map_err(NotReady::into_fatal)?;
+        let checked = checked.map_err(StartupBlocker::into_fatal)?;
         checked.check_machine()?;
         checked.log_warnings();
         tracing::info!("configuration and machine checks passed");
-        return Ok(Stop::Requested);
+        return Ok(ShutdownReason::Requested);
     }
     // Without a runtime: a refused start opens nothing.
-    if let Err(NotReady::Fatal(fatal)) = checked {
+    if let Err(StartupBlocker::Fatal(fatal)) = checked {
         return Err(fatal);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -175,10 +176,10 @@ fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
         .thread_stack_size(1 << 20)
         .enable_all()
         .build()
-        .map_err(Fatal::Runtime)?;
+        .map_err(FatalError::Runtime)?;
     let result = runtime.block_on(async {
-        let mut terminate = signal(SignalKind::terminate()).map_err(Fatal::Runtime)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(Fatal::Runtime)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(FatalError::Runtime)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(FatalError::Runtime)?;
         let stopped = async {
             tokio::select! {
                 _ = terminate.recv() => {}
@@ -188,7 +189,7 @@ fn start(args: &Args, kept: &LogOutput) -> Result<Stop, Fatal> {
         tokio::pin!(stopped);
         let node = tokio::select! {
             biased;
-            () = &mut stopped => return Ok(Stop::Requested),
+            () = &mut stopped => return Ok(ShutdownReason::Requested),
             composed = async {
                 let prepared = prepare::wait(args, checked).await?.open()?;
                 let log = prepared.state.keep_log(kept);

@@ -15,8 +15,8 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs,
 use rustix::io::Errno;
 use tracing::info;
 
-use crate::fatal::Fatal;
-use crate::hooks::Hook;
+use crate::fatal::FatalError;
+use crate::hooks::HookProgram;
 use crate::state_dir::{RESET, StateDir};
 
 /// Entries of the state directory that stay: the installed releases, the way to the cluster, the log, and the
@@ -100,22 +100,23 @@ pub fn was_reset(state_dir: &Path) -> bool {
 /// Continues the reset of a removed node that has stopped. Succeeds once it can start as a new node. Blocks.
 ///
 /// # Errors
-/// [`Fatal::Removed`] if no reset is ordered, and [`Fatal::Machine`] until the machine has booted.
-pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
+/// [`FatalError::Removed`] if no reset is ordered, and [`FatalError::Machine`] until the machine has booted.
+pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     // Another directory may have a file of that name, or another user may have put it there.
     StateDir::check_layout(state_dir)?;
     let text = fs::read_to_string(state_dir.join(RESET)).unwrap_or_default();
-    let (then, ordered_in) = decode(&text).ok_or_else(|| Fatal::Removed(state_dir.to_owned()))?;
+    let (then, ordered_in) =
+        decode(&text).ok_or_else(|| FatalError::Removed(state_dir.to_owned()))?;
     let _lock = StateDir::lock(state_dir)?;
     let failed = |error: io::Error| {
-        Fatal::state(state_dir, format!("cannot reset this node: {error}"), &error)
+        FatalError::state(state_dir, format!("cannot reset this node: {error}"), &error)
     };
     delete_state(state_dir).map_err(failed)?;
     if StateDir::kubernetes_in(state_dir).exists() {
         empty(Path::new(KUBELET_DIR), &[]).map_err(failed)?;
     }
     if boot_id().is_ok_and(|boot| boot == ordered_in) {
-        return Err(Fatal::Machine(match run_driver(config_dir, then) {
+        return Err(FatalError::Machine(match run_driver(config_dir, then) {
             Ok(()) => "this node was reset; it joins as a new node after the next boot".to_owned(),
             Err(why) => format!("this node was reset, but {why}; reboot the machine"),
         }));
@@ -128,7 +129,7 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), Fatal> {
 fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (runtime, driver) =
-        (runtime.map_err(|error| error.to_string())?, Hook::driver(config_dir)?);
+        (runtime.map_err(|error| error.to_string())?, HookProgram::driver(config_dir)?);
     match runtime.block_on(driver.run(&[driver_action(action)], DRIVER_TIMEOUT)) {
         Err(error) if !error.is_interrupted => Err(error.to_string()),
         _ => Ok(()),
@@ -222,7 +223,7 @@ mod tests {
         symlink(root.join("other"), state.join("raft/link")).unwrap();
         symlink(root.join("other"), state.join("backups")).unwrap();
         fs::write(state.join(RESET), "").unwrap();
-        assert!(matches!(proceed(&state, root), Err(Fatal::Removed(_))));
+        assert!(matches!(proceed(&state, root), Err(FatalError::Removed(_))));
         assert!(gone.iter().all(|file| root.join(file).exists()), "without an order");
 
         order(&state, PowerAction::Reboot).unwrap();
@@ -243,7 +244,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         create(root.path(), &["file"]);
         order(root.path(), PowerAction::Reboot).unwrap();
-        assert!(matches!(proceed(root.path(), root.path()), Err(Fatal::StateDir { .. })));
+        assert!(matches!(proceed(root.path(), root.path()), Err(FatalError::StateDir { .. })));
         assert!(root.path().join("file").exists());
     }
 

@@ -5,26 +5,26 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_init::facts::{self, Routes};
-use muster_sources::Sources;
-use muster_transport::endpoint::Trust;
+use muster_init::facts::{self, RouteSourceAddresses};
+use muster_sources::DiscoverySources;
+use muster_transport::endpoint::ClusterTrust;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::prepare::Addresses;
-use crate::status::{Stage, StatusWriter};
+use crate::prepare::AddressSelection;
+use crate::status::{NodeLifecycleStage, StatusWriter};
 
 /// Inputs and outputs of the task.
 #[derive(Debug)]
 pub struct AddressWatcher {
-    pub addresses: Addresses,
+    pub addresses: AddressSelection,
     /// Addresses where other nodes may be.
     pub hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     /// The members, once this node is one.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// Learns this machine's own addresses, which are no hints.
-    pub sources: Sources,
+    pub sources: DiscoverySources,
     pub status: StatusWriter,
 }
 
@@ -38,8 +38,9 @@ impl AddressWatcher {
                 let machine = found.borrow_and_update().clone();
                 let bound = self.addresses.bound(&machine);
                 self.sources.set_own_addresses(bound.chain(own.announced.clone()).collect());
-                let is_member = self.status.reader().get(|node| node.stage == Stage::Member);
-                let routes = Routes::toward(self.peers());
+                let is_member =
+                    self.status.reader().get(|node| node.stage == NodeLifecycleStage::Member);
+                let routes = RouteSourceAddresses::toward(self.peers());
                 let now = self.addresses.after_change(&machine, &routes, &own, is_member);
                 if let Some(now) = now.filter(|now| *now != own) {
                     info!(before = ?own.announced, now = ?now.announced, local = %now.local,

@@ -6,14 +6,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use muster_transport::endpoint::{Bind, BindError, Endpoint, EndpointTask};
+use muster_transport::endpoint::{BindError, Endpoint, EndpointOptions, EndpointTask};
 use muster_types::backoff::Backoff;
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::status::StatusWriter;
 
 /// Interval of the attempts to bind a busy port. An attempt costs two system calls.
@@ -24,8 +24,8 @@ const LOG_INTERVAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::fro
 
 /// Opens the QUIC endpoint. Waits while its port is busy. Cancel-safe.
 pub async fn open_endpoint(
-    bind: impl Fn() -> Bind + Send,
-) -> Result<(Endpoint, EndpointTask), Fatal> {
+    bind: impl Fn() -> EndpointOptions + Send,
+) -> Result<(Endpoint, EndpointTask), FatalError> {
     let mut busy = BusyPort::new("UDP", bind().address);
     loop {
         match Endpoint::bind(bind()) {
@@ -34,7 +34,7 @@ pub async fn open_endpoint(
                 return Ok(opened);
             }
             Err(error @ BindError::InUse(_)) => busy.on_busy(&error),
-            Err(error) => return Err(Fatal::start("open the QUIC endpoint", error)),
+            Err(error) => return Err(FatalError::start("open the QUIC endpoint", error)),
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -51,11 +51,11 @@ pub struct OperatorPort {
 
 impl OperatorPort {
     /// Binds the port. A busy one is no error: [`Self::listener`] waits for it.
-    pub async fn open(address: SocketAddr, status: StatusWriter) -> Result<Self, Fatal> {
+    pub async fn open(address: SocketAddr, status: StatusWriter) -> Result<Self, FatalError> {
         let listener = match TcpListener::bind(address).await {
             Ok(listener) => OnceCell::new_with(Some(listener)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => OnceCell::new(),
-            Err(error) => return Err(Fatal::start("listen for operators", error)),
+            Err(error) => return Err(FatalError::start("listen for operators", error)),
         };
         Ok(Self { address, listener, status })
     }
@@ -150,7 +150,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::sync::Arc;
 
-    use muster_pki::identity::Identity;
+    use muster_pki::identity::IdentityKey;
     use tokio::time::timeout;
 
     use super::*;
@@ -190,9 +190,10 @@ mod tests {
     async fn a_busy_udp_port_is_taken_once_it_is_free() {
         let holder = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = holder.local_addr().unwrap();
-        let identity = Arc::new(Identity::generate());
+        let identity = Arc::new(IdentityKey::generate());
         let (_sender, trust) = tokio::sync::watch::channel(Arc::default());
-        let bind = || Bind { address, identity: Arc::clone(&identity), trust: trust.clone() };
+        let bind =
+            || EndpointOptions { address, identity: Arc::clone(&identity), trust: trust.clone() };
         let opened = open_endpoint(bind);
         tokio::pin!(opened);
         assert!(timeout(RETRY_INTERVAL * 2, &mut opened).await.is_err(), "it was bound twice");
@@ -205,7 +206,7 @@ mod tests {
     async fn an_address_of_another_machine_is_not_waited_for() {
         let status = StatusWriter::new(None, Vec::new());
         let opened = OperatorPort::open("192.0.2.1:50000".parse().unwrap(), status).await;
-        assert!(matches!(opened, Err(Fatal::Start { .. })), "{opened:?}");
+        assert!(matches!(opened, Err(FatalError::Start { .. })), "{opened:?}");
     }
 
     #[test]

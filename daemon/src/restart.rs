@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use muster_boot::{Environment, PLANNED_RESTART};
+use muster_boot::{InitEnvironment, PLANNED_RESTART};
 
 /// The program of this process.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ impl CurrentExecutable {
     /// Replaces this process by a new one with the same arguments, or returns the exit code with which
     /// `muster-init` starts one.
     pub fn restart(&self) -> io::Result<ExitCode> {
-        if Environment::read(env::var_os).is_some() {
+        if InitEnvironment::read(env::var_os).is_some() {
             return Ok(ExitCode::from(PLANNED_RESTART));
         }
         Err(Command::new(&self.0).args(env::args_os().skip(1)).exec())

@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_formation::birth::{BirthRecord, Commitment};
+use muster_formation::birth::{BirthCommitment, BirthRecord};
 use muster_init::units::etcd::EtcdSpec;
 use muster_init::units::etcd::client::snapshot::{self, SnapshotDigest};
 use muster_init::units::etcd::dir::EtcdDir;
@@ -17,14 +17,14 @@ use muster_init::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
 use muster_types::etcd::{EtcdGeneration, InitialClusterState};
 use tracing::{info, warn};
 
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::prepare::identity;
 use crate::state_dir::StateDir;
 use muster_types::error::chain;
 
 /// The etcd snapshot that a new cluster is restored from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restore {
+pub struct EtcdRestoreSource {
     /// Must be equal on all founders: it is one of the birth fields that they compare.
     pub digest: SnapshotDigest,
     /// `None` if only an earlier start was given the file.
@@ -82,25 +82,29 @@ fn desired_restore(
 
 /// Reads and checks the requested restore, and changes nothing. The file is read only while it
 /// matters: once this node's etcd has started, it need not exist any more.
-pub fn check(dir: &Path, given: Option<&Path>, is_member: bool) -> Result<Option<Restore>, Fatal> {
+pub fn check(
+    dir: &Path,
+    given: Option<&Path>,
+    is_member: bool,
+) -> Result<Option<EtcdRestoreSource>, FatalError> {
     let marker = StateDir::restore_in(dir);
     let written = read(dir, &marker)?;
     let birth_progress = if is_member { BirthProgress::Member } else { birth_progress(dir)? };
     let file = given.filter(|_| birth_progress != BirthProgress::Member || written.is_some());
     let verified = file.map(snapshot::verify).transpose();
-    let verified =
-        verified.map_err(|error| Fatal::Machine(format!("--restore-etcd: {}", chain(&error))))?;
+    let verified = verified
+        .map_err(|error| FatalError::Machine(format!("--restore-etcd: {}", chain(&error))))?;
     let shown = file.map(|file| file.display().to_string()).unwrap_or_default();
     match desired_restore(birth_progress, written, verified.map(|verified| verified.digest)) {
         DesiredRestore::None => Ok(None),
         DesiredRestore::Restore(digest) => {
-            Ok(Some(Restore { digest, file: file.map(Path::to_owned), marker }))
+            Ok(Some(EtcdRestoreSource { digest, file: file.map(Path::to_owned), marker }))
         }
-        DesiredRestore::Mismatch(written, given) => Err(Fatal::Machine(format!(
+        DesiredRestore::Mismatch(written, given) => Err(FatalError::Machine(format!(
             "--restore-etcd: this node agreed to a birth with the snapshot of SHA-256 {written}, \
              but {shown} has {given}; give the same file as on the other founders"
         ))),
-        DesiredRestore::TooLate => Err(Fatal::Machine(
+        DesiredRestore::TooLate => Err(FatalError::Machine(
             "--restore-etcd: this node has already promised a birth without a snapshot; start it \
              without the option"
                 .to_owned(),
@@ -112,14 +116,14 @@ pub fn check(dir: &Path, given: Option<&Path>, is_member: bool) -> Result<Option
 pub fn persist(
     state: &StateDir,
     promises: &BirthRecord,
-    restore: Option<&Restore>,
-) -> Result<(), Fatal> {
+    restore: Option<&EtcdRestoreSource>,
+) -> Result<(), FatalError> {
     if !promises.is_uncommitted() {
         return Ok(());
     }
     let marker = StateDir::restore_in(state.path());
     let written = match restore {
-        Some(Restore { digest, .. }) => muster_files::replace_if_changed(
+        Some(EtcdRestoreSource { digest, .. }) => muster_files::replace_if_changed(
             &marker,
             format!("{digest}\n").as_bytes(),
             muster_files::PRIVATE_MODE,
@@ -127,22 +131,22 @@ pub fn persist(
         .map_err(|error| chain(&error)),
         None => remove_marker(&marker),
     };
-    written.map_err(|problem| Fatal::StateDir { path: state.path().to_owned(), problem })
+    written.map_err(|problem| FatalError::StateDir { path: state.path().to_owned(), problem })
 }
 
 /// Returns the birth progress of a node that is no member by its membership file. Unreadable files
 /// are an error: the node may have promised a birth.
-fn birth_progress(dir: &Path) -> Result<BirthProgress, Fatal> {
+fn birth_progress(dir: &Path) -> Result<BirthProgress, FatalError> {
     let Some((_, promises)) = identity::load(dir, false)? else { return Ok(BirthProgress::Free) };
     Ok(match promises.record.commitment {
-        Commitment::None => BirthProgress::Free,
-        Commitment::Promised(_) => BirthProgress::Promised,
-        Commitment::Born(_) | Commitment::Joined(_) => BirthProgress::Member,
+        BirthCommitment::None => BirthProgress::Free,
+        BirthCommitment::Promised(_) => BirthProgress::Promised,
+        BirthCommitment::Born(_) | BirthCommitment::Joined(_) => BirthProgress::Member,
     })
 }
 
-fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, Fatal> {
-    let problem = |problem: String| Fatal::StateDir { path: dir.to_owned(), problem };
+fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, FatalError> {
+    let problem = |problem: String| FatalError::StateDir { path: dir.to_owned(), problem };
     match fs::read_to_string(marker) {
         // A later version may add lines.
         Ok(text) => text.lines().next().unwrap_or_default().trim().parse().map(Some).map_err(|()| {
@@ -154,7 +158,7 @@ fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, Fatal> {
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => {
-            Err(Fatal::state(dir, format!("cannot read {}: {error}", marker.display()), &error))
+            Err(FatalError::state(dir, format!("cannot read {}: {error}", marker.display()), &error))
         }
     }
 }
@@ -168,7 +172,7 @@ fn remove_marker(marker: &Path) -> Result<(), String> {
     muster_files::sync_parent(marker).map_err(|error| chain(&error))
 }
 
-impl Restore {
+impl EtcdRestoreSource {
     /// Restores a founder's first generation, unless that was done before. etcd must not start
     /// earlier. Does nothing for any other member, which gets its data from its peers.
     pub async fn run(&self, etcd_dir: &EtcdDir, spec: &EtcdSpec) -> Result<(), String> {
@@ -284,8 +288,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(&dir.path().join("state")).unwrap();
         let marker = StateDir::restore_in(state.path());
-        let restore =
-            Restore { digest: SnapshotDigest([1; 32]), file: None, marker: marker.clone() };
+        let restore = EtcdRestoreSource {
+            digest: SnapshotDigest([1; 32]),
+            file: None,
+            marker: marker.clone(),
+        };
         persist(&state, &BirthRecord::NEW, Some(&restore)).unwrap();
         // As a member, and without promises: only the marker file counts.
         assert_eq!(check(state.path(), None, true).unwrap(), Some(restore));

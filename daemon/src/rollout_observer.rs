@@ -10,7 +10,7 @@ use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, 
 use muster_services::node::node_client::NodeClient;
 use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_state::rollout::{
-    NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutPhase, Unprepared,
+    DisruptionBlocker, NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutPhase,
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_transport::endpoint::Endpoint;
@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::api::node_calls::NodeCalls;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
-use crate::raft::{Group, GroupError};
+use crate::raft::{GroupError, RaftGroup};
 use crate::rollout_orders;
 
 /// Time limit for a node to answer. One that needs longer does not count as healthy.
@@ -37,7 +37,7 @@ const SPARE_WORKERS: usize = 16;
 /// Observes the nodes.
 #[derive(Debug)]
 pub struct RolloutObserver {
-    group: Group,
+    group: RaftGroup,
     endpoint: Endpoint,
     /// Answers for this node.
     own: Arc<NodeCalls>,
@@ -54,7 +54,7 @@ struct Answer {
 }
 
 impl RolloutObserver {
-    pub fn new(group: &Group, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
+    pub fn new(group: &RaftGroup, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
         let (group, endpoint, own) = (group.clone(), endpoint.clone(), Arc::clone(own));
         Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None }
     }
@@ -65,7 +65,7 @@ impl RolloutObserver {
         Self { ready: Some(BTreeMap::new()), ..self }
     }
 
-    pub const fn group(&self) -> &Group {
+    pub const fn group(&self) -> &RaftGroup {
         &self.group
     }
 
@@ -248,10 +248,10 @@ pub fn relevant(state: &ClusterState, rollout: &Rollout) -> Vec<NodeId> {
     disrupted.chain(waiting.take(max.saturating_add(SPARE_WORKERS))).collect()
 }
 
-fn unprepared(health: &CheckHealthReply) -> Option<Unprepared> {
+fn unprepared(health: &CheckHealthReply) -> Option<DisruptionBlocker> {
     let refused = (!health.refusal.is_empty())
-        .then(|| Unprepared::Refused(sanitize_within(&health.refusal, MAX_ROLLOUT_REASON)));
-    refused.or(health.is_preparing.then_some(Unprepared::NotYet))
+        .then(|| DisruptionBlocker::Refused(sanitize_within(&health.refusal, MAX_ROLLOUT_REASON)));
+    refused.or(health.is_preparing.then_some(DisruptionBlocker::NotYet))
 }
 
 fn read_reply(reply: DisruptReply, undrained: Option<String>) -> Answer {

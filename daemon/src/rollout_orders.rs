@@ -12,7 +12,7 @@ use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 use muster_types::{NodeId, Role, UnixMillis};
 
-use crate::status::Drains;
+use crate::status::DrainBlockers;
 
 /// Time that a node with a new release has beyond the deadline and the settle time of the rollout, until it
 /// returns to the release before by itself.
@@ -36,7 +36,7 @@ pub(crate) fn for_waiting(
 pub(crate) fn for_holder(
     state: &ClusterState,
     node: NodeId,
-    drains: &Drains,
+    drains: &DrainBlockers,
     now: UnixMillis,
 ) -> Option<(DisruptRequest, Option<String>)> {
     let rollout = state.rollout()?;

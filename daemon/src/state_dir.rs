@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 use muster_boot::state_format::{self, FEATURE_LEVEL};
-use muster_init::logs::{Log, LogConfig};
+use muster_init::logs::{LogConfig, ProcessLog};
 use muster_state::feature_level::{SUPPORTED, too_old};
 use muster_types::error::chain;
 use muster_types::format::NewerFormat;
@@ -17,7 +17,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tracing::warn;
 
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::log_output::LogOutput;
 
 /// Format version that this build reads and writes. A directory with a higher one is rejected.
@@ -49,16 +49,16 @@ pub struct StateDir {
 
 impl StateDir {
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
-    pub fn check(path: &Path) -> Result<(), Fatal> {
+    pub fn check(path: &Path) -> Result<(), FatalError> {
         if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
-            return Err(Fatal::Removed(path.to_owned()));
+            return Err(FatalError::Removed(path.to_owned()));
         }
         Self::check_layout(path)
     }
 
     /// The same, also for the directory of a removed node.
-    pub(crate) fn check_layout(path: &Path) -> Result<(), Fatal> {
-        let problem = |problem: String| Fatal::StateDir { path: path.to_owned(), problem };
+    pub(crate) fn check_layout(path: &Path) -> Result<(), FatalError> {
+        let problem = |problem: String| FatalError::StateDir { path: path.to_owned(), problem };
         let failed = |what: &str, error: io::Error| failed(path, what, &error);
         let meta = match fs::symlink_metadata(path) {
             Ok(meta) => meta,
@@ -107,14 +107,14 @@ impl StateDir {
     }
 
     /// Rejects a directory that a running `musterd` holds locked. Changes nothing.
-    pub fn check_not_in_use(path: &Path) -> Result<(), Fatal> {
+    pub fn check_not_in_use(path: &Path) -> Result<(), FatalError> {
         // No lock file: no musterd runs. `open` reports other problems of the file.
         let Ok(lock) = File::open(path.join(LOCK)) else { return Ok(()) };
         flock(&lock, FlockOperation::NonBlockingLockShared).map_err(|error| not_locked(path, error))
     }
 
     /// Creates the directory if it does not exist, and locks it.
-    pub fn open(path: &Path) -> Result<Self, Fatal> {
+    pub fn open(path: &Path) -> Result<Self, FatalError> {
         Self::check(path)?;
         fs::DirBuilder::new()
             .recursive(true)
@@ -132,13 +132,13 @@ impl StateDir {
                 text.as_bytes(),
                 muster_files::PRIVATE_MODE,
             )
-            .map_err(|e| Fatal::state(path, chain(&e), &e))?;
+            .map_err(|e| FatalError::state(path, chain(&e), &e))?;
         }
         Ok(dir)
     }
 
     /// Locks a directory, without any check.
-    pub(crate) fn lock(path: &Path) -> Result<Self, Fatal> {
+    pub(crate) fn lock(path: &Path) -> Result<Self, FatalError> {
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -223,9 +223,9 @@ impl StateDir {
 
     /// Keeps the log of `musterd` in this directory from now on, and returns it. A failure is no reason
     /// not to start.
-    pub fn keep_log(&self, output: &LogOutput) -> Log {
+    pub fn keep_log(&self, output: &LogOutput) -> ProcessLog {
         let directory = self.path.join("log");
-        let log = Log::new(LogConfig::new(directory.join("musterd.log")));
+        let log = ProcessLog::new(LogConfig::new(directory.join("musterd.log")));
         let created = muster_files::create_private_directory(&directory);
         if let Err(error) = created {
             warn!(error = chain(&error), "cannot create the directory of musterd's log");
@@ -266,15 +266,15 @@ fn check_format(text: &str) -> Result<(), String> {
     Err(too_old(level, SUPPORTED, VERSION, version) + "; nothing was changed")
 }
 
-fn failed(path: &Path, what: &str, error: &io::Error) -> Fatal {
-    Fatal::state(path, format!("{what}: {error}"), error)
+fn failed(path: &Path, what: &str, error: &io::Error) -> FatalError {
+    FatalError::state(path, format!("{what}: {error}"), error)
 }
 
-fn not_locked(path: &Path, error: Errno) -> Fatal {
+fn not_locked(path: &Path, error: Errno) -> FatalError {
     if error != Errno::WOULDBLOCK {
         return failed(path, "cannot lock it", &error.into());
     }
-    Fatal::StateUnavailable {
+    FatalError::StateUnavailable {
         path: path.to_owned(),
         problem: "another musterd is using it; stop that one or give another with --state-dir"
             .to_owned(),
@@ -283,8 +283,8 @@ fn not_locked(path: &Path, error: Errno) -> Fatal {
 
 /// Syncs the directory and its ancestors, even if an earlier start created them. That start may
 /// have been killed before it synced, and this one acts on the directory's contents.
-fn sync_with_ancestors(path: &Path) -> Result<(), Fatal> {
-    muster_files::sync_directory(path).map_err(|e| Fatal::state(path, chain(&e), &e))?;
+fn sync_with_ancestors(path: &Path) -> Result<(), FatalError> {
+    muster_files::sync_directory(path).map_err(|e| FatalError::state(path, chain(&e), &e))?;
     for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
         if let Err(error) = muster_files::sync_directory(around) {
             // An ancestor of another owner cannot be synced; it existed before this node.
@@ -361,7 +361,7 @@ mod tests {
         let words = refused.to_string();
         assert!(words.contains(&format!("uses feature level {newer}")), "{words}");
         assert!(words.contains("install musterd 0.2.0; nothing was changed"), "{words}");
-        assert!(matches!(refused, Fatal::StateDir { .. }), "exit code 78");
+        assert!(matches!(refused, FatalError::StateDir { .. }), "exit code 78");
     }
 
     #[test]

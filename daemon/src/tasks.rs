@@ -8,12 +8,12 @@ use tracing::{Instrument, error, info_span};
 
 /// Set of named tasks. None of them may end before the node stops.
 #[derive(Debug, Default)]
-pub struct Tasks {
+pub struct CriticalTasks {
     set: JoinSet<()>,
     names: HashMap<Id, &'static str>,
 }
 
-impl Tasks {
+impl CriticalTasks {
     /// Spawns a task under this name.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let handle = self.set.spawn(task.instrument(info_span!("task", name)));

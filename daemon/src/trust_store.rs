@@ -1,4 +1,4 @@
-//! The trust store: one task owns the membership file and the [`Trust`] that sessions are checked
+//! The trust store: one task owns the membership file and the [`ClusterTrust`] that sessions are checked
 //! against. It writes an update to disk, then publishes it. A full disk does not delay publication,
 //! because a removed member must lose access at once.
 //!
@@ -9,16 +9,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::Identity;
-use muster_pki::tls::Credentials;
-use muster_transport::endpoint::{Directory, Trust};
+use muster_pki::identity::IdentityKey;
+use muster_pki::tls::NodeCredentials;
+use muster_transport::endpoint::{ClusterTrust, MemberDirectory};
 use muster_types::Timeline;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::membership::{Membership, NodeCertificate};
+use crate::membership::{NodeCertificate, NodeMembership};
 use crate::throttle;
 use muster_types::error::chain as chain_of;
 
@@ -28,9 +28,9 @@ const QUEUE_CAPACITY: usize = 16;
 /// An update about the cluster.
 #[derive(Debug)]
 enum Update {
-    Membership(Box<Membership>),
+    Membership(Box<NodeMembership>),
     Certificate(NodeCertificate),
-    Directory(Directory),
+    Directory(MemberDirectory),
     Timeline(Timeline),
 }
 
@@ -38,18 +38,18 @@ enum Update {
 #[derive(Debug, Clone)]
 pub struct TrustStore {
     updates: mpsc::Sender<Update>,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
     timeline: watch::Sender<Timeline>,
 }
 
 impl TrustStore {
     /// Returns a receiver of the current trust.
-    pub fn trust(&self) -> watch::Receiver<Arc<Trust>> {
+    pub fn trust(&self) -> watch::Receiver<Arc<ClusterTrust>> {
         self.trust.clone()
     }
 
     /// Stores the membership of the cluster that this node now belongs to.
-    pub async fn set_membership(&self, membership: Membership) {
+    pub async fn set_membership(&self, membership: NodeMembership) {
         self.timeline.send_modify(|own| *own = membership.timeline.max(*own));
         self.send(Update::Membership(Box::new(membership))).await;
     }
@@ -60,7 +60,7 @@ impl TrustStore {
     }
 
     /// Stores a changed registry.
-    pub async fn set_directory(&self, directory: Directory) {
+    pub async fn set_directory(&self, directory: MemberDirectory) {
         self.send(Update::Directory(directory)).await;
     }
 
@@ -85,11 +85,11 @@ impl TrustStore {
 /// Task of the trust store: spawn [`TrustStoreTask::run`].
 #[derive(Debug)]
 pub struct TrustStoreTask {
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     path: PathBuf,
-    membership: Option<Membership>,
+    membership: Option<NodeMembership>,
     updates: mpsc::Receiver<Update>,
-    trust: watch::Sender<Arc<Trust>>,
+    trust: watch::Sender<Arc<ClusterTrust>>,
     /// End of the last write; the start of this task before the first.
     saved_at: Instant,
     /// Time at which to write the workers that the file lacks. `None` if it lacks none.
@@ -98,11 +98,12 @@ pub struct TrustStoreTask {
 
 /// Creates the trust store from the membership on disk.
 pub fn create(
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     path: PathBuf,
-    membership: Option<Membership>,
+    membership: Option<NodeMembership>,
 ) -> (TrustStore, TrustStoreTask) {
-    let derived = membership.as_ref().map(|mine| derive_trust(&identity, mine, &Trust::default()));
+    let derived =
+        membership.as_ref().map(|mine| derive_trust(&identity, mine, &ClusterTrust::default()));
     let (trust, trusted) = watch::channel(Arc::new(derived.unwrap_or_default()));
     let (sender, updates) = mpsc::channel(QUEUE_CAPACITY);
     let timeline =
@@ -123,20 +124,24 @@ pub fn create(
 
 /// Derives the trust from a membership. Reuses unchanged credentials of `before`, so that sessions
 /// see a change only when there is one.
-fn derive_trust(identity: &Identity, membership: &Membership, before: &Trust) -> Trust {
+fn derive_trust(
+    identity: &IdentityKey,
+    membership: &NodeMembership,
+    before: &ClusterTrust,
+) -> ClusterTrust {
     let directory = membership.directory();
     let Some(NodeCertificate { chain, authorities }) = membership.certificate() else {
-        return Trust { credentials: None, directory };
+        return ClusterTrust { credentials: None, directory };
     };
     if let Some(present) = &before.credentials
         && present.chain() == chain
         && present.bundle().certificates() == authorities
     {
-        return Trust { credentials: before.credentials.clone(), directory };
+        return ClusterTrust { credentials: before.credentials.clone(), directory };
     }
     let bundle = TrustBundle::new(authorities).map_err(|error| chain_of(&error));
     let credentials =
-        bundle.and_then(|b| Credentials::new(identity, chain, b).map_err(|e| chain_of(&e)));
+        bundle.and_then(|b| NodeCredentials::new(identity, chain, b).map_err(|e| chain_of(&e)));
     let credentials = match credentials {
         Ok(credentials) => Some(Arc::new(credentials)),
         Err(error) => {
@@ -144,7 +149,7 @@ fn derive_trust(identity: &Identity, membership: &Membership, before: &Trust) ->
             before.credentials.clone()
         }
     };
-    Trust { credentials, directory }
+    ClusterTrust { credentials, directory }
 }
 
 impl TrustStoreTask {
@@ -227,19 +232,19 @@ mod tests {
     use futures::FutureExt as _;
     use muster_messages::hello::{Admitted, Credentials as WireCredentials};
     use muster_pki::authority::{Authority, AuthorityKind};
-    use muster_pki::leaf::{self, Profile};
-    use muster_transport::endpoint::Peer;
+    use muster_pki::leaf::{self, CertificateProfile};
+    use muster_transport::endpoint::DirectoryEntry;
     use muster_types::{ClusterId, NodeId, PublicKey, Role};
 
     use super::*;
 
     /// An admitted worker.
-    fn member() -> (Arc<Identity>, Membership) {
+    fn member() -> (Arc<IdentityKey>, NodeMembership) {
         let now = crate::clock::now();
         let cluster = ClusterId::from_bytes([3; 32]);
-        let identity = Arc::new(Identity::generate());
+        let identity = Arc::new(IdentityKey::generate());
         let authority = Authority::create(AuthorityKind::Machine, "demo", &cluster, now);
-        let profile = Profile::Node { id: identity.node_id(), role: Role::Worker };
+        let profile = CertificateProfile::Node { id: identity.node_id(), role: Role::Worker };
         let leaf = leaf::issue(&authority, &profile, &identity.public_key().into(), now).unwrap();
         let answer = Admitted {
             timeline: 0,
@@ -251,10 +256,10 @@ mod tests {
             }),
             peers: Vec::new(),
         };
-        (identity, Membership::from_admission(&answer, Role::Worker).unwrap())
+        (identity, NodeMembership::from_admission(&answer, Role::Worker).unwrap())
     }
 
-    async fn store_membership(path: PathBuf) -> Membership {
+    async fn store_membership(path: PathBuf) -> NodeMembership {
         let (identity, membership) = member();
         let (trust_store, owner) = create(identity, path, None);
         let stop = CancellationToken::new();
@@ -272,13 +277,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("membership.json");
         let derived = store_membership(path.clone()).await;
-        assert_eq!(Membership::load(&path).unwrap(), Some(derived));
+        assert_eq!(NodeMembership::load(&path).unwrap(), Some(derived));
     }
 
     /// Members with these numbers. Number 0 is a control-plane node.
-    fn members(numbers: std::ops::Range<u8>) -> Directory {
+    fn members(numbers: std::ops::Range<u8>) -> MemberDirectory {
         let entry = |number: u8| {
-            let peer = Peer {
+            let peer = DirectoryEntry {
                 public_key: PublicKey::from_bytes([number; 32]),
                 name: format!("node-{number}").parse().unwrap(),
                 role: if number == 0 { Role::ControlPlane } else { Role::Worker },
@@ -296,7 +301,7 @@ mod tests {
         let path = dir.path().join("membership.json");
         let (identity, membership) = member();
         let (trust_store, mut owner) = create(identity, path.clone(), Some(membership));
-        let stored = || Membership::load(&path).unwrap().map_or(0, |mine| mine.member_count());
+        let stored = || NodeMembership::load(&path).unwrap().map_or(0, |mine| mine.member_count());
         // New workers, a new control-plane node, a removal, new workers.
         for (numbers, on_disk) in [(1..5, 0), (0..5, 5), (0..4, 4), (0..9, 4)] {
             let directory = members(numbers);
@@ -317,7 +322,7 @@ mod tests {
         let path = dir.path().join("membership.json");
         let (identity, membership) = member();
         let (trust_store, owner) = create(identity, path.clone(), Some(membership));
-        let stored = || Membership::load(&path).unwrap().map_or(0, |mine| mine.member_count());
+        let stored = || NodeMembership::load(&path).unwrap().map_or(0, |mine| mine.member_count());
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(owner.run(CancellationToken::new()));
         trust_store.set_directory(members(1..5)).await;

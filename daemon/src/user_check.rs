@@ -15,7 +15,7 @@ use muster_types::text::sanitize;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::hooks::Hook;
+use crate::hooks::HookProgram;
 
 /// Time limit for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const MAX_REASON: usize = 200;
 
 /// The moment of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CheckPhase {
+pub enum UserCheckPhase {
     Before,
     After,
 }
@@ -59,13 +59,13 @@ pub fn validate(check: &str, config_dir: &Path) -> Result<(), String> {
     }
 }
 
-fn find_program(name: &str, config_dir: &Path) -> Result<Hook, String> {
+fn find_program(name: &str, config_dir: &Path) -> Result<HookProgram, String> {
     let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_name {
         return Err(format!("the check {:?} is not the name of a file", sanitize(name)));
     }
-    Hook::find(config_dir, &format!("checks/{name}"))
+    HookProgram::find(config_dir, &format!("checks/{name}"))
 }
 
 /// Parses the URL of a check.
@@ -90,9 +90,9 @@ pub async fn run(
     checks: &[String],
     config_dir: &Path,
     node: &str,
-    moment: CheckPhase,
+    moment: UserCheckPhase,
 ) -> Result<(), String> {
-    let when = if moment == CheckPhase::Before { "before" } else { "after" };
+    let when = if moment == UserCheckPhase::Before { "before" } else { "after" };
     for check in checks {
         let result = if let Some(name) = check.strip_prefix(EXEC_CHECK) {
             find_program(name, config_dir)?
@@ -159,7 +159,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..length]).lines().next().unwrap().to_owned()
         };
-        tokio::join!(run(&urls, Path::new("/"), "cp-1", CheckPhase::After), served)
+        tokio::join!(run(&urls, Path::new("/"), "cp-1", UserCheckPhase::After), served)
     }
 
     #[tokio::test]

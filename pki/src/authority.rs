@@ -18,10 +18,10 @@ use zeroize::Zeroizing;
 pub use self::import::ImportError;
 pub use self::service_account::ServiceAccountKey;
 use crate::identity::{ParseCertificateError, parse};
-use crate::key::{Algorithm, KeyError, PrivateKey, Signer, pem};
+use crate::key::{KeyAlgorithm, KeyError, ParsedSigningKey, PrivateKey, pem};
 use crate::serial::random_serial;
-use crate::storage::{Public, Secret};
-use crate::validity::Validity;
+use crate::storage::{PublicBytes, SecretBytes};
+use crate::validity::ValidityPeriod;
 
 /// Lifetime of an authority: ten years of 365 days.
 pub const LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
@@ -86,7 +86,7 @@ pub struct Authority {
     kind: AuthorityKind,
     certificate: CertificateDer<'static>,
     key: PrivateKey,
-    validity: Validity,
+    validity: ValidityPeriod,
 }
 
 impl fmt::Debug for Authority {
@@ -104,8 +104,8 @@ impl Authority {
         cluster: &ClusterId,
         now: SystemTime,
     ) -> Self {
-        let key = PrivateKey::generate(Algorithm::P256);
-        let validity = Validity::new(now, BACKDATE, LIFETIME);
+        let key = PrivateKey::generate(KeyAlgorithm::P256);
+        let validity = ValidityPeriod::new(now, BACKDATE, LIFETIME);
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         let name = &mut params.distinguished_name;
@@ -173,11 +173,11 @@ impl Authority {
         self.validity.not_after
     }
 
-    pub(crate) fn validity(&self) -> Validity {
+    pub(crate) fn validity(&self) -> ValidityPeriod {
         self.validity
     }
 
-    pub(crate) fn issuer(&self) -> rcgen::Issuer<'static, Signer> {
+    pub(crate) fn issuer(&self) -> rcgen::Issuer<'static, ParsedSigningKey> {
         rcgen::Issuer::from_ca_cert_der(&self.certificate, self.key.signer())
             .expect("the certificate was parsed when the authority was created or read")
     }
@@ -205,16 +205,16 @@ pub(crate) fn certificate_pem(certificate: &CertificateDer<'_>) -> String {
 #[derive(Serialize, Deserialize)]
 struct StoredAuthority {
     kind: AuthorityKind,
-    certificate: Public,
-    key: Secret,
+    certificate: PublicBytes,
+    key: SecretBytes,
 }
 
 impl From<Authority> for StoredAuthority {
     fn from(authority: Authority) -> Self {
         Self {
             kind: authority.kind,
-            certificate: Public(authority.certificate.to_vec()),
-            key: Secret(Zeroizing::new(authority.key.pkcs8().to_vec())),
+            certificate: PublicBytes(authority.certificate.to_vec()),
+            key: SecretBytes(Zeroizing::new(authority.key.pkcs8().to_vec())),
         }
     }
 }
@@ -235,7 +235,7 @@ impl TryFrom<StoredAuthority> for Authority {
         }
         let dates = parsed.validity();
         let validity =
-            Validity::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
+            ValidityPeriod::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
         Ok(Self { kind, certificate, key, validity })
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::authority::certificate_pem;
 use crate::identity::{ParseCertificateError, parse};
-use crate::storage::Public;
+use crate::storage::PublicBytes;
 
 /// Most authorities in one bundle; a rotation needs two.
 pub const MAX_AUTHORITIES: usize = 8;
@@ -32,7 +32,7 @@ pub enum BundleError {
 
 /// Certificates of authorities, checked to be CA certificates. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Vec<Public>", into = "Vec<Public>")]
+#[serde(try_from = "Vec<PublicBytes>", into = "Vec<PublicBytes>")]
 pub struct TrustBundle(Vec<CertificateDer<'static>>);
 
 impl TrustBundle {
@@ -88,16 +88,16 @@ impl TrustBundle {
     }
 }
 
-impl From<TrustBundle> for Vec<Public> {
+impl From<TrustBundle> for Vec<PublicBytes> {
     fn from(bundle: TrustBundle) -> Self {
-        bundle.0.iter().map(|certificate| Public(certificate.to_vec())).collect()
+        bundle.0.iter().map(|certificate| PublicBytes(certificate.to_vec())).collect()
     }
 }
 
-impl TryFrom<Vec<Public>> for TrustBundle {
+impl TryFrom<Vec<PublicBytes>> for TrustBundle {
     type Error = BundleError;
 
-    fn try_from(stored: Vec<Public>) -> Result<Self, BundleError> {
+    fn try_from(stored: Vec<PublicBytes>) -> Result<Self, BundleError> {
         Self::from_der(stored.into_iter().map(|bytes| bytes.0).collect())
     }
 }
@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
     use crate::authority::{Authority, AuthorityKind};
-    use crate::identity::Identity;
+    use crate::identity::IdentityKey;
 
     fn bundle() -> TrustBundle {
         let now = UNIX_EPOCH + Duration::from_hours(500_000);
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_bundle_holds_authorities_only_and_not_too_many() {
         let now = UNIX_EPOCH + Duration::from_hours(500_000);
-        let leaf = Identity::generate().self_signed(now).cert[0].clone();
+        let leaf = IdentityKey::generate().self_signed(now).cert[0].clone();
         assert_eq!(TrustBundle::new(vec![leaf]), Err(BundleError::NotAnAuthority { position: 1 }));
         assert_eq!(TrustBundle::new(vec![]), Err(BundleError::Count { found: 0 }));
         let many = vec![bundle().certificates()[0].clone(); MAX_AUTHORITIES + 1];

@@ -6,11 +6,11 @@ use muster_types::PublicKey;
 
 use crate::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use crate::bundle::TrustBundle;
-use crate::identity::Identity;
+use crate::identity::IdentityKey;
 use crate::operator::OperatorIdentity;
-use crate::proof::Transcript;
+use crate::proof::ProofTranscript;
 use crate::testing::{authority, identity};
-use crate::token::{Side, Token, Verifier};
+use crate::token::{HandshakeRole, Token, TokenVerifier};
 
 fn pack<T: serde::Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).unwrap()
@@ -34,14 +34,14 @@ fn a_token_and_its_proofs_are_as_they_were() {
     assert_eq!(token.expose().as_bytes(), sample("pki/token.txt"));
     let verifier = token.verifier();
     let stored = check("pki/verifier.hex", &pack(&verifier));
-    assert_eq!(rmp_serde::from_slice::<Verifier>(&stored).unwrap(), verifier);
-    let transcript = Transcript {
+    assert_eq!(rmp_serde::from_slice::<TokenVerifier>(&stored).unwrap(), verifier);
+    let transcript = ProofTranscript {
         exporter: [7; 32],
         dialer: PublicKey::from_bytes([1; 32]),
         listener: PublicKey::from_bytes([2; 32]),
         token: token.id().clone(),
     };
-    for (name, side) in [("dialer", Side::Dialer), ("listener", Side::Listener)] {
+    for (name, side) in [("dialer", HandshakeRole::Dialer), ("listener", HandshakeRole::Listener)] {
         check(&format!("pki/proof-{name}.hex"), &verifier.prove(side, &transcript));
     }
     let redirect = ["192.0.2.1:50000".to_owned()];
@@ -52,7 +52,7 @@ fn a_token_and_its_proofs_are_as_they_were() {
 fn an_identity_is_read_as_it_was_written() {
     let identity = identity(1);
     let stored = check("pki/identity.hex", &identity.to_pkcs8());
-    assert_eq!(Identity::from_pkcs8(&stored).unwrap().public_key(), identity.public_key());
+    assert_eq!(IdentityKey::from_pkcs8(&stored).unwrap().public_key(), identity.public_key());
     check("pki/node-id.hex", identity.node_id().as_bytes());
     check("pki/signature.hex", &identity.sign(b"message"));
 }

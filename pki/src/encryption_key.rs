@@ -9,7 +9,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::storage::Secret;
+use crate::storage::SecretBytes;
 
 /// Length of a key, in bytes.
 const LENGTH: usize = 32;
@@ -17,7 +17,7 @@ const LENGTH: usize = 32;
 /// A key. Wiped when dropped, never printed, serialised in binary formats only.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct EncryptionKey(Secret);
+pub struct EncryptionKey(SecretBytes);
 
 /// Text that is no key.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ impl EncryptionKey {
     pub fn generate() -> Self {
         let mut bytes = Zeroizing::new(vec![0; LENGTH]);
         SystemRandom::new().fill(&mut bytes).expect("the kernel has randomness");
-        Self(Secret(bytes))
+        Self(SecretBytes(bytes))
     }
 
     /// A public name of the key: the first 8 bytes of its SHA-256, in hexadecimal.
@@ -50,7 +50,7 @@ impl FromStr for EncryptionKey {
         let bytes = BASE64.decode(text.as_bytes()).ok().map(Zeroizing::new);
         bytes
             .filter(|bytes| bytes.len() == LENGTH)
-            .map(Secret)
+            .map(SecretBytes)
             .map(Self)
             .ok_or(ParseEncryptionKeyError)
     }

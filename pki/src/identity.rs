@@ -15,9 +15,9 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use zeroize::Zeroizing;
 
 pub use crate::key::KeyError;
-use crate::key::{Algorithm, PrivateKey, RawPublicKey, ed25519_pkcs8, ed25519_seed, random};
+use crate::key::{KeyAlgorithm, PrivateKey, RawPublicKey, ed25519_pkcs8, ed25519_seed, random};
 use crate::serial::random_serial;
-use crate::validity::Validity;
+use crate::validity::ValidityPeriod;
 
 /// Largest certificate that is parsed, in bytes. A leaf with the most addresses that
 /// [`crate::leaf`] allows stays well below.
@@ -53,7 +53,7 @@ pub enum ParseCertificateError {
 pub fn public_key_of(certificate: &CertificateDer<'_>) -> Result<PublicKey, ParseCertificateError> {
     let certificate = parse(certificate)?;
     let info = &certificate.tbs_certificate.subject_pki;
-    let key = RawPublicKey::of(info).filter(|key| key.algorithm == Algorithm::Ed25519);
+    let key = RawPublicKey::of(info).filter(|key| key.algorithm == KeyAlgorithm::Ed25519);
     let key = key.ok_or_else(|| ParseCertificateError::unsupported_key(info))?;
     PublicKey::try_from(key.bytes.as_slice()).map_err(|_| ParseCertificateError::Malformed)
 }
@@ -79,18 +79,18 @@ pub(crate) fn parse<'a>(
 
 /// An Ed25519 private key. Its seed is wiped when dropped and never printed.
 #[derive(Clone)]
-pub struct Identity {
+pub struct IdentityKey {
     seed: Zeroizing<[u8; 32]>,
     public_key: PublicKey,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for IdentityKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Identity({})", self.public_key)
+        write!(f, "IdentityKey({})", self.public_key)
     }
 }
 
-impl Identity {
+impl IdentityKey {
     /// Generates a new identity from the kernel's randomness.
     pub fn generate() -> Self {
         Self::from_seed(random())
@@ -98,7 +98,7 @@ impl Identity {
 
     /// Reads the output of [`Self::to_pkcs8`]; accepts no other encoding.
     pub fn from_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
-        let key = PrivateKey::from_pkcs8(Algorithm::Ed25519, pkcs8)?;
+        let key = PrivateKey::from_pkcs8(KeyAlgorithm::Ed25519, pkcs8)?;
         let seed = ed25519_seed(key.pkcs8()).expect("the key was read as Ed25519");
         Ok(Self::from_seed(Zeroizing::new(*seed)))
     }
@@ -135,7 +135,7 @@ impl Identity {
     }
 
     fn private_key(&self) -> PrivateKey {
-        PrivateKey::from_pkcs8(Algorithm::Ed25519, &self.to_pkcs8())
+        PrivateKey::from_pkcs8(KeyAlgorithm::Ed25519, &self.to_pkcs8())
             .expect("an identity is an Ed25519 key")
     }
 
@@ -158,7 +158,7 @@ pub(crate) fn self_signed(
     params.serial_number = Some(random_serial());
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
     params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
-    Validity::new(now, SELF_SIGNED_VALIDITY, SELF_SIGNED_VALIDITY).apply_to(&mut params);
+    ValidityPeriod::new(now, SELF_SIGNED_VALIDITY, SELF_SIGNED_VALIDITY).apply_to(&mut params);
     let certificate = params
         .self_signed(&key.signer())
         .expect("a certificate without external names can be encoded");
@@ -181,17 +181,17 @@ mod tests {
 
     #[test]
     fn an_identity_reads_back_what_it_writes() {
-        let identity = Identity::generate();
-        let again = Identity::from_pkcs8(&identity.to_pkcs8()).unwrap();
+        let identity = IdentityKey::generate();
+        let again = IdentityKey::from_pkcs8(&identity.to_pkcs8()).unwrap();
         assert_eq!(again.public_key(), identity.public_key());
         assert_eq!(identity.to_pkcs8().len(), 48);
     }
 
     #[test]
     fn a_damaged_identity_is_refused() {
-        let good = Identity::generate().to_pkcs8();
+        let good = IdentityKey::generate().to_pkcs8();
         for wrong in [&good[..47], &good[1..], &[], &[&good[..], &[0]].concat()] {
-            assert!(Identity::from_pkcs8(wrong).is_err(), "{} bytes", wrong.len());
+            assert!(IdentityKey::from_pkcs8(wrong).is_err(), "{} bytes", wrong.len());
         }
     }
 
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn only_the_holder_signs() {
-        let (one, two) = (Identity::generate(), Identity::generate());
+        let (one, two) = (IdentityKey::generate(), IdentityKey::generate());
         let signature = one.sign(b"promise");
         assert!(verify(&one.public_key(), b"promise", &signature));
         assert!(!verify(&one.public_key(), b"promises", &signature));
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_self_signed_certificate_carries_the_key() {
-        let identity = Identity::generate();
+        let identity = IdentityKey::generate();
         let certified = identity.self_signed(now());
         assert_eq!(public_key_of(&certified.cert[0]), Ok(identity.public_key()));
         certified.keys_match().unwrap();
@@ -222,13 +222,13 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_not_exactly_one_ed25519_certificate_names_nobody() {
-        let good = Identity::generate().self_signed(now()).cert[0].to_vec();
+        let good = IdentityKey::generate().self_signed(now()).cert[0].to_vec();
         let longer = [good.clone(), vec![0]].concat();
         assert_eq!(public_key_of(&longer.into()), Err(ParseCertificateError::Malformed));
         assert_eq!(public_key_of(&good[..99].into()), Err(ParseCertificateError::Malformed));
         let huge = vec![0; MAX_CERTIFICATE + 1];
         assert!(matches!(public_key_of(&huge.into()), Err(ParseCertificateError::TooLarge { .. })));
-        let other = PrivateKey::generate(Algorithm::P256);
+        let other = PrivateKey::generate(KeyAlgorithm::P256);
         let other = rcgen::CertificateParams::default().self_signed(&other.signer()).unwrap();
         assert!(matches!(
             public_key_of(other.der()),
@@ -238,9 +238,9 @@ mod tests {
 
     #[test]
     fn an_identity_is_never_printed() {
-        let identity = Identity::generate();
+        let identity = IdentityKey::generate();
         let shown = format!("{identity:?}");
-        assert!(shown.starts_with("Identity(ed25519:"), "{shown}");
+        assert!(shown.starts_with("IdentityKey(ed25519:"), "{shown}");
         assert!(!shown.contains(&data_encoding::BASE64.encode(identity.seed.as_slice())));
     }
 }

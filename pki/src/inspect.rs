@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
 use crate::identity::{ParseCertificateError, parse};
-use crate::validity::Validity;
+use crate::validity::ValidityPeriod;
 
 /// The readable parts of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,8 @@ pub fn describe(
     let parsed = parse(certificate)?;
     let names = parsed.subject_alternative_name().map_err(|_| ParseCertificateError::Malformed)?;
     let dates = parsed.validity();
-    let validity = Validity::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
+    let validity =
+        ValidityPeriod::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
     Ok(CertificateInfo {
         subject: parsed.subject().to_string(),
         issuer: parsed.issuer().to_string(),

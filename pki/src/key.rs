@@ -49,12 +49,12 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> Zeroizing<String> {
 
 /// Key algorithms that Muster uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Algorithm {
+pub(crate) enum KeyAlgorithm {
     Ed25519,
     P256,
 }
 
-impl Algorithm {
+impl KeyAlgorithm {
     pub(crate) fn rcgen(self) -> &'static rcgen::SignatureAlgorithm {
         match self {
             Self::Ed25519 => &rcgen::PKCS_ED25519,
@@ -74,7 +74,7 @@ pub struct KeyError {
 /// A private key; never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PrivateKey {
-    algorithm: Algorithm,
+    algorithm: KeyAlgorithm,
     pkcs8: Zeroizing<Vec<u8>>,
 }
 
@@ -85,10 +85,10 @@ impl fmt::Debug for PrivateKey {
 }
 
 impl PrivateKey {
-    pub(crate) fn generate(algorithm: Algorithm) -> Self {
+    pub(crate) fn generate(algorithm: KeyAlgorithm) -> Self {
         let pkcs8 = match algorithm {
-            Algorithm::Ed25519 => ed25519_pkcs8(&random()),
-            Algorithm::P256 => {
+            KeyAlgorithm::Ed25519 => ed25519_pkcs8(&random()),
+            KeyAlgorithm::P256 => {
                 let document = EcdsaKeyPair::generate_pkcs8(
                     &ECDSA_P256_SHA256_ASN1_SIGNING,
                     &SystemRandom::new(),
@@ -100,10 +100,10 @@ impl PrivateKey {
         Self { algorithm, pkcs8 }
     }
 
-    pub(crate) fn from_pkcs8(algorithm: Algorithm, pkcs8: &[u8]) -> Result<Self, KeyError> {
+    pub(crate) fn from_pkcs8(algorithm: KeyAlgorithm, pkcs8: &[u8]) -> Result<Self, KeyError> {
         let expected = match algorithm {
-            Algorithm::Ed25519 => "Ed25519",
-            Algorithm::P256 => "ECDSA P-256",
+            KeyAlgorithm::Ed25519 => "Ed25519",
+            KeyAlgorithm::P256 => "ECDSA P-256",
         };
         Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
     }
@@ -111,12 +111,12 @@ impl PrivateKey {
     /// Reads a key of either algorithm.
     pub(crate) fn from_any_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
         let algorithm =
-            if ed25519_seed(pkcs8).is_some() { Algorithm::Ed25519 } else { Algorithm::P256 };
+            if ed25519_seed(pkcs8).is_some() { KeyAlgorithm::Ed25519 } else { KeyAlgorithm::P256 };
         let expected = "ECDSA P-256 or Ed25519";
         Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
     }
 
-    fn read(algorithm: Algorithm, pkcs8: &[u8]) -> Option<Self> {
+    fn read(algorithm: KeyAlgorithm, pkcs8: &[u8]) -> Option<Self> {
         let key = Self { algorithm, pkcs8: Zeroizing::new(pkcs8.to_vec()) };
         key.parse().map(|_| key)
     }
@@ -129,7 +129,7 @@ impl PrivateKey {
         pem("PRIVATE KEY", &self.pkcs8)
     }
 
-    pub(crate) fn signer(&self) -> Signer {
+    pub(crate) fn signer(&self) -> ParsedSigningKey {
         self.parse().expect("the key was parsed when it was created")
     }
 
@@ -147,14 +147,14 @@ impl PrivateKey {
         Arc::new(CertifiedKey::new(chain, key))
     }
 
-    fn parse(&self) -> Option<Signer> {
+    fn parse(&self) -> Option<ParsedSigningKey> {
         let (pair, public) = match self.algorithm {
-            Algorithm::Ed25519 => {
+            KeyAlgorithm::Ed25519 => {
                 let pair = Ed25519KeyPair::from_seed_unchecked(ed25519_seed(&self.pkcs8)?).ok()?;
                 let public = pair.public_key().as_ref().to_vec();
                 (RingKeyPair::Ed25519(Box::new(pair)), public)
             }
-            Algorithm::P256 => {
+            KeyAlgorithm::P256 => {
                 let pair = EcdsaKeyPair::from_pkcs8(
                     &ECDSA_P256_SHA256_ASN1_SIGNING,
                     &self.pkcs8,
@@ -165,7 +165,10 @@ impl PrivateKey {
                 (RingKeyPair::P256(Box::new(pair)), public)
             }
         };
-        Some(Signer { pair, public: RawPublicKey { algorithm: self.algorithm, bytes: public } })
+        Some(ParsedSigningKey {
+            pair,
+            public: RawPublicKey { algorithm: self.algorithm, bytes: public },
+        })
     }
 }
 
@@ -185,7 +188,7 @@ pub(crate) fn ed25519_seed(pkcs8: &[u8]) -> Option<&[u8; 32]> {
 /// A public key, as certificates carry it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RawPublicKey {
-    pub(crate) algorithm: Algorithm,
+    pub(crate) algorithm: KeyAlgorithm,
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -194,11 +197,11 @@ impl RawPublicKey {
     pub(crate) fn of(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let curve = info.algorithm.parameters.as_ref().map(Any::as_oid);
         let algorithm = if info.algorithm.algorithm == OID_SIG_ED25519 && curve.is_none() {
-            Algorithm::Ed25519
+            KeyAlgorithm::Ed25519
         } else if info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
             && curve == Some(Ok(OID_EC_P256))
         {
-            Algorithm::P256
+            KeyAlgorithm::P256
         } else {
             return None;
         };
@@ -223,12 +226,12 @@ enum RingKeyPair {
 }
 
 /// A parsed private key, kept for one call only.
-pub(crate) struct Signer {
+pub(crate) struct ParsedSigningKey {
     pair: RingKeyPair,
     public: RawPublicKey,
 }
 
-impl rcgen::PublicKeyData for Signer {
+impl rcgen::PublicKeyData for ParsedSigningKey {
     fn der_bytes(&self) -> &[u8] {
         &self.public.bytes
     }
@@ -238,7 +241,7 @@ impl rcgen::PublicKeyData for Signer {
     }
 }
 
-impl rcgen::SigningKey for Signer {
+impl rcgen::SigningKey for ParsedSigningKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         match &self.pair {
             RingKeyPair::Ed25519(pair) => Ok(pair.sign(message).as_ref().to_vec()),
@@ -256,9 +259,10 @@ mod tests {
 
     #[test]
     fn a_key_reads_back_its_own_pkcs8_and_nothing_else() {
-        for (algorithm, other) in
-            [(Algorithm::Ed25519, Algorithm::P256), (Algorithm::P256, Algorithm::Ed25519)]
-        {
+        for (algorithm, other) in [
+            (KeyAlgorithm::Ed25519, KeyAlgorithm::P256),
+            (KeyAlgorithm::P256, KeyAlgorithm::Ed25519),
+        ] {
             let key = PrivateKey::generate(algorithm);
             assert_eq!(PrivateKey::from_pkcs8(algorithm, key.pkcs8()).unwrap(), key);
             assert!(PrivateKey::from_pkcs8(other, key.pkcs8()).is_err());
@@ -271,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_key_is_never_printed() {
-        let key = PrivateKey::generate(Algorithm::P256);
+        let key = PrivateKey::generate(KeyAlgorithm::P256);
         assert_eq!(format!("{key:?}"), "PrivateKey(P256, redacted)");
     }
 }

@@ -16,13 +16,13 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
-pub use self::profile::{CONTROL_PLANE_NAME, Profile, node_dns_name};
+pub use self::profile::{CONTROL_PLANE_NAME, CertificateProfile, node_dns_name};
 pub use self::request::{CsrError, public_key_of_request};
 use crate::authority::{Authority, AuthorityKind, MAX_COMMON_NAME, certificate_pem};
 use crate::identity::{self, ParseCertificateError, parse};
-use crate::key::{Algorithm, PrivateKey, RawPublicKey};
+use crate::key::{KeyAlgorithm, PrivateKey, RawPublicKey};
 use crate::serial::random_serial;
-use crate::validity::Validity;
+use crate::validity::ValidityPeriod;
 
 /// Backdating of a leaf. Three hours, so that a machine whose clock is two hours behind still takes
 /// part while it reports the problem. Validity in the past gives an attacker nothing.
@@ -41,7 +41,7 @@ pub struct SubjectKey(RawPublicKey);
 
 impl From<PublicKey> for SubjectKey {
     fn from(key: PublicKey) -> Self {
-        Self(RawPublicKey { algorithm: Algorithm::Ed25519, bytes: key.to_vec() })
+        Self(RawPublicKey { algorithm: KeyAlgorithm::Ed25519, bytes: key.to_vec() })
     }
 }
 
@@ -52,7 +52,7 @@ pub struct KeyPair(PrivateKey);
 impl KeyPair {
     /// Generates a new key pair from the kernel's randomness.
     pub fn generate() -> Self {
-        Self(PrivateKey::generate(Algorithm::P256))
+        Self(PrivateKey::generate(KeyAlgorithm::P256))
     }
 
     pub fn public(&self) -> SubjectKey {
@@ -70,7 +70,7 @@ impl KeyPair {
     }
 
     /// The key with a leaf issued for it, ready for TLS.
-    pub(crate) fn certified(&self, leaf: &Leaf) -> Arc<CertifiedKey> {
+    pub(crate) fn certified(&self, leaf: &LeafCertificate) -> Arc<CertifiedKey> {
         self.0.certified(leaf.chain.clone())
     }
 
@@ -103,7 +103,7 @@ pub enum IssueError {
     OutsideAuthorityValidity { profile: &'static str, authority: AuthorityKind },
 }
 
-/// Error of reading a [`Leaf`] from a chain.
+/// Error of reading a [`LeafCertificate`] from a chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeafError {
     #[error("the chain is empty")]
@@ -114,19 +114,19 @@ pub enum LeafError {
 
 /// An issued certificate with its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
+pub struct LeafCertificate {
     /// DER, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
     pub not_before: SystemTime,
     pub not_after: SystemTime,
 }
 
-impl Leaf {
+impl LeafCertificate {
     /// Reads a chain from a message or a file.
     pub fn from_chain(chain: Vec<CertificateDer<'static>>) -> Result<Self, LeafError> {
         let dates = parse(chain.first().ok_or(LeafError::Empty)?)?.validity().clone();
         let validity =
-            Validity::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
+            ValidityPeriod::from_unix(dates.not_before.timestamp(), dates.not_after.timestamp());
         Ok(Self { chain, not_before: validity.not_before, not_after: validity.not_after })
     }
 
@@ -157,16 +157,16 @@ impl Leaf {
 /// Issues a leaf for `key`, valid from [`BACKDATE`] before `now`.
 pub fn issue(
     authority: &Authority,
-    profile: &Profile,
+    profile: &CertificateProfile,
     key: &SubjectKey,
     now: SystemTime,
-) -> Result<Leaf, IssueError> {
-    let validity = Validity::new(now, BACKDATE, profile.lifetime());
+) -> Result<LeafCertificate, IssueError> {
+    let validity = ValidityPeriod::new(now, BACKDATE, profile.lifetime());
     // An imported authority may be younger than the backdating.
-    check(authority, profile, key, Validity::new(now, Duration::ZERO, profile.lifetime()))?;
+    check(authority, profile, key, ValidityPeriod::new(now, Duration::ZERO, profile.lifetime()))?;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    if let Profile::KubernetesClient { group: Some(group), .. } = profile {
+    if let CertificateProfile::KubernetesClient { group: Some(group), .. } = profile {
         params.distinguished_name.push(rcgen::DnType::OrganizationName, *group);
     }
     params.distinguished_name.push(rcgen::DnType::CommonName, profile.common_name());
@@ -184,7 +184,7 @@ pub fn issue(
     let certificate = params
         .signed_by(&key.0, &authority.issuer())
         .expect("a certificate with checked names can be encoded");
-    Ok(Leaf {
+    Ok(LeafCertificate {
         chain: vec![certificate.into()],
         not_before: validity.not_before,
         not_after: validity.not_after,
@@ -193,15 +193,15 @@ pub fn issue(
 
 fn check(
     authority: &Authority,
-    profile: &Profile,
+    profile: &CertificateProfile,
     key: &SubjectKey,
-    validity: Validity,
+    validity: ValidityPeriod,
 ) -> Result<(), IssueError> {
     let (name, expected, found) = (profile.as_str(), profile.authority(), authority.kind());
     if expected != found {
         return Err(IssueError::WrongAuthority { profile: name, expected, found });
     }
-    if let Profile::Node { id, .. } = profile {
+    if let CertificateProfile::Node { id, .. } = profile {
         let certified = PublicKey::try_from(key.0.bytes.as_slice());
         if certified.map(|key| identity::node_id(&key)) != Ok(*id) {
             return Err(IssueError::NodeKeyMismatch { id: *id });
@@ -213,7 +213,7 @@ fn check(
     }
     let common_name = profile.common_name();
     // Kubernetes prescribes a prefix before the name of a node, and accepts the longer name.
-    let is_user = matches!(profile, Profile::KubernetesClient { .. });
+    let is_user = matches!(profile, CertificateProfile::KubernetesClient { .. });
     let longest = if is_user { 2 * MAX_COMMON_NAME } else { MAX_COMMON_NAME };
     if !(1..=longest).contains(&common_name.len()) || common_name.chars().any(char::is_control) {
         return Err(IssueError::CommonName);

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use crate::authority::certificate_pem;
 use crate::identity::{ParseCertificateError, parse, self_signed};
-use crate::key::{Algorithm, KeyError, PrivateKey, RawPublicKey};
+use crate::key::{KeyAlgorithm, KeyError, PrivateKey, RawPublicKey};
 
 /// Common name of an operator's certificate. Not checked: only the key counts.
 const COMMON_NAME: &str = "operator";
@@ -36,7 +36,7 @@ pub struct OperatorIdentity(PrivateKey);
 impl OperatorIdentity {
     /// Generates a new P-256 key from the kernel's randomness.
     pub fn generate() -> Self {
-        Self(PrivateKey::generate(Algorithm::P256))
+        Self(PrivateKey::generate(KeyAlgorithm::P256))
     }
 
     /// Reads a PEM block `PRIVATE KEY` (PKCS#8) with a key of either algorithm.
@@ -80,20 +80,22 @@ pub fn operator_key_of(
 
 fn operator_key(key: &RawPublicKey) -> Option<OperatorKey> {
     match key.algorithm {
-        Algorithm::Ed25519 => PublicKey::try_from(key.bytes.as_slice()).ok().map(OperatorKey::from),
-        Algorithm::P256 => P256Point::from_sec1(&key.bytes).map(OperatorKey::P256),
+        KeyAlgorithm::Ed25519 => {
+            PublicKey::try_from(key.bytes.as_slice()).ok().map(OperatorKey::from)
+        }
+        KeyAlgorithm::P256 => P256Point::from_sec1(&key.bytes).map(OperatorKey::P256),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Identity;
+    use crate::identity::IdentityKey;
     use crate::testing::{identity, now};
 
     #[test]
     fn an_operators_key_of_either_algorithm_reads_back_and_is_in_its_certificate() {
-        let old = OperatorIdentity(PrivateKey::generate(Algorithm::Ed25519));
+        let old = OperatorIdentity(PrivateKey::generate(KeyAlgorithm::Ed25519));
         for (operator, prefix) in [(OperatorIdentity::generate(), "ecdsa-p256:"), (old, "ed25519:")]
         {
             let again = OperatorIdentity::from_pem(&operator.to_pem()).unwrap();
@@ -119,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_nodes_identity_is_an_operators_key_too() {
-        let node: Identity = identity(1);
+        let node: IdentityKey = identity(1);
         let certificate = &node.self_signed(now()).cert[0];
         assert_eq!(operator_key_of(certificate), Ok(node.public_key().into()));
     }

@@ -8,10 +8,10 @@
 use muster_types::PublicKey;
 use ring::hmac;
 
-pub use crate::token::Side;
-use crate::token::{TokenId, Verifier};
+pub use crate::token::HandshakeRole;
+use crate::token::{TokenId, TokenVerifier};
 
-/// Label of the TLS exporter (RFC 5705, RFC 8446 section 7.5) in a [`Transcript`], with an empty
+/// Label of the TLS exporter (RFC 5705, RFC 8446 section 7.5) in a [`ProofTranscript`], with an empty
 /// context and 32 bytes of output. `EXPERIMENTAL` is the prefix of unregistered labels (RFC 5705
 /// section 4).
 pub const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL-muster-hello-1";
@@ -24,7 +24,7 @@ const REDIRECT_PURPOSE: &[u8] = b"muster-hello/1 redirect";
 
 /// Content that a proof binds: the session, both keys, the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Transcript {
+pub struct ProofTranscript {
     /// The session's keying material under [`EXPORTER_LABEL`].
     pub exporter: [u8; 32],
     pub dialer: PublicKey,
@@ -32,7 +32,7 @@ pub struct Transcript {
     pub token: TokenId,
 }
 
-impl Transcript {
+impl ProofTranscript {
     fn encode(&self) -> Vec<u8> {
         self.encode_for(PURPOSE, &[])
     }
@@ -56,39 +56,39 @@ impl Transcript {
     }
 }
 
-impl Verifier {
+impl TokenVerifier {
     /// Returns the proof that `side` sends.
-    pub fn prove(&self, side: Side, transcript: &Transcript) -> [u8; 32] {
+    pub fn prove(&self, side: HandshakeRole, transcript: &ProofTranscript) -> [u8; 32] {
         let proof = hmac::sign(&self.hmac(side), &transcript.encode());
         proof.as_ref().try_into().expect("HMAC-SHA256 has 32 bytes")
     }
 
     /// Returns whether `proof` is the proof of `side`, compared in constant time.
-    pub fn check(&self, side: Side, transcript: &Transcript, proof: &[u8]) -> bool {
+    pub fn check(&self, side: HandshakeRole, transcript: &ProofTranscript, proof: &[u8]) -> bool {
         hmac::verify(&self.hmac(side), &transcript.encode(), proof).is_ok()
     }
 
     /// Returns the proof with which a holder of the verifier sends the dialer to other nodes, through a
     /// listener that does not know the token. It proves nothing about the listener, so a listener that
     /// asks for it cannot pose as a holder of the token.
-    pub fn prove_redirect(&self, transcript: &Transcript, redirect: &[String]) -> [u8; 32] {
+    pub fn prove_redirect(&self, transcript: &ProofTranscript, redirect: &[String]) -> [u8; 32] {
         let message = transcript.encode_for(REDIRECT_PURPOSE, redirect);
-        let proof = hmac::sign(&self.hmac(Side::Listener), &message);
+        let proof = hmac::sign(&self.hmac(HandshakeRole::Listener), &message);
         proof.as_ref().try_into().expect("HMAC-SHA256 has 32 bytes")
     }
 
     /// Returns whether `proof` is the proof of this redirect, compared in constant time.
     pub fn check_redirect(
         &self,
-        transcript: &Transcript,
+        transcript: &ProofTranscript,
         redirect: &[String],
         proof: &[u8],
     ) -> bool {
         let message = transcript.encode_for(REDIRECT_PURPOSE, redirect);
-        hmac::verify(&self.hmac(Side::Listener), &message, proof).is_ok()
+        hmac::verify(&self.hmac(HandshakeRole::Listener), &message, proof).is_ok()
     }
 
-    fn hmac(&self, side: Side) -> hmac::Key {
+    fn hmac(&self, side: HandshakeRole) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, self.key(side))
     }
 }
@@ -96,20 +96,20 @@ impl Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Identity;
+    use crate::identity::IdentityKey;
     use crate::token::Token;
 
     struct Session {
-        verifier: Verifier,
-        transcript: Transcript,
+        verifier: TokenVerifier,
+        transcript: ProofTranscript,
     }
 
     fn session() -> Session {
         let token = Token::generate();
-        let transcript = Transcript {
+        let transcript = ProofTranscript {
             exporter: [7; 32],
-            dialer: Identity::generate().public_key(),
-            listener: Identity::generate().public_key(),
+            dialer: IdentityKey::generate().public_key(),
+            listener: IdentityKey::generate().public_key(),
             token: token.id().clone(),
         };
         Session { verifier: token.verifier(), transcript }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn both_sides_prove_to_each_other() {
         let Session { verifier, transcript } = session();
-        for side in [Side::Dialer, Side::Listener] {
+        for side in [HandshakeRole::Dialer, HandshakeRole::Listener] {
             let proof = verifier.prove(side, &transcript);
             assert!(verifier.check(side, &transcript, &proof));
         }
@@ -127,27 +127,27 @@ mod tests {
     #[test]
     fn a_relayed_proof_fails_because_the_other_session_has_another_exporter() {
         let Session { verifier, transcript } = session();
-        let proof = verifier.prove(Side::Dialer, &transcript);
-        let other = Transcript { exporter: [8; 32], ..transcript };
-        assert!(!verifier.check(Side::Dialer, &other, &proof));
+        let proof = verifier.prove(HandshakeRole::Dialer, &transcript);
+        let other = ProofTranscript { exporter: [8; 32], ..transcript };
+        assert!(!verifier.check(HandshakeRole::Dialer, &other, &proof));
     }
 
     #[test]
     fn a_reflected_proof_fails_because_each_direction_has_its_key() {
         let Session { verifier, transcript } = session();
-        let proof = verifier.prove(Side::Dialer, &transcript);
-        assert!(!verifier.check(Side::Listener, &transcript, &proof));
+        let proof = verifier.prove(HandshakeRole::Dialer, &transcript);
+        assert!(!verifier.check(HandshakeRole::Listener, &transcript, &proof));
     }
 
     #[test]
     fn a_proof_with_swapped_or_foreign_keys_fails() {
         let Session { verifier, transcript } = session();
-        let proof = verifier.prove(Side::Dialer, &transcript);
-        let Transcript { dialer, listener, .. } = transcript;
-        let stranger = Identity::generate().public_key();
+        let proof = verifier.prove(HandshakeRole::Dialer, &transcript);
+        let ProofTranscript { dialer, listener, .. } = transcript;
+        let stranger = IdentityKey::generate().public_key();
         for (dialer, listener) in [(listener, dialer), (stranger, listener), (dialer, stranger)] {
-            let other = Transcript { dialer, listener, ..transcript.clone() };
-            assert!(!verifier.check(Side::Dialer, &other, &proof));
+            let other = ProofTranscript { dialer, listener, ..transcript.clone() };
+            assert!(!verifier.check(HandshakeRole::Dialer, &other, &proof));
         }
     }
 
@@ -155,11 +155,11 @@ mod tests {
     fn a_proof_of_another_token_fails_also_under_a_borrowed_id() {
         let Session { verifier, transcript } = session();
         let other = Token::generate();
-        let forged = other.verifier().prove(Side::Dialer, &transcript);
-        assert!(!verifier.check(Side::Dialer, &transcript, &forged));
-        let renamed = Transcript { token: other.id().clone(), ..transcript.clone() };
-        let proof = verifier.prove(Side::Dialer, &renamed);
-        assert!(!verifier.check(Side::Dialer, &transcript, &proof));
+        let forged = other.verifier().prove(HandshakeRole::Dialer, &transcript);
+        assert!(!verifier.check(HandshakeRole::Dialer, &transcript, &forged));
+        let renamed = ProofTranscript { token: other.id().clone(), ..transcript.clone() };
+        let proof = verifier.prove(HandshakeRole::Dialer, &renamed);
+        assert!(!verifier.check(HandshakeRole::Dialer, &transcript, &proof));
     }
 
     #[test]
@@ -171,20 +171,23 @@ mod tests {
         assert!(!verifier.check_redirect(&transcript, &to[..1], &proof));
         let joined = [to.concat()];
         assert!(!verifier.check_redirect(&transcript, &joined, &proof));
-        assert!(!verifier.check(Side::Listener, &transcript, &proof), "it proves the token");
-        let other = Transcript { exporter: [8; 32], ..transcript.clone() };
+        assert!(
+            !verifier.check(HandshakeRole::Listener, &transcript, &proof),
+            "it proves the token"
+        );
+        let other = ProofTranscript { exporter: [8; 32], ..transcript.clone() };
         assert!(!verifier.check_redirect(&other, &to, &proof), "it is valid on another session");
-        let own = verifier.prove(Side::Listener, &transcript);
+        let own = verifier.prove(HandshakeRole::Listener, &transcript);
         assert!(!verifier.check_redirect(&transcript, &[], &own));
     }
 
     #[test]
     fn a_proof_is_exactly_32_bytes() {
         let Session { verifier, transcript } = session();
-        let proof = verifier.prove(Side::Dialer, &transcript);
-        assert!(!verifier.check(Side::Dialer, &transcript, &[]));
-        assert!(!verifier.check(Side::Dialer, &transcript, &proof[..31]));
-        assert!(!verifier.check(Side::Dialer, &transcript, &[&proof[..], &[0]].concat()));
+        let proof = verifier.prove(HandshakeRole::Dialer, &transcript);
+        assert!(!verifier.check(HandshakeRole::Dialer, &transcript, &[]));
+        assert!(!verifier.check(HandshakeRole::Dialer, &transcript, &proof[..31]));
+        assert!(!verifier.check(HandshakeRole::Dialer, &transcript, &[&proof[..], &[0]].concat()));
     }
 
     #[test]

@@ -17,25 +17,25 @@ const MAX: usize = 64 << 10;
 
 /// Public bytes, stored compactly.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Public(pub(crate) Vec<u8>);
+pub(crate) struct PublicBytes(pub(crate) Vec<u8>);
 
 /// Secret bytes: wiped when dropped, rejected by human-readable formats.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secret(pub(crate) Zeroizing<Vec<u8>>);
+pub(crate) struct SecretBytes(pub(crate) Zeroizing<Vec<u8>>);
 
-impl Serialize for Public {
+impl Serialize for PublicBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Public {
+impl<'de> Deserialize<'de> for PublicBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_byte_buf(Bytes).map(|mut bytes| Self(std::mem::take(&mut bytes)))
     }
 }
 
-impl Serialize for Secret {
+impl Serialize for SecretBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
             return Err(S::Error::custom("a secret is never written as text"));
@@ -44,7 +44,7 @@ impl Serialize for Secret {
     }
 }
 
-impl<'de> Deserialize<'de> for Secret {
+impl<'de> Deserialize<'de> for SecretBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
             return Err(D::Error::custom("a secret is never read from text"));

@@ -25,7 +25,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 
 pub use self::authentication::{
-    Credentials, CredentialsError, PeerSide, TrustSource, authenticate,
+    CredentialsError, NodeCredentials, PeerSide, TrustSource, authenticate,
 };
 pub use self::client::{hello_client_config, node_client_config};
 pub use self::operator::{

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use self::checksum::{ALPHABET, CHECKSUM_LEN, checksum, value};
-pub use self::verifier::{Side, Verifier, VerifierError};
+pub use self::verifier::{HandshakeRole, TokenVerifier, VerifierError};
 use crate::key::random;
 
 /// Length of a token id, in characters.
@@ -165,8 +165,8 @@ impl Token {
     }
 
     /// The part that the cluster stores: enough to check and to answer a proof, not the secret.
-    pub fn verifier(&self) -> Verifier {
-        Verifier::derive(&self.secret, &self.id)
+    pub fn verifier(&self) -> TokenVerifier {
+        TokenVerifier::derive(&self.secret, &self.id)
     }
 
     fn expose_secret(&self) -> Zeroizing<String> {

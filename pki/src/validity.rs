@@ -7,12 +7,12 @@ const LAST: u64 = 253_402_300_799;
 
 /// Validity period of a certificate, in whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Validity {
+pub(crate) struct ValidityPeriod {
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
 }
 
-impl Validity {
+impl ValidityPeriod {
     /// The period from `backdate` before `now` until `lifetime` after it.
     pub(crate) fn new(now: SystemTime, backdate: Duration, lifetime: Duration) -> Self {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();

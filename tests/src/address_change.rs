@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::LabCluster;
 use crate::wait::until;
 
 /// A node before its address changed.
@@ -21,7 +21,7 @@ pub struct AddressChange {
 
 impl AddressChange {
     /// Records a node of a healthy cluster, before its address changes.
-    pub fn before(cluster: &Cluster, name: &str) -> Result<Self> {
+    pub fn before(cluster: &LabCluster, name: &str) -> Result<Self> {
         Ok(Self {
             name: name.to_owned(),
             node_id: named(&cluster.members()?, name)?["id"].clone(),
@@ -31,7 +31,12 @@ impl AddressChange {
 
     /// Waits until the cluster and etcd's clients have the node at this address only, and checks
     /// that it is the same member.
-    pub fn assert_followed(&self, cluster: &Cluster, to: Ipv4Addr, limit: Duration) -> Result<()> {
+    pub fn assert_followed(
+        &self,
+        cluster: &LabCluster,
+        to: Ipv4Addr,
+        limit: Duration,
+    ) -> Result<()> {
         let Self { name, node_id, etcd_id } = self;
         until(&format!("{name} at {to}, in etcd too"), limit, || {
             let read = || -> Result<_> { Ok((cluster.members()?, etcd_members(cluster)?)) };
@@ -50,7 +55,7 @@ impl AddressChange {
     }
 }
 
-fn etcd_members(cluster: &Cluster) -> Result<Value> {
+fn etcd_members(cluster: &LabCluster) -> Result<Value> {
     cluster.ctl(&["etcd", "members", "-o", "json"])?.json()
 }
 

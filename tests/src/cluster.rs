@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::cluster_id_on_disk;
 use crate::ctl::{CommandOutput, binary, output_of};
-use crate::dns::Dns;
-use crate::lab::{Families, Host, Lab, Process};
-use crate::machines::{Machines, PROGRAMS};
-use crate::version::Version;
+use crate::dns::TestDnsServer;
+use crate::lab::{AddressFamilies, Lab, LabHost, LabProcess};
+use crate::machines::{MachineLauncher, PROGRAMS};
+use crate::version::DaemonVersion;
 use crate::wait::until;
 
 /// Timeout for a cluster on a busy and slow two-core machine to become healthy.
@@ -30,7 +30,7 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result
 
 /// Discovery source of all nodes. Exactly one is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Discovery {
+pub enum DiscoveryMethod {
     Mdns,
     Dns,
     Static,
@@ -40,17 +40,17 @@ pub enum Discovery {
 
 /// Size and discovery of a cluster.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct ClusterPlan {
     pub control_planes: u8,
     pub workers: u8,
     pub expect: u8,
-    pub discovery: Discovery,
+    pub discovery: DiscoveryMethod,
     /// Nodes that run [`newer_etcd`] instead of the installed etcd.
     pub newer_etcd: &'static [&'static str],
     /// Every node runs Kubernetes.
     pub has_kubernetes: bool,
     /// Those of the machines, and of pods and services.
-    pub families: Families,
+    pub families: AddressFamilies,
 }
 
 /// Returns the path of etcd 3.5.
@@ -61,17 +61,17 @@ pub fn newer_etcd() -> Result<PathBuf> {
     Ok(etcd)
 }
 
-impl Plan {
+impl ClusterPlan {
     /// `control_planes` machines that are all founders, found by static addresses.
     pub fn of(control_planes: u8) -> Self {
         Self {
             control_planes,
             workers: 0,
             expect: control_planes,
-            discovery: Discovery::Static,
+            discovery: DiscoveryMethod::Static,
             newer_etcd: &[],
             has_kubernetes: false,
-            families: Families::Ipv4,
+            families: AddressFamilies::Ipv4,
         }
     }
 
@@ -96,29 +96,29 @@ impl Plan {
     }
 
     #[must_use]
-    pub fn discovery(self, discovery: Discovery) -> Self {
+    pub fn discovery(self, discovery: DiscoveryMethod) -> Self {
         Self { discovery, ..self }
     }
 }
 
 /// Machine of the cluster.
 #[derive(Debug)]
-pub struct Node {
-    pub host: Host,
+pub struct ClusterNode {
+    pub host: LabHost,
     /// Version of `musterd` that the next start runs.
-    pub version: Version,
+    pub version: DaemonVersion,
     /// `muster-init` starts `musterd`, so that the node can switch releases.
     pub is_under_init: bool,
     /// A program that the next start runs in place of that of `version`.
     pub installed: Option<PathBuf>,
-    pub process: Option<Process>,
+    pub process: Option<LabProcess>,
 }
 
-impl Node {
-    fn new(host: Host) -> Self {
+impl ClusterNode {
+    fn new(host: LabHost) -> Self {
         Self {
             host,
-            version: Version::default(),
+            version: DaemonVersion::default(),
             is_under_init: false,
             installed: None,
             process: None,
@@ -128,37 +128,39 @@ impl Node {
 
 /// Machines with one configuration file, and an operator's machine.
 #[derive(Debug)]
-pub struct Cluster {
-    pub nodes: BTreeMap<String, Node>,
+pub struct LabCluster {
+    pub nodes: BTreeMap<String, ClusterNode>,
     /// Operator's machine.
-    pub operator: Host,
+    pub operator: LabHost,
     pub config: PathBuf,
-    discovery: Discovery,
+    discovery: DiscoveryMethod,
     name: &'static str,
-    dns: Option<Dns>,
+    dns: Option<TestDnsServer>,
     /// After `nodes`: it is dropped when their processes have ended.
-    machines: Option<Machines>,
+    machines: Option<MachineLauncher>,
 }
 
-impl Cluster {
+impl LabCluster {
     /// Makes hosts `cp-1…` and `worker-1…`, and `node.yaml` as `musterctl init` writes it, except
     /// for the discovery section. Starts nothing.
-    pub fn plan(lab: &Lab, plan: &Plan) -> Result<Self> {
+    pub fn plan(lab: &Lab, plan: &ClusterPlan) -> Result<Self> {
         let operator = lab.host("operator")?.with(plan.families)?;
         let mut nodes = BTreeMap::new();
         for number in 1..=plan.control_planes {
             let name = format!("cp-{number}");
-            nodes.insert(name.clone(), Node::new(lab.host(&name)?.with(plan.families)?));
+            nodes.insert(name.clone(), ClusterNode::new(lab.host(&name)?.with(plan.families)?));
         }
         for number in 1..=plan.workers {
             let name = format!("worker-{number}");
-            nodes.insert(name.clone(), Node::new(lab.host(&name)?.with(plan.families)?));
+            nodes.insert(name.clone(), ClusterNode::new(lab.host(&name)?.with(plan.families)?));
         }
         let addresses: BTreeMap<String, Ipv4Addr> =
             nodes.iter().map(|(name, node)| (name.clone(), node.host.address())).collect();
         let dns = match plan.discovery {
-            Discovery::Dns => Some(Dns::serve(&lab.host("dns")?, "lab.example", &addresses)?),
-            Discovery::Mdns | Discovery::Static | Discovery::Off => None,
+            DiscoveryMethod::Dns => {
+                Some(TestDnsServer::serve(&lab.host("dns")?, "lab.example", &addresses)?)
+            }
+            DiscoveryMethod::Mdns | DiscoveryMethod::Static | DiscoveryMethod::Off => None,
         };
         let config = operator.dir().join("node.yaml");
         let cluster = Self {
@@ -168,13 +170,13 @@ impl Cluster {
             discovery: plan.discovery,
             name: "lab",
             dns,
-            machines: plan.has_kubernetes.then(Machines::new).transpose()?,
+            machines: plan.has_kubernetes.then(MachineLauncher::new).transpose()?,
         };
         cluster.init(plan)?;
         Ok(cluster)
     }
 
-    fn init(&self, plan: &Plan) -> Result<()> {
+    fn init(&self, plan: &ClusterPlan) -> Result<()> {
         let out = self.operator.dir().join("init");
         let expect = plan.expect.to_string();
         let out_text = out.display().to_string();
@@ -186,9 +188,10 @@ impl Cluster {
         let text = std::fs::read_to_string(out.join("node.yaml"))?;
         let mut document: Value = serde_saphyr::from_str(&text).context("node.yaml of init")?;
         document["machine"]["discovery"] = self.discovery_section();
-        if plan.families != Families::Ipv4 {
-            let both =
-                |v4, v6| if plan.families == Families::Both { format!("{v4},{v6}") } else { v6 };
+        if plan.families != AddressFamilies::Ipv4 {
+            let both = |v4, v6| {
+                if plan.families == AddressFamilies::Both { format!("{v4},{v6}") } else { v6 }
+            };
             document["cluster"]["network"] = json!({
                 "podSubnet": both("10.244.0.0/16", "fd00:244::/56".to_owned()),
                 "serviceSubnet": both("10.96.0.0/12", "fd00:96::/112".to_owned()),
@@ -219,9 +222,9 @@ impl Cluster {
 
     fn discovery_section(&self) -> Value {
         match self.discovery {
-            Discovery::Mdns => json!({"mdns": true}),
-            Discovery::Off => json!({"mdns": false}),
-            Discovery::Static => {
+            DiscoveryMethod::Mdns => json!({"mdns": true}),
+            DiscoveryMethod::Off => json!({"mdns": false}),
+            DiscoveryMethod::Static => {
                 let peers: Vec<_> = self
                     .nodes
                     .iter()
@@ -230,7 +233,7 @@ impl Cluster {
                     .collect();
                 json!({"mdns": false, "static": peers})
             }
-            Discovery::Dns => {
+            DiscoveryMethod::Dns => {
                 let server = self.dns.as_ref().map(|dns| dns.address().to_string());
                 json!({"mdns": false, "dns": {"domain": "lab.example", "servers": [server]}})
             }
@@ -244,11 +247,11 @@ impl Cluster {
         self.write_config(&self.config, &document)
     }
 
-    pub fn node(&self, name: &str) -> &Node {
+    pub fn node(&self, name: &str) -> &ClusterNode {
         self.nodes.get(name).unwrap_or_else(|| panic!("the plan has no {name}"))
     }
 
-    pub fn node_mut(&mut self, name: &str) -> &mut Node {
+    pub fn node_mut(&mut self, name: &str) -> &mut ClusterNode {
         self.nodes.get_mut(name).unwrap_or_else(|| panic!("the plan has no {name}"))
     }
 
@@ -258,7 +261,7 @@ impl Cluster {
 
     /// Returns the cluster ids on each node's disk, whether it runs or not.
     pub fn cluster_ids_on_disk(&self) -> Result<BTreeMap<String, BTreeSet<ClusterId>>> {
-        let read = |(name, node): (&String, &Node)| {
+        let read = |(name, node): (&String, &ClusterNode)| {
             let found = cluster_id_on_disk::read(&node.host.dir().join("state"));
             Ok((name.clone(), found.with_context(|| format!("the disk of {name}"))?))
         };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use muster_formation::birth::BirthStore;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::ClusterId;
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ fn born(state: &Path) -> Result<Option<ClusterId>> {
     if !path.exists() {
         return Ok(None);
     }
-    let id = Identity::from_pkcs8(&std::fs::read(path)?)?.node_id();
+    let id = IdentityKey::from_pkcs8(&std::fs::read(path)?)?.node_id();
     let (_, record) = BirthStore::open(state, id)?;
     Ok(record.cluster_id())
 }

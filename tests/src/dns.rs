@@ -12,24 +12,24 @@ use hickory_server::store::in_memory::InMemoryZoneHandler;
 use hickory_server::zone_handler::{AxfrPolicy, Catalog, ZoneType};
 use tokio::runtime::Runtime;
 
-use crate::lab::{Host, inside};
+use crate::lab::{LabHost, inside};
 
 /// Serves one zone until dropped.
-pub struct Dns {
+pub struct TestDnsServer {
     address: SocketAddr,
     _runtime: Runtime,
 }
 
-impl std::fmt::Debug for Dns {
+impl std::fmt::Debug for TestDnsServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Dns").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("TestDnsServer").field("address", &self.address).finish_non_exhaustive()
     }
 }
 
-impl Dns {
+impl TestDnsServer {
     /// Serves `zone` on `host`: one A record per node, and one SRV record each under
     /// `_muster._udp`.
-    pub fn serve(host: &Host, zone: &str, nodes: &BTreeMap<String, Ipv4Addr>) -> Result<Self> {
+    pub fn serve(host: &LabHost, zone: &str, nodes: &BTreeMap<String, Ipv4Addr>) -> Result<Self> {
         let address = SocketAddr::new(IpAddr::V4(host.address()), 53);
         let socket = inside(host, async || Ok(std::net::UdpSocket::bind(address)?))?;
         socket.set_nonblocking(true)?;

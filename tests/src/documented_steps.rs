@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::Cluster;
+use crate::LabCluster;
 use crate::ctl::{CommandOutput, output_of};
 
 const OPERATIONS_GUIDE: &str = include_str!("../../docs/guide/operations.md");
@@ -33,7 +33,7 @@ pub fn commands_under(heading: &str) -> Result<Vec<String>> {
     Ok(commands)
 }
 
-impl Cluster {
+impl LabCluster {
     /// Runs one documented line: `musterctl` and `etcdctl` on the operator's machine, anything else
     /// on `node`, whose state directory stands for `/var/lib/muster`. The test acts as service
     /// manager: `systemctl start` starts `musterd`, other calls do nothing.

@@ -6,20 +6,21 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use muster_formation::birth::{
-    Ballot, BirthRecord, Certificate, Commitment, Decision, Draft, Founder, Promise,
-    PromiseSigner as _, Proposal, Vote,
+    Ballot, BirthCertificate, BirthCommitment, BirthRecord, Founder, Promise, PromiseSigner as _,
+    Proposal, ProposalDraft, SettlementValue, SettlementVote,
 };
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_init::units::etcd::client::snapshot::SnapshotDigest;
 use muster_init::units::etcd::{
-    Binary, Credential, EtcdCredentials, EtcdSpec, InitialCluster, TrustedAuthorities, Tuning,
+    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdTuning, InitialCluster,
+    InstalledEtcdProgram, TrustedAuthorities,
 };
 use muster_messages::hello::{Admitted, Credentials as Issued};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_sources::RememberedPeer;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 use muster_types::{ClusterId, NodeId, Role};
-use musterd::membership::Membership;
+use musterd::membership::NodeMembership;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
@@ -34,21 +35,21 @@ fn sectors(epoch: u64) -> Vec<u8> {
 
 /// Returns the node's commitment in this epoch: every fourth time none, otherwise one of each kind
 /// in turn. A real node has only one such sequence; the file is under test here.
-pub fn record(epoch: u64, node: &Identity) -> Result<BirthRecord> {
+pub fn record(epoch: u64, node: &IdentityKey) -> Result<BirthRecord> {
     let commitment = match epoch % 4 {
-        0 => Commitment::None,
+        0 => BirthCommitment::None,
         1 => {
             let certificate = certificate(epoch, node)?;
             let ballot = Ballot { round: u32::try_from(epoch)?, by: node.node_id() };
             let proposal = Arc::clone(certificate.proposal());
-            Commitment::Promised(Promise {
+            BirthCommitment::Promised(Promise {
                 proposal,
                 ballot,
-                vote: Some(Vote { ballot, decision: Decision::Born(certificate) }),
+                vote: Some(SettlementVote { ballot, decision: SettlementValue::Born(certificate) }),
             })
         }
-        2 => Commitment::Born(certificate(epoch, node)?),
-        _ => Commitment::Joined(ClusterId::from_bytes([u8::try_from(epoch % 256)?; 32])),
+        2 => BirthCommitment::Born(certificate(epoch, node)?),
+        _ => BirthCommitment::Joined(ClusterId::from_bytes([u8::try_from(epoch % 256)?; 32])),
     };
     Ok(BirthRecord { epoch, commitment })
 }
@@ -60,11 +61,11 @@ pub fn last_uncommitted(epoch: u64) -> u64 {
 }
 
 /// Returns the certificate of a birth by this node and two others with fixed keys.
-fn certificate(epoch: u64, node: &Identity) -> Result<Arc<Certificate>> {
+fn certificate(epoch: u64, node: &IdentityKey) -> Result<Arc<BirthCertificate>> {
     let others = [seeded(1)?, seeded(2)?];
-    let mut founders: Vec<&Identity> = others.iter().chain([node]).collect();
+    let mut founders: Vec<&IdentityKey> = others.iter().chain([node]).collect();
     founders.sort_by_key(|founder| founder.node_id());
-    let describe = |(number, founder): (usize, &&Identity)| {
+    let describe = |(number, founder): (usize, &&IdentityKey)| {
         Ok(Founder {
             public_key: founder.public_key(),
             name: format!("cp-{number}").parse()?,
@@ -72,7 +73,7 @@ fn certificate(epoch: u64, node: &Identity) -> Result<Arc<Certificate>> {
             epoch,
         })
     };
-    let proposal = Arc::new(Proposal::new(Draft {
+    let proposal = Arc::new(Proposal::new(ProposalDraft {
         token_id: "abcdef".to_owned(),
         founders: founders.iter().enumerate().map(describe).collect::<Result<_>>()?,
         nonce: [u8::try_from(epoch % 256)?; 32],
@@ -81,16 +82,16 @@ fn certificate(epoch: u64, node: &Identity) -> Result<Arc<Certificate>> {
     })?);
     let id = proposal.id();
     let signatures = founders.iter().map(|founder| (founder.node_id(), founder.sign_promise(&id)));
-    Ok(Arc::new(Certificate::new(Arc::clone(&proposal), signatures.collect())))
+    Ok(Arc::new(BirthCertificate::new(Arc::clone(&proposal), signatures.collect())))
 }
 
 /// Returns the Ed25519 key of a seed (RFC 8410).
-fn seeded(seed: u8) -> Result<Identity> {
+fn seeded(seed: u8) -> Result<IdentityKey> {
     let head = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-    Ok(Identity::from_pkcs8(&[&head[..], &[seed; 32]].concat())?)
+    Ok(IdentityKey::from_pkcs8(&[&head[..], &[seed; 32]].concat())?)
 }
 
-pub fn membership(epoch: u64) -> Result<Membership> {
+pub fn membership(epoch: u64) -> Result<NodeMembership> {
     let certificate = sectors(epoch);
     let answer = Admitted {
         timeline: 0,
@@ -102,7 +103,7 @@ pub fn membership(epoch: u64) -> Result<Membership> {
         }),
         peers: Vec::new(),
     };
-    Ok(Membership::from_admission(&answer, Role::ControlPlane)?)
+    Ok(NodeMembership::from_admission(&answer, Role::ControlPlane)?)
 }
 
 /// Returns as many peers as the epoch's number.
@@ -133,9 +134,9 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
     let address = |port: u16| SocketAddr::from(([192, 0, 2, 1], port));
     let name: muster_types::NodeName = "cp-1".parse()?;
     Ok(EtcdSpec {
-        binary: Binary {
+        binary: InstalledEtcdProgram {
             path: "/nowhere/etcd".into(),
-            version: Version { major: 3, minor: 5, patch: 0 },
+            version: ProgramVersion { major: 3, minor: 5, patch: 0 },
         },
         agreed_version: None,
         generation: EtcdGeneration(u32::try_from(epoch)?),
@@ -155,7 +156,7 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
         recovery: None,
         peer: address(2380),
         client: address(2379),
-        tuning: Tuning::default(),
+        tuning: EtcdTuning::default(),
         credentials: credentials(epoch)?,
     })
 }
@@ -163,7 +164,8 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
 /// Returns etcd's certificates and keys of this epoch.
 pub fn credentials(epoch: u64) -> Result<EtcdCredentials> {
     let certificate = || CertificateDer::from(sectors(epoch));
-    let credential = || Credential::new(vec![certificate()], Zeroizing::new(sectors(epoch)));
+    let credential =
+        || CertificateWithKey::new(vec![certificate()], Zeroizing::new(sectors(epoch)));
     let authorities = TrustedAuthorities::new(vec![certificate()]);
     Ok(EtcdCredentials {
         authorities: anyhow::Context::context(authorities, "one")?,

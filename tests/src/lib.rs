@@ -31,9 +31,9 @@ pub mod wait;
 pub mod write_request;
 pub mod writers;
 
-pub use cluster::{Cluster, Discovery, Plan, eventually};
-pub use lab::{Host, Lab, exclusive_scenario, scenario};
+pub use cluster::{ClusterPlan, DiscoveryMethod, LabCluster, eventually};
+pub use lab::{Lab, LabHost, exclusive_scenario, scenario};
 pub use paused_etcd::{PausedEtcd, PausedStep};
 pub use report::report;
-pub use version::Version;
+pub use version::DaemonVersion;
 pub use wait::until;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::lab::Host;
+use crate::lab::LabHost;
 
 /// Directory of the programs of Kubernetes on such a host.
 pub const PROGRAMS: &str = "/run/kubernetes";
@@ -17,12 +17,12 @@ pub fn in_workspace(path: &str) -> PathBuf {
 
 /// Starts machines. Drop removes the cgroups of those that have ended.
 #[derive(Debug)]
-pub struct Machines {
+pub struct MachineLauncher {
     script: PathBuf,
     programs: PathBuf,
 }
 
-impl Machines {
+impl MachineLauncher {
     pub fn new() -> Result<Self> {
         let programs = in_workspace("target/kubernetes");
         ensure!(
@@ -34,7 +34,7 @@ impl Machines {
     }
 
     /// Returns a command that boots the host's machine with this program. Only a kill ends the machine.
-    pub fn command(&self, host: &Host, program: PathBuf) -> Command {
+    pub fn command(&self, host: &LabHost, program: PathBuf) -> Command {
         let mut command = host.command(&self.script);
         command.arg(host.dir()).arg(&self.programs);
         // A real machine stays up when a removed node ends.
@@ -45,7 +45,7 @@ impl Machines {
     }
 }
 
-impl Drop for Machines {
+impl Drop for MachineLauncher {
     fn drop(&mut self) {
         // The next machine removes what is left.
         Command::new(&self.script).arg("--clean").status().ok();

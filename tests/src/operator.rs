@@ -23,10 +23,10 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use crate::Cluster;
+use crate::LabCluster;
 
 /// Generated client over one connection.
-pub type Client = OperatorClient<Channel>;
+pub type OperatorGrpcClient = OperatorClient<Channel>;
 
 /// URI of the operator API. The connectors below ignore its host.
 const API: &str = "http://control-plane.muster.internal";
@@ -40,7 +40,7 @@ pub struct OperatorCredentials {
 
 impl OperatorCredentials {
     /// Reads the context on the operator's machine, after the first contact.
-    pub fn of(cluster: &Cluster) -> Result<Self> {
+    pub fn of(cluster: &LabCluster) -> Result<Self> {
         cluster.ctl(&["members"])?.success().context("the first contact of musterctl")?;
         let context = cluster.context();
         let read = |name: &str| {
@@ -61,8 +61,8 @@ impl OperatorCredentials {
 
     /// Connects to one node: TCP, TLS with both sides' keys, HTTP/2. Once the connection has ended,
     /// every call fails.
-    pub async fn connect(&self, node: Ipv4Addr) -> Result<Client> {
-        Ok(Client::new(self.channel(node).await?))
+    pub async fn connect(&self, node: Ipv4Addr) -> Result<OperatorGrpcClient> {
+        Ok(OperatorGrpcClient::new(self.channel(node).await?))
     }
 
     /// Like [`Self::connect`], for calls without a generated client.
@@ -82,7 +82,7 @@ impl OperatorCredentials {
         &self,
         address: impl Fn() -> SocketAddr + Send + Sync + 'static,
         timeout: Duration,
-    ) -> Client {
+    ) -> OperatorGrpcClient {
         let credentials = self.clone();
         let connector = service_fn(move |_| open(credentials.config(), address()));
         let channel = Endpoint::from_static(API)
@@ -91,7 +91,7 @@ impl OperatorCredentials {
             .keep_alive_timeout(timeout)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector);
-        Client::new(channel).max_decoding_message_size(MAX_MESSAGE)
+        OperatorGrpcClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
     }
 
     fn config(&self) -> ClientConfig {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 
-use crate::cluster::Cluster;
-use crate::lab::{Host, enter_network, inside};
+use crate::cluster::LabCluster;
+use crate::lab::{LabHost, enter_network, inside};
 
 /// Interval between two looks.
 const INTERVAL: Duration = Duration::from_millis(30);
@@ -25,8 +25,8 @@ const KILL_TIME: Duration = Duration::from_secs(3);
 
 /// Watcher of the ports of each node's `musterd` and etcd, in the network of the operator's machine.
 #[derive(Debug)]
-pub struct Outages {
-    operator: Host,
+pub struct OutageWatcher {
+    operator: LabHost,
     nodes: BTreeMap<String, Ipv4Addr>,
     stop: Arc<AtomicBool>,
     /// Nodes that a test has taken away, and that are not back yet. Locked during a look.
@@ -34,9 +34,9 @@ pub struct Outages {
     thread: JoinHandle<Result<BTreeSet<Vec<String>>>>,
 }
 
-impl Outages {
+impl OutageWatcher {
     /// Watches these nodes.
-    pub fn watch(cluster: &Cluster, nodes: &[&str]) -> Self {
+    pub fn watch(cluster: &LabCluster, nodes: &[&str]) -> Self {
         let nodes: BTreeMap<_, _> = nodes
             .iter()
             .map(|name| ((*name).to_owned(), cluster.node(name).host.address()))

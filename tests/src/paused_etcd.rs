@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use serde_json::json;
 
-use crate::Cluster;
+use crate::LabCluster;
 use crate::cluster::HEALTHY;
 use crate::lab::run;
 use crate::wait::until;
@@ -31,7 +31,7 @@ pub struct PausedEtcd {
 }
 
 impl PausedEtcd {
-    pub fn on(cluster: &Cluster, name: &str, work: PausedStep) -> Result<Self> {
+    pub fn on(cluster: &LabCluster, name: &str, work: PausedStep) -> Result<Self> {
         let dir = cluster.node(name).host.dir().join("paused-etcd");
         fs::create_dir(&dir)?;
         let argument = match work {

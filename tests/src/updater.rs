@@ -5,7 +5,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, HEALTHY};
+use crate::cluster::{HEALTHY, LabCluster};
 use crate::lab::inside;
 use crate::wait::until;
 
@@ -15,14 +15,14 @@ const ZINCATI_REQUEST: &str = "HTTP/1.1\r\nfleet-lock-protocol: true\r\naccept: 
     {\n  \"client_params\": {\n    \"id\": \"4cb76574fdaa4abe9b65612afb93069c\",\n    \"group\": \"default\"\n  }\n}";
 
 /// Adds the port of FleetLock to the file of the nodes.
-pub fn enable_fleet_lock(cluster: &Cluster) -> Result<()> {
+pub fn enable_fleet_lock(cluster: &LabCluster) -> Result<()> {
     let mut document = cluster.document()?;
     document["machine"]["fleetLock"] = serde_json::json!({"port": 3333});
     cluster.write_config(&cluster.config, &document)
 }
 
 /// Asks as an updater of the machine does. Returns the HTTP status and the answer.
-pub fn ask_fleet_lock(cluster: &Cluster, name: &str, call: &str) -> Result<(String, String)> {
+pub fn ask_fleet_lock(cluster: &LabCluster, name: &str, call: &str) -> Result<(String, String)> {
     let answer = inside(&cluster.node(name).host, async || {
         let mut stream = TcpStream::connect("127.0.0.1:3333").await?;
         stream.write_all(format!("POST /v1/{call} {ZINCATI_REQUEST}").as_bytes()).await?;
@@ -41,7 +41,7 @@ pub fn ask_fleet_lock(cluster: &Cluster, name: &str, call: &str) -> Result<(Stri
 }
 
 /// Repeats a call until it succeeds.
-pub fn until_allowed(cluster: &Cluster, name: &str, call: &str) -> Result<()> {
+pub fn until_allowed(cluster: &LabCluster, name: &str, call: &str) -> Result<()> {
     until(&format!("{name}: {call}"), HEALTHY, || match ask_fleet_lock(cluster, name, call) {
         Ok((status, _)) if status == "200" => Ok(()),
         other => Err(format!("{other:?}")),

@@ -8,7 +8,7 @@ use crate::ctl::binary;
 
 /// Version of `musterd`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Version {
+pub enum DaemonVersion {
     /// The one before, from the history of the repository.
     Previous,
     #[default]
@@ -17,7 +17,7 @@ pub enum Version {
     Next,
 }
 
-impl Version {
+impl DaemonVersion {
     /// Returns the path of its `musterd`.
     pub fn musterd(self) -> Result<PathBuf> {
         self.program("musterd", "tests/other-versions.sh")

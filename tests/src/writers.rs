@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-use crate::Cluster;
-use crate::checker::access::{Access, Addresses};
+use crate::LabCluster;
+use crate::checker::access::{ClusterAccess, NodeAddresses};
 use crate::lab::inside;
 use crate::write_request::write_request;
 
@@ -14,7 +14,7 @@ const NODES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
 /// The pace of both clients.
 #[derive(Debug, Clone, Copy)]
-pub struct Writers {
+pub struct BackgroundWriters {
     /// Pause between two attempts.
     pub pause: Duration,
     /// Time after which an attempt has failed.
@@ -29,18 +29,18 @@ pub struct WriteRecord {
     pub longest_gap: Duration,
 }
 
-impl Writers {
+impl BackgroundWriters {
     /// Writes to three control-plane nodes during `work`. Returns the records of etcd and of Muster.
     pub fn during(
         self,
-        cluster: &mut Cluster,
-        work: impl FnOnce(&mut Cluster) -> Result<()>,
+        cluster: &mut LabCluster,
+        work: impl FnOnce(&mut LabCluster) -> Result<()>,
     ) -> Result<[WriteRecord; 2]> {
-        let addresses = Addresses::default();
+        let addresses = NodeAddresses::default();
         for name in NODES {
             addresses.set(name, cluster.node(name).host.address());
         }
-        let (access, operator) = (Access::of(cluster, addresses)?, cluster.operator.clone());
+        let (access, operator) = (ClusterAccess::of(cluster, addresses)?, cluster.operator.clone());
         let is_over = AtomicBool::new(false);
         let write = async || {
             let (etcd, mut muster) =

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::ValueEnum as _;
 
-use crate::output::Format;
+use crate::output::OutputFormat;
 
 /// Global options whose value may be the next word.
 const WITH_VALUE: [&str; 10] = [
@@ -40,7 +40,7 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
     // `-o FILE`, as for a compiler.
     if words.starts_with(&["release", "build"])
         && let Some(at) = texts.iter().rposition(|text| text == "-o" || text == "--output")
-        && texts.get(at + 1).is_some_and(|file| Format::from_str(file, true).is_err())
+        && texts.get(at + 1).is_some_and(|file| OutputFormat::from_str(file, true).is_err())
     {
         let file = line.drain(at..=at + 1).next_back();
         line.extend(file);

@@ -1,8 +1,8 @@
 //! Answers of several nodes: all of them in one output, then the nodes that failed. Makes no calls.
 
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::{CallError, NodeAnswers};
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 use muster_types::error::chain;
 use muster_types::text::counted;
 
@@ -16,7 +16,10 @@ struct NodesFailed {
 
 /// Returns the failure of a command that applied to `total` nodes. `None` if none of them failed. The
 /// failure of an only node is its own.
-pub(crate) fn failure_of(mut failures: Vec<(String, CallError)>, total: usize) -> Option<Failure> {
+pub(crate) fn failure_of(
+    mut failures: Vec<(String, CallError)>,
+    total: usize,
+) -> Option<CommandFailure> {
     if total == 1 {
         return failures.pop().map(|(_, error)| error.into());
     }
@@ -44,9 +47,9 @@ impl CommandError for NodesFailed {
 /// Shows the answers, and returns the failures as one error.
 pub(crate) fn show_answers<T, V: Render>(
     answered: NodeAnswers<T>,
-    out: &mut Output<'_>,
+    out: &mut Printer<'_>,
     view: impl FnOnce(Vec<(String, T)>) -> V,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let NodeAnswers { answers, failures } = answered;
     let total = answers.len() + failures.len();
     if !answers.is_empty() {

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{candidates, parse};
 use crate::client::{NodeArgument, parse_endpoint};
-use crate::output::Format;
+use crate::output::OutputFormat;
 
 /// Options of every command.
 #[derive(Debug, Args)]
@@ -38,8 +38,8 @@ pub(crate) struct Global {
     )]
     pub(crate) nodes: Vec<NodeArgument>,
     /// Output format
-    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, help_heading = "Global")]
-    pub(crate) output: Format,
+    #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table, help_heading = "Global")]
+    pub(crate) output: OutputFormat,
     /// Timeout of one call [default: 10s]; with --wait, of the whole wait [default: 5m]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse::duration,
         allow_hyphen_values = true, help_heading = "Global")]

@@ -9,12 +9,12 @@ use muster_types::time::whole_millis;
 use muster_types::{AuditAction, UnixMillis};
 use serde::Serialize;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::follow::{Source, read_entries};
 use super::parse;
-use crate::client::{Api, CallKind, GrpcClient};
+use crate::client::{ApiClient, CallIdempotency, GrpcClient};
 use crate::clock::{now, rfc3339};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Number of entries that are shown without an option that selects some.
 const DEFAULT_LIMIT: u32 = 100;
@@ -52,14 +52,19 @@ fn limit(text: &str) -> Result<u32, String> {
 }
 
 impl Audit {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let default = if self.since.is_some() { 0 } else { DEFAULT_LIMIT };
         let limit = self.limit.unwrap_or(default);
         // The node knows no filter, so a limit would count the other entries too.
         let is_filtered = self.since.is_some() || self.actor.is_some() || self.action.is_some();
         let message = ListAuditRequest { limit: if is_filtered { 0 } else { limit } };
         let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
-        let reply = api.call(CallKind::Idempotent, "show the audit log", message, list).await?;
+        let reply =
+            api.call(CallIdempotency::Idempotent, "show the audit log", message, list).await?;
         let ListAuditReply { entries, index, now_ms } = reply;
         // An older node does not send the cluster's time.
         let now = if now_ms == 0 { UnixMillis::from(now()).as_millis() } else { now_ms };

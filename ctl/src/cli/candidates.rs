@@ -15,7 +15,7 @@ use muster_types::text::sanitize;
 use tokio::runtime;
 use tokio::time::timeout;
 
-use crate::client::{Api, CallError, CallKind, GrpcClient, parse_endpoint};
+use crate::client::{ApiClient, CallError, CallIdempotency, GrpcClient, parse_endpoint};
 use crate::context::ContextStore;
 
 /// Time limit for the cluster's answer. A person waits for it.
@@ -47,8 +47,9 @@ fn list_members() -> Vec<CompletionCandidate> {
 pub(crate) fn tokens() -> ArgValueCandidates {
     let list = async |client: &mut GrpcClient, request| client.list_tokens(request).await;
     ArgValueCandidates::new(move || {
-        let call = async |api: &mut Api| {
-            api.call(CallKind::Idempotent, "list the tokens", ListTokensRequest {}, list).await
+        let call = async |api: &mut ApiClient| {
+            api.call(CallIdempotency::Idempotent, "list the tokens", ListTokensRequest {}, list)
+                .await
         };
         let described = ask(call).unwrap_or_default().tokens.into_iter().map(|one| {
             let state = token::State::word_of(one.state);
@@ -62,9 +63,9 @@ pub(crate) fn tokens() -> ArgValueCandidates {
 pub(crate) fn operators() -> ArgValueCandidates {
     let list = async |client: &mut GrpcClient, request| client.list_operators(request).await;
     ArgValueCandidates::new(move || {
-        let call = async |api: &mut Api| {
+        let call = async |api: &mut ApiClient| {
             let what = "list the operators";
-            api.call(CallKind::Idempotent, what, ListOperatorsRequest {}, list).await
+            api.call(CallIdempotency::Idempotent, what, ListOperatorsRequest {}, list).await
         };
         let operators = ask(call).unwrap_or_default().operators.into_iter();
         operators.map(|one| candidate(&one.name, &Role::word_of(one.role))).collect()
@@ -75,8 +76,8 @@ pub(crate) fn operators() -> ArgValueCandidates {
 pub(crate) fn units() -> ArgValueCandidates {
     let list = async |client: &mut GrpcClient, request| client.list_units(request).await;
     ArgValueCandidates::new(move || {
-        let call = async |api: &mut Api| {
-            api.call(CallKind::Idempotent, "list the units", ListUnitsRequest {}, list).await
+        let call = async |api: &mut ApiClient| {
+            api.call(CallIdempotency::Idempotent, "list the units", ListUnitsRequest {}, list).await
         };
         let units = ask(call).unwrap_or_default().units.into_iter();
         units.map(|one| candidate(&one.name, "")).collect()
@@ -87,9 +88,9 @@ pub(crate) fn units() -> ArgValueCandidates {
 pub(crate) fn versions() -> ArgValueCandidates {
     let list = async |client: &mut GrpcClient, request| client.config_history(request).await;
     ArgValueCandidates::new(move || {
-        let call = async |api: &mut Api| {
+        let call = async |api: &mut ApiClient| {
             let what = "list the versions of the configuration";
-            api.call(CallKind::Idempotent, what, ConfigHistoryRequest {}, list).await
+            api.call(CallIdempotency::Idempotent, what, ConfigHistoryRequest {}, list).await
         };
         let revisions = ask(call).unwrap_or_default().revisions.into_iter();
         revisions.map(|one| candidate(&one.version.to_string(), &one.message)).collect()
@@ -123,7 +124,7 @@ fn candidate(value: &str, help: &str) -> CompletionCandidate {
 }
 
 /// Asks the selected cluster. Returns nothing if it does not answer in time.
-fn ask<T>(question: impl AsyncFnOnce(&mut Api) -> Result<T, CallError>) -> Option<T> {
+fn ask<T>(question: impl AsyncFnOnce(&mut ApiClient) -> Result<T, CallError>) -> Option<T> {
     let words: Vec<_> = env::args_os().filter_map(|word| word.into_string().ok()).collect();
     let mut api = selected(&words)?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().ok()?;
@@ -135,13 +136,13 @@ fn ask<T>(question: impl AsyncFnOnce(&mut Api) -> Result<T, CallError>) -> Optio
 
 /// Returns the cluster that the words of a command line select. It must have been contacted before: the
 /// first contact would change the context.
-fn selected(words: &[String]) -> Option<Api> {
+fn selected(words: &[String]) -> Option<ApiClient> {
     let context = values(words, &["--context"]).pop().or_else(|| env::var("MUSTER_CONTEXT").ok());
     let context = ContextStore::of_user().ok()?.open(context.as_deref()).ok()?;
     context.description.cluster_id?;
     let endpoints = values(words, &["-e", "--endpoint"]);
     let endpoints = endpoints.iter().filter_map(|endpoint| parse_endpoint(endpoint).ok()).collect();
-    Some(Api::new(context, endpoints, Vec::new(), TIME_LIMIT))
+    Some(ApiClient::new(context, endpoints, Vec::new(), TIME_LIMIT))
 }
 
 /// Returns the values of an option that a command line has.

@@ -8,8 +8,8 @@ use std::io::Write;
 use clap::{Args, Command, ValueEnum};
 use clap_complete::engine::{CompletionCandidate, complete};
 
-use super::failure::Failure;
-use crate::output::Output;
+use super::failure::CommandFailure;
+use crate::output::Printer;
 
 /// Set by the scripts: the shell that wants candidates. The words of the command line follow `--`.
 const SHELL: &str = "MUSTERCTL_COMPLETE";
@@ -33,7 +33,7 @@ enum Shell {
 }
 
 impl Completion {
-    pub(crate) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let script = match self.shell {
             Shell::Bash => include_str!("completion/musterctl.bash"),
             Shell::Zsh => include_str!("completion/musterctl.zsh"),

@@ -6,11 +6,11 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::{candidates, parse};
 use crate::client::parse_endpoint;
-use crate::context::{Context, ContextStore};
-use crate::output::{Output, Render, or_dash, print_notice, table};
+use crate::context::{ClusterContext, ContextStore};
+use crate::output::{Printer, Render, or_dash, print_notice, table};
 
 /// Manage the clusters known to this user
 #[derive(Debug, Subcommand)]
@@ -77,8 +77,8 @@ impl ContextCommand {
         store: &ContextStore,
         selected: Option<&str>,
         endpoints: &[String],
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::List => return Ok(out.show(&list(store)?)?),
             Self::Current => return Ok(out.show(&Current { name: store.open(None)?.name })?),
@@ -96,7 +96,7 @@ impl ContextCommand {
             }
             Self::Add { from, name, key } => {
                 let given = from.to_string_lossy().into_owned();
-                let context = Context::load(&from, &given)?;
+                let context = ClusterContext::load(&from, &given)?;
                 let name = name.unwrap_or_else(|| context.description.cluster_name.clone());
                 store.add(&context, &name, endpoints, key.as_deref())?;
                 let previous = store.set_current(&name)?;
@@ -135,13 +135,13 @@ pub(super) fn report_context_switch(now: &str, previous: Option<&str>) {
     }
 }
 
-fn list(store: &ContextStore) -> Result<Contexts, Failure> {
+fn list(store: &ContextStore) -> Result<Contexts, CommandFailure> {
     let current = store.open(None).ok().map(|context| context.name);
-    let contexts: Result<Vec<Listed>, Failure> = store
+    let contexts: Result<Vec<Listed>, CommandFailure> = store
         .names()?
         .into_iter()
         .map(|name| {
-            let Context { name, description, .. } = store.open(Some(&name))?;
+            let ClusterContext { name, description, .. } = store.open(Some(&name))?;
             Ok(Listed {
                 current: current.as_ref() == Some(&name),
                 name,
@@ -198,7 +198,7 @@ struct Shown {
 }
 
 impl Shown {
-    fn of(context: &Context) -> Result<Self, Failure> {
+    fn of(context: &ClusterContext) -> Result<Self, CommandFailure> {
         let public_key = context.identity()?.public_key().to_string();
         let description = context.description.clone();
         Ok(Self {

@@ -10,13 +10,13 @@ use muster_types::error::chain;
 use serde::Serialize;
 
 use super::audit::EntryView;
-use super::failure::{CommandError as _, ExitCode, Failure};
+use super::failure::{CommandError as _, CommandFailure, ExitCode};
 use super::members::MemberView;
 use super::status::NodeView;
 use super::{candidates, parse};
-use crate::client::{Api, CallError, CallKind, GrpcClient, NodeAnswers};
+use crate::client::{ApiClient, CallError, CallIdempotency, GrpcClient, NodeAnswers};
 use crate::clock::{format_relative, now};
-use crate::output::{Output, Render, or_dash, print_notice, table};
+use crate::output::{Printer, Render, or_dash, print_notice, table};
 
 /// Number of entries of the audit log to show.
 const MAX_CHANGES: usize = 10;
@@ -33,7 +33,11 @@ pub(crate) struct Describe {
 }
 
 impl Describe {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "describe the node";
         api.select_node(self.node.clone());
         let names = api.fix_selected_nodes(what).await?;
@@ -67,10 +71,10 @@ impl Describe {
 }
 
 /// Fetches the latest entries of the audit log that are about a node, or by it.
-async fn fetch_changes(api: &mut Api, node: &str) -> Result<Vec<AuditEntry>, CallError> {
+async fn fetch_changes(api: &mut ApiClient, node: &str) -> Result<Vec<AuditEntry>, CallError> {
     let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
     let message = ListAuditRequest { limit: 0 };
-    let reply = api.call(CallKind::Idempotent, "show the audit log", message, list).await?;
+    let reply = api.call(CallIdempotency::Idempotent, "show the audit log", message, list).await?;
     let ListAuditReply { mut entries, .. } = reply;
     entries.retain(|entry| names(&entry.subject, node) || names(&entry.actor, node));
     entries.drain(..entries.len().saturating_sub(MAX_CHANGES));

@@ -7,12 +7,12 @@ use muster_messages::operator::AuditEntry;
 use muster_types::UnixMillis;
 use serde::Serialize;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::follow::{Source, read_entries};
-use super::parse::{self, Tail};
-use crate::client::Api;
+use super::parse::{self, TailLines};
+use crate::client::ApiClient;
 use crate::clock::{now, rfc3339};
-use crate::output::{Output, Render, or_dash, table};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// Events that are shown without an option that selects some.
 const DEFAULT_TAIL: u32 = 100;
@@ -35,11 +35,15 @@ pub(crate) struct Events {
     since: Option<Duration>,
     /// Only the last N events, or `all` [default: 100 without --since and --after]
     #[arg(long, value_name = "N", value_parser = parse::tail)]
-    tail: Option<Tail>,
+    tail: Option<TailLines>,
 }
 
 impl Events {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let nodes = api.selected_nodes("read the events").await?;
         let selects = |event: &AuditEntry| {
             let mut words = event.actor.split(' ').chain(event.subject.split(' '));
@@ -59,7 +63,7 @@ impl Events {
         })
         .await?;
         if let Some(tail) =
-            Tail::lines(self.tail, self.since, self.after.map_or(DEFAULT_TAIL, |_| u32::MAX))
+            TailLines::lines(self.tail, self.since, self.after.map_or(DEFAULT_TAIL, |_| u32::MAX))
         {
             events.drain(..events.len().saturating_sub(tail as usize));
         }

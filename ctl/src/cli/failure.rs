@@ -41,13 +41,13 @@ pub(crate) trait CommandError: Error {
 
 /// Reason why a command failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum CommandFailure {
     Command(Box<dyn CommandError>),
     /// The output could not be written.
     Output(io::Error),
 }
 
-impl Failure {
+impl CommandFailure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Command(error) => error.exit_code(),
@@ -61,7 +61,7 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Command(error) => error.fmt(f),
@@ -70,7 +70,7 @@ impl fmt::Display for Failure {
     }
 }
 
-impl Error for Failure {
+impl Error for CommandFailure {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             Self::Command(error) => error.source(),
@@ -79,13 +79,13 @@ impl Error for Failure {
     }
 }
 
-impl<E: CommandError + 'static> From<E> for Failure {
+impl<E: CommandError + 'static> From<E> for CommandFailure {
     fn from(error: E) -> Self {
         Self::Command(Box::new(error))
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CommandFailure {
     fn from(error: io::Error) -> Self {
         Self::Output(error)
     }

@@ -7,11 +7,11 @@ use muster_messages::operator::{ReadFileReply, ReadFileRequest};
 use serde::Serialize;
 
 use super::answers::show_answers;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::streams::LinePrinter;
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::rfc3339;
-use crate::output::{Output, Render, format_size, is_terminal, non_empty, table};
+use crate::output::{Printer, Render, format_size, is_terminal, non_empty, table};
 
 /// List a directory of nodes
 #[derive(Debug, Args)]
@@ -36,14 +36,21 @@ pub(crate) struct Read {
 }
 
 impl Ls {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "list the directory";
         let request = ListFilesRequest { path: self.path };
         let answered = api
             .on_each_node(what, async |api| {
-                api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
-                    client.list_files(request).await
-                })
+                api.call(
+                    CallIdempotency::Idempotent,
+                    what,
+                    request.clone(),
+                    async |client, request| client.list_files(request).await,
+                )
                 .await
             })
             .await?;
@@ -52,12 +59,16 @@ impl Ls {
 }
 
 impl Read {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "read the file";
         let node = api.fix_target_node(what).await?;
         let request = ReadFileRequest { path: self.path };
         let mut pieces = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.read_file(request).await
             })
             .await?;

@@ -7,8 +7,8 @@ use muster_messages::operator::{AuditEntry, WatchAuditRequest, WatchEventsReques
 use tokio::time::sleep;
 use tonic::{Code, Request};
 
-use super::failure::{CommandError as _, ExitCode, Failure};
-use crate::client::{Api, CallKind, GrpcClient};
+use super::failure::{CommandError as _, CommandFailure, ExitCode};
+use crate::client::{ApiClient, CallIdempotency, GrpcClient};
 use crate::output::print_notice;
 
 /// Delay before the next attempt while no node can continue.
@@ -24,11 +24,11 @@ pub(super) enum Source {
 
 /// Passes each entry after the log index `read` to `show`.
 pub(super) async fn read_entries(
-    api: &mut Api,
+    api: &mut ApiClient,
     source: Source,
     mut read: u64,
     mut show: impl FnMut(AuditEntry) -> io::Result<()>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let follow = source != Source::PastEvents;
     let what = if source == Source::Audit { "follow the audit log" } else { "read the events" };
     let open = async |client: &mut GrpcClient, request: Request<u64>| match source {
@@ -39,7 +39,7 @@ pub(super) async fn read_entries(
     };
     let (mut is_interrupted, mut knows_of_gap) = (false, read == 0 && !follow);
     loop {
-        let mut replies = match api.call(CallKind::Idempotent, what, read, open).await {
+        let mut replies = match api.call(CallIdempotency::Idempotent, what, read, open).await {
             Err(error)
                 if follow
                     && matches!(error.exit_code(), ExitCode::NotReady | ExitCode::Unreachable) =>

@@ -10,12 +10,12 @@ use muster_types::limits::MAX_MEMBERS;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::failure::{CommandError, ExitCode, Failure, summary};
+use super::failure::{CommandError, CommandFailure, ExitCode, summary};
 use super::failure_tolerance::FailureToleranceView;
 use super::parse;
 use super::watch::Watch;
-use crate::client::{Api, CALL_TIMEOUT, CallError};
-use crate::output::{Output, ProgressDisplay, Render, non_empty, print_notice, table};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
+use crate::output::{Printer, ProgressDisplay, Render, non_empty, print_notice, table};
 
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -52,15 +52,15 @@ fn member_count(text: &str) -> Result<u32, String> {
 impl Health {
     pub(crate) async fn run(
         self,
-        api: &mut Api,
+        api: &mut ApiClient,
         timeout: Option<Duration>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.watch.run(out, async |out| self.check(api, timeout, out).await).await
     }
 
     /// Returns the cluster's checks, and that of `--members`.
-    async fn ask(&self, api: &mut Api) -> Result<HealthView, CallError> {
+    async fn ask(&self, api: &mut ApiClient) -> Result<HealthView, CallError> {
         // The members come first, so that the other checks cover all that were counted.
         let mut counted = None;
         if let Some(expected) = self.members {
@@ -77,10 +77,10 @@ impl Health {
 
     async fn check(
         &self,
-        api: &mut Api,
+        api: &mut ApiClient,
         timeout: Option<Duration>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let deadline =
             Instant::now() + timeout.unwrap_or(if self.wait { WAIT_TIMEOUT } else { CALL_TIMEOUT });
         // No call outlasts the deadline by more than one interval.
@@ -148,7 +148,7 @@ fn enough_members(found: usize, expected: u32) -> Check {
 }
 
 /// Shows the checks. The verdict decides the exit code, even if it cannot be shown.
-fn report(view: &HealthView, out: &mut Output<'_>) -> Result<(), Failure> {
+fn report(view: &HealthView, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let shown = out.show(view);
     if view.healthy {
         return Ok(shown?);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{ConfigError, Document, OperatorConfig, SecretText, Template};
+use muster_config::{ConfigDocument, ConfigError, ConfigTemplate, OperatorConfig, SecretText};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
@@ -12,16 +12,16 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::context::report_context_switch;
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
-use crate::context::{ContextError, ContextStore, Description, new_files};
+use crate::context::{ContextError, ContextFile, ContextStore, new_files};
 use crate::files::{self, FileError};
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 pub(crate) const NODE_FILE: &str = "node.yaml";
 
 /// Names and texts of files.
-pub(crate) type Documents = Vec<(&'static str, Zeroizing<String>)>;
+pub(crate) type GeneratedFiles = Vec<(&'static str, Zeroizing<String>)>;
 
 /// Write the configuration of a new cluster and its first operator's key
 #[derive(Debug, Args)]
@@ -87,7 +87,7 @@ impl CommandError for InitError {
 
 /// New secrets and the configuration template of a cluster that does not exist yet.
 pub(crate) struct NewCluster {
-    pub(crate) template: Template,
+    pub(crate) template: ConfigTemplate,
     identity: OperatorIdentity,
     token: Token,
     operator: String,
@@ -102,7 +102,7 @@ impl NewCluster {
             key: identity.public_key(),
             role: OperatorRole::Admin,
         };
-        let template = Template {
+        let template = ConfigTemplate {
             cluster_name: cluster_name.to_owned(),
             expect,
             founders: Vec::new(),
@@ -120,7 +120,7 @@ impl NewCluster {
     pub(crate) fn document(&self) -> Result<Zeroizing<String>, ConfigError> {
         let text = self.template.render();
         let check = |text: &str| text.parse::<Token>().map(drop).map_err(|e| e.to_string());
-        Document::parse(&text, &check).map(|_| text)
+        ConfigDocument::parse(&text, &check).map(|_| text)
     }
 
     /// Returns the files of a context in `directory`.
@@ -130,7 +130,7 @@ impl NewCluster {
         endpoints: &[String],
         local: Option<PathBuf>,
     ) -> Result<Vec<(PathBuf, Zeroizing<String>)>, ContextError> {
-        let description = Description {
+        let description = ContextFile {
             format: crate::context::FORMAT,
             cluster_name: self.template.cluster_name.clone(),
             operator: self.operator.clone(),
@@ -149,15 +149,15 @@ impl Init {
         self,
         store: &ContextStore,
         endpoints: &[String],
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let view = self.write(store, endpoints)?;
         out.show(&view)?;
         view.report_switch();
         Ok(())
     }
 
-    fn write(self, store: &ContextStore, endpoints: &[String]) -> Result<Initialised, InitError> {
+    fn write(self, store: &ContextStore, endpoints: &[String]) -> Result<InitView, InitError> {
         let documents = |plan: &NewCluster| Ok(vec![(NODE_FILE, plan.document()?)]);
         self.options.write((&self.name, self.control_planes), store, endpoints, documents)
     }
@@ -170,8 +170,8 @@ impl InitOptions {
         (name, control_planes): (&NodeName, u8),
         store: &ContextStore,
         endpoints: &[String],
-        documents: impl FnOnce(&NewCluster) -> Result<Documents, ConfigError>,
-    ) -> Result<Initialised, InitError> {
+        documents: impl FnOnce(&NewCluster) -> Result<GeneratedFiles, ConfigError>,
+    ) -> Result<InitView, InitError> {
         let Self { founders, out, operator, fixed, .. } = self;
         let (no_mdns, no_context) = (self.no_mdns, self.no_context);
         let name = name.as_str();
@@ -218,7 +218,7 @@ impl InitOptions {
             all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect();
         files::create_all(&borrowed)?;
         let previous = if added.is_some() { store.set_current(name)? } else { None };
-        Ok(Initialised {
+        Ok(InitView {
             cluster_name: name.to_owned(),
             control_planes,
             limit: (!is_named).then_some(2 * control_planes),
@@ -235,7 +235,7 @@ impl InitOptions {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Initialised {
+pub(crate) struct InitView {
     cluster_name: String,
     control_planes: u8,
     /// Fewer control-plane machines may start before the cluster exists. None if its founders are named.
@@ -255,7 +255,7 @@ pub(crate) struct Initialised {
     previous: Option<String>,
 }
 
-impl Initialised {
+impl InitView {
     pub(crate) fn report_switch(&self) {
         if let Some(name) = &self.context {
             report_context_switch(name, self.previous.as_deref());
@@ -263,7 +263,7 @@ impl Initialised {
     }
 }
 
-impl Render for Initialised {
+impl Render for InitView {
     fn prose(&self) -> String {
         let config = self.config.display();
         let directory = self.directory.display();
@@ -338,11 +338,13 @@ mod tests {
         init("demo", out.clone()).write(&store, &[]).unwrap();
         assert_eq!(entries(&out), ["context.yaml", "node.yaml", "operator.key", "token"]);
         let context = store.open(None).unwrap();
-        let config =
-            Document::parse(&std::fs::read_to_string(out.join("node.yaml")).unwrap(), &|_| Ok(()))
-                .unwrap()
-                .effective(&"cp-1".parse().unwrap())
-                .unwrap();
+        let config = ConfigDocument::parse(
+            &std::fs::read_to_string(out.join("node.yaml")).unwrap(),
+            &|_| Ok(()),
+        )
+        .unwrap()
+        .effective(&"cp-1".parse().unwrap())
+        .unwrap();
         assert_eq!(config.cluster.operators[0].key, context.identity().unwrap().public_key());
         assert_eq!(config.token.expose(), *context.token().unwrap().unwrap().expose());
     }
@@ -362,7 +364,7 @@ mod tests {
         let named = write("named", &founders).unwrap();
         assert!(!named.prose().contains(rule));
         let text = std::fs::read_to_string(named.config).unwrap();
-        let config = Document::parse(&text, &|_| Ok(())).unwrap();
+        let config = ConfigDocument::parse(&text, &|_| Ok(())).unwrap();
         let config = config.effective(&"cp-1".parse().unwrap()).unwrap();
         assert_eq!(config.cluster.founders, founders.map(|name| name.parse().unwrap()));
         assert!(matches!(write("two", &founders[1..]), Err(InitError::Config(_))));

@@ -7,8 +7,8 @@ use muster_messages::operator::disruption::{Kind, Rotate};
 use muster_messages::operator::{Disruption, StartRolloutRequest};
 use muster_pki::encryption_key::EncryptionKey;
 
-use super::failure::{CommandError, ExitCode, Failure};
-use crate::client::{Api, CallKind};
+use super::failure::{CommandError, CommandFailure, ExitCode};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::files;
 use crate::output::print_notice;
 
@@ -35,8 +35,8 @@ pub(super) async fn add_key(
     rotation: &mut Rotate,
     path: &Path,
     is_dry_run: bool,
-    api: &mut Api,
-) -> Result<(), Failure> {
+    api: &mut ApiClient,
+) -> Result<(), CommandFailure> {
     if !rotation.keys.contains(&Key::Secrets.into()) {
         return Err(KeyFileError::Unused.into());
     }
@@ -57,7 +57,7 @@ pub(super) async fn add_key(
     }
     let disruption = Some(Disruption { kind: Some(Kind::Rotate(rotation.clone())) });
     let plan = StartRolloutRequest { disruption, dry_run: true, ..Default::default() };
-    api.call(CallKind::Idempotent, "start the rollout", plan, async |client, request| {
+    api.call(CallIdempotency::Idempotent, "start the rollout", plan, async |client, request| {
         client.start_privileged_rollout(request).await
     })
     .await?;

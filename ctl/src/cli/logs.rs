@@ -6,11 +6,11 @@ use clap::Args;
 use muster_messages::operator::{LogsReply, LogsRequest};
 use muster_types::text::counted;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::streams::{LinePrinter, show_streams};
 use super::{candidates, parse};
-use crate::client::{Api, CallKind};
-use crate::output::{Output, print_notice};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, print_notice};
 
 /// Lines that are shown without `--tail` and `--since`.
 const DEFAULT_TAIL: u32 = 100;
@@ -30,7 +30,7 @@ pub(crate) struct Logs {
     follow: bool,
     /// Only the last N lines, or `all` [default: 100 without --since]
     #[arg(long, value_name = "N", value_parser = parse::tail)]
-    tail: Option<parse::Tail>,
+    tail: Option<parse::TailLines>,
     /// Only lines of the last time, such as 10m, by the times that the lines state
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     since: Option<Duration>,
@@ -40,12 +40,16 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { unit, follow, tail, since, grep } = self;
         let request = LogsRequest {
             unit,
             follow,
-            tail: parse::Tail::lines(tail, since, DEFAULT_TAIL),
+            tail: parse::TailLines::lines(tail, since, DEFAULT_TAIL),
             since_ms: since.map(parse::milliseconds).unwrap_or_default(),
             contains: grep.unwrap_or_default(),
         };
@@ -53,9 +57,12 @@ impl Logs {
         let mut printer = LinePrinter::new(!api.names_one_node());
         let opened = api
             .open_on_each_node(what, async |api| {
-                api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
-                    client.logs(request).await
-                })
+                api.call(
+                    CallIdempotency::Idempotent,
+                    what,
+                    request.clone(),
+                    async |client, request| client.logs(request).await,
+                )
                 .await
             })
             .await?;

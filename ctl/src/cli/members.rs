@@ -5,11 +5,11 @@ use muster_messages::hello::NodeRole;
 use muster_messages::operator::{Member, MembersReply, member};
 use serde::Serialize;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::watch::Watch;
-use crate::client::Api;
+use crate::client::ApiClient;
 use crate::clock::format_span;
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// List the members and their state
 #[derive(Debug, Args)]
@@ -23,12 +23,16 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.watch.run(out, async |out| show(api, out).await).await
     }
 }
 
-async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let reply = api.list_members().await?;
     let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
     api.learn(control_planes.map(|m| m.address.clone()).collect());

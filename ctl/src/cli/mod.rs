@@ -58,12 +58,12 @@ use self::cluster::ClusterCommand;
 use self::completion::Completion;
 use self::config::{Apply, ConfigCommand, Explain};
 use self::context::ContextCommand;
-use self::debug::{Capture, Captured, DebugCommand};
+use self::debug::{BoundedOutputBuffer, CapturedOutput, DebugCommand};
 use self::describe::Describe;
 use self::etcd::EtcdCommand;
 use self::events::Events;
 use self::failure::CommandError;
-pub(crate) use self::failure::{ExitCode, Failure};
+pub(crate) use self::failure::{CommandFailure, ExitCode};
 use self::files::{Ls, Read};
 use self::get::GetCommand;
 use self::health::Health;
@@ -86,9 +86,9 @@ use self::status::Status;
 use self::token::TokenCommand;
 use self::upgrade::Upgrade;
 use self::version::Version;
-use crate::client::{Api, CALL_TIMEOUT};
-use crate::context::{Context, ContextError, ContextStore};
-use crate::output::{Format, Output};
+use crate::client::{ApiClient, CALL_TIMEOUT};
+use crate::context::{ClusterContext, ContextError, ContextStore};
+use crate::output::{OutputFormat, Printer};
 
 /// Operates Muster clusters through any node, shows what each node waits for, and says what to do
 /// next.
@@ -284,12 +284,12 @@ pub(crate) fn answer_shell(out: &mut dyn Write) -> bool {
 }
 
 /// Runs the given command to its end.
-pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(StartError::Runtime)?.block_on(run_command(cli, out))
 }
 
-async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
+async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
     let Cli { global, command } = cli;
     let command = command.resolve();
     if !global.nodes.is_empty() && !command.takes_node() {
@@ -298,7 +298,7 @@ async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
             _ => StartError::NodeNotApplicable.into(),
         });
     }
-    let mut out = Output::new(global.output, out);
+    let mut out = Printer::new(global.output, out);
     Box::pin(execute(command, &global, || api(&global), &mut out)).await
 }
 
@@ -306,9 +306,9 @@ async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
 async fn execute(
     command: Command,
     global: &Global,
-    api: impl FnOnce() -> Result<Api, ContextError>,
-    out: &mut Output<'_>,
-) -> Result<(), Failure> {
+    api: impl FnOnce() -> Result<ApiClient, ContextError>,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
     match command {
         Command::Init(init) => init.run(&ContextStore::of_user()?, &global.endpoints, out),
         Command::Members(members) => members.run(&mut api()?, out).await,
@@ -361,26 +361,30 @@ async fn execute(
 }
 
 /// Runs a command line of this program with this connection, for a command that consists of others.
-fn run_line(line: &'static str, format: Format, api: Api) -> LocalBoxFuture<'static, Captured> {
+fn run_line(
+    line: &'static str,
+    format: OutputFormat,
+    api: ApiClient,
+) -> LocalBoxFuture<'static, CapturedOutput> {
     Box::pin(async move {
         let words = ["musterctl"].into_iter().chain(line.split(' '));
         let Cli { global, command } = Cli::parse_from(words);
-        let mut output = Capture::default();
-        let mut out = Output::captured(format, &mut output);
+        let mut output = BoundedOutputBuffer::default();
+        let mut out = Printer::captured(format, &mut output);
         let failure =
             Box::pin(execute(command.resolve(), &global, || Ok(api), &mut out)).await.err();
-        Captured { output, failure }
+        CapturedOutput { output, failure }
     })
 }
 
-fn context(global: &Global) -> Result<Context, ContextError> {
+fn context(global: &Global) -> Result<ClusterContext, ContextError> {
     ContextStore::of_user()?.open(global.context.as_deref())
 }
 
-fn api(global: &Global) -> Result<Api, ContextError> {
+fn api(global: &Global) -> Result<ApiClient, ContextError> {
     let context = context(global)?;
     let timeout = global.timeout.unwrap_or(CALL_TIMEOUT);
-    Ok(Api::new(context, global.endpoints.clone(), global.nodes.clone(), timeout))
+    Ok(ApiClient::new(context, global.endpoints.clone(), global.nodes.clone(), timeout))
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::describe::Describe;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::failure_tolerance::ToleranceChange;
 use super::members::Members;
 use super::rollout::CanGo;
 use super::{candidates, parse};
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, non_empty, table};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, non_empty, table};
 
 /// List, show and remove members
 #[derive(Debug, Subcommand)]
@@ -54,7 +54,11 @@ pub(crate) struct Remove {
 }
 
 impl NodeCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::List(members) => members.run(api, out).await,
             Self::Show(describe) => describe.run(api, out).await,
@@ -65,11 +69,11 @@ impl NodeCommand {
 }
 
 impl Remove {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { name, force, dry_run, yes } = self;
         let (what, message) = ("remove the node", PlanRemovalRequest { node: name, force });
         let reply = api
-            .call(CallKind::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.plan_removal(request).await
             })
             .await?;
@@ -86,7 +90,7 @@ impl Remove {
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
         let message = RemoveNodeRequest { node: plan.id, force };
         let RemoveNodeReply { name, id } = api
-            .call(CallKind::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.remove_node(request).await
             })
             .await?;
@@ -96,14 +100,14 @@ impl Remove {
 }
 
 /// Returns advice about a running member that takes pods. A cluster that cannot say so gets none.
-async fn advice_to_drain(api: &Api, plan: &Plan) -> Option<String> {
+async fn advice_to_drain(api: &ApiClient, plan: &Plan) -> Option<String> {
     let Plan { name, state, .. } = plan;
     if *state != State::Alive.word() {
         return None;
     }
     let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
     let mut api = api.clone();
-    let status = api.call(CallKind::Idempotent, what, request, async |client, request| {
+    let status = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
         client.kubernetes_status(request).await
     });
     let node = status.await.ok()?.nodes.into_iter().find(|node| node.name == *name)?;

@@ -129,12 +129,12 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
 
 /// Value of `--tail`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tail {
+pub(crate) enum TailLines {
     All,
     Last(u32),
 }
 
-impl Tail {
+impl TailLines {
     /// Returns the number of lines to request: `None` for all. Without `--tail` it is `default`, but all
     /// with `--since`.
     pub(crate) fn lines(tail: Option<Self>, since: Option<Duration>, default: u32) -> Option<u32> {
@@ -147,11 +147,11 @@ impl Tail {
 }
 
 /// Parses a number of lines or `all`.
-pub(crate) fn tail(text: &str) -> Result<Tail, String> {
+pub(crate) fn tail(text: &str) -> Result<TailLines, String> {
     if text == "all" {
-        return Ok(Tail::All);
+        return Ok(TailLines::All);
     }
-    number(text, 0..=100_000, 100).map(Tail::Last).map_err(|error| format!("{error}, or all"))
+    number(text, 0..=100_000, 100).map(TailLines::Last).map_err(|error| format!("{error}, or all"))
 }
 
 #[cfg(test)]
@@ -186,10 +186,10 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_a_number_or_all() {
-        let lines = |text: &str, since| Tail::lines(Some(tail(text).unwrap()), since, 100);
+        let lines = |text: &str, since| TailLines::lines(Some(tail(text).unwrap()), since, 100);
         assert_eq!((lines("0", None), lines("all", None)), (Some(0), None));
-        assert_eq!(Tail::lines(None, None, 100), Some(100));
-        assert_eq!(Tail::lines(None, Some(MIN_DURATION), 100), None);
+        assert_eq!(TailLines::lines(None, None, 100), Some(100));
+        assert_eq!(TailLines::lines(None, Some(MIN_DURATION), 100), None);
         assert!(tail("some").unwrap_err().ends_with("such as 100, or all"));
     }
 

@@ -12,12 +12,12 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::rollout::Start;
 use super::{key_file, parse};
-use crate::client::{Api, CallKind};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::{format_relative, now, rfc3339};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Inspect certificates, and rotate authorities
 #[derive(Debug, Subcommand)]
@@ -58,7 +58,11 @@ const KEYS: [(&str, Key); 6] = [
 ];
 
 impl PkiCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         if let Self::Rotate(Rotate { keys, pause, key_file, start }) = self {
             let named = KEYS.into_iter().filter(|(name, _)| keys.iter().any(|key| key == name));
             let mut rotation = disruption::Rotate {
@@ -73,7 +77,7 @@ impl PkiCommand {
         }
         let mut reply = api
             .call(
-                CallKind::Idempotent,
+                CallIdempotency::Idempotent,
                 "show the PKI",
                 ShowPkiRequest {},
                 async |client, request| client.show_pki(request).await,

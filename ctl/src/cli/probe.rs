@@ -10,11 +10,11 @@ use muster_messages::operator::{ProbeReply, ProbeRequest};
 use muster_types::number::parse_digits;
 use serde::Serialize;
 
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use super::streams::show_streams;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render};
 
 /// Send ICMP echo requests from nodes to another machine, one each second
 #[derive(Debug, Args)]
@@ -96,14 +96,22 @@ impl CommandError for ProbeError {
 }
 
 impl Ping {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { host, count } = self;
         run(api, out, ProbeRequest { kind: Kind::Ping.into(), host, port: 0, count }).await
     }
 }
 
 impl Probe {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { target: Target { host, port }, udp, mtu, dns } = self;
         let kind = match (mtu, dns, udp) {
             (true, ..) => Kind::PathMtu,
@@ -120,12 +128,16 @@ impl Probe {
 }
 
 /// Runs a probe from each selected node. Fails if the other machine has answered one of them never.
-async fn run(api: &mut Api, out: &mut Output<'_>, request: ProbeRequest) -> Result<(), Failure> {
+async fn run(
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+    request: ProbeRequest,
+) -> Result<(), CommandFailure> {
     let what = "probe the other machine";
     let (host, kind) = (request.host.clone(), request.kind());
     let opened = api
         .open_on_each_node(what, async |api| {
-            api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
+            api.call(CallIdempotency::Idempotent, what, request.clone(), async |client, request| {
                 client.probe(request).await
             })
             .await

@@ -9,10 +9,10 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use super::failure::{CommandError, ExitCode, Failure};
-use crate::client::{Api, CallKind};
+use super::failure::{CommandError, CommandFailure, ExitCode};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock;
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Minimum timeout of a call. This program and the node that it asks both wait for the lost nodes.
 const MIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,11 +55,15 @@ impl CommandError for NotLost {
 }
 
 impl Recover {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         api.set_timeout(api.timeout().max(MIN_TIMEOUT));
         let (what, request) = ("plan a recovery", PlanRecoveryRequest {});
         let wire::PlanRecoveryReply { nodes, plan } = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.plan_recovery(request).await
             })
             .await?;
@@ -72,7 +76,7 @@ impl Recover {
         };
         let (what, request) = ("recover the cluster", RecoverRequest { code });
         let reply = api
-            .call(CallKind::NonIdempotent, what, request, async |client, request| {
+            .call(CallIdempotency::NonIdempotent, what, request, async |client, request| {
                 client.recover(request).await
             })
             .await?;
@@ -81,7 +85,7 @@ impl Recover {
 }
 
 /// Calls the nodes that count as lost. A survivor cannot tell a dead node from a partition.
-async fn check_lost(api: &Api, nodes: &[wire::NodeInventory]) -> Result<(), NotLost> {
+async fn check_lost(api: &ApiClient, nodes: &[wire::NodeInventory]) -> Result<(), NotLost> {
     let lost = nodes.iter().filter(|node| node.raft.is_none());
     let addresses = lost.flat_map(|node| node.addresses.iter().map(|at| (&node.name, at)));
     let probes = addresses.map(async |(name, address)| {
@@ -89,9 +93,10 @@ async fn check_lost(api: &Api, nodes: &[wire::NodeInventory]) -> Result<(), NotL
         api.use_endpoint(address.clone());
         api.set_timeout(PROBE_TIMEOUT);
         let (what, request) = ("reach a lost node", VersionRequest {});
-        let reply = api.call(CallKind::Idempotent, what, request, async |client, request| {
-            client.version(request).await
-        });
+        let reply =
+            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+                client.version(request).await
+            });
         let answers = match reply.await {
             // Another member may have its address by now.
             Ok(reply) => reply.node == *name,

@@ -9,11 +9,13 @@ use serde::Serialize;
 
 use super::answers::show_answers;
 use super::audit::EntryView;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::pki::LeafView;
 use super::watch::Watch;
-use crate::client::{Api, Attempt, CallError, CallKind, NodeAnswers, UnformedNode};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::client::{
+    ApiClient, CallError, CallIdempotency, FailedAttempt, NodeAnswers, UnformedNode,
+};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Nodes for which the next command is shown.
 const MAX_NEXT_STEPS: usize = 3;
@@ -36,12 +38,16 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.watch.run(out, async |out| show(api, out).await).await
     }
 }
 
-async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let fetched =
         if api.has_target_node() { fetch_selected(api).await } else { fetch_all(api).await };
     match fetched {
@@ -59,16 +65,16 @@ async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
 type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, Vec<AuditEntry>);
 
 /// Asks the nodes that `--node` selects for their status.
-async fn fetch_selected(api: &mut Api) -> Result<Fetched, CallError> {
+async fn fetch_selected(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let answered = api.node_status("ask the node for its status").await?;
     Ok((api.list_members().await?, answered, Vec::new()))
 }
 
 /// Asks a node for the status of all.
-async fn fetch_all(api: &mut Api) -> Result<Fetched, CallError> {
+async fn fetch_all(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let what = "ask the nodes for their status";
     let StatusReply { nodes, refused } = api
-        .call(CallKind::Idempotent, what, StatusRequest {}, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
             client.status(request).await
         })
         .await?;
@@ -247,7 +253,7 @@ impl StatusView {
         }
     }
 
-    fn without_cluster(nodes: Vec<UnformedNode>, attempts: Vec<Attempt>) -> Self {
+    fn without_cluster(nodes: Vec<UnformedNode>, attempts: Vec<FailedAttempt>) -> Self {
         let node = |name, waiting_for, unreachable, version| NodeView {
             name,
             ready: false,
@@ -327,7 +333,7 @@ impl Render for StatusView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::FailureKind;
+    use crate::client::AttemptFailureKind;
     use crate::output::testing::all_formats;
 
     #[test]
@@ -397,10 +403,10 @@ mod tests {
             version: "0.1.0".to_owned(),
             waiting_for: "1 more control-plane node (2 of 3 are here)".to_owned(),
         };
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             endpoint: "10.0.0.3".to_owned(),
             why: "no answer".to_owned(),
-            failure: FailureKind::NoAnswer,
+            failure: AttemptFailureKind::NoAnswer,
         };
         let view = StatusView::without_cluster(vec![waiting], vec![attempt]);
         insta::assert_snapshot!(all_formats(&view));

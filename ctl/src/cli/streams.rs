@@ -9,9 +9,9 @@ use tokio_stream::{StreamExt as _, StreamMap};
 use tonic::Streaming;
 
 use super::answers::failure_of;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use crate::client::{CallError, NodeAnswers};
-use crate::output::{Output, Render, print_notice};
+use crate::output::{Printer, Render, print_notice};
 
 /// Longest line that is put together, in bytes. A longer one is shown in parts.
 const MAX_LINE: usize = 64 << 10;
@@ -20,9 +20,9 @@ const MAX_LINE: usize = 64 << 10;
 pub(crate) async fn show_streams<T>(
     opened: NodeAnswers<Streaming<T>>,
     what: &'static str,
-    out: &mut Output<'_>,
-    mut show: impl FnMut(&mut Output<'_>, &str, T) -> io::Result<()>,
-) -> Result<(), Failure> {
+    out: &mut Printer<'_>,
+    mut show: impl FnMut(&mut Printer<'_>, &str, T) -> io::Result<()>,
+) -> Result<(), CommandFailure> {
     let NodeAnswers { answers, mut failures } = opened;
     let total = answers.len() + failures.len();
     if !answers.is_empty() {
@@ -81,7 +81,7 @@ impl LinePrinter {
     }
 
     /// Shows the lines that `text` completes.
-    pub(crate) fn add(&mut self, out: &mut Output<'_>, node: &str, text: &[u8]) -> io::Result<()> {
+    pub(crate) fn add(&mut self, out: &mut Printer<'_>, node: &str, text: &[u8]) -> io::Result<()> {
         let mut open = self.open.remove(node).unwrap_or_default();
         for part in text.split_inclusive(|byte| *byte == b'\n') {
             open.extend_from_slice(part);
@@ -95,7 +95,7 @@ impl LinePrinter {
     }
 
     /// Shows the lines that have no end.
-    pub(crate) fn finish(mut self, out: &mut Output<'_>) -> io::Result<()> {
+    pub(crate) fn finish(mut self, out: &mut Printer<'_>) -> io::Result<()> {
         for (node, open) in std::mem::take(&mut self.open) {
             if !open.is_empty() {
                 self.show(out, &node, &open)?;
@@ -104,7 +104,7 @@ impl LinePrinter {
         out.flush()
     }
 
-    fn show(&self, out: &mut Output<'_>, node: &str, line: &[u8]) -> io::Result<()> {
+    fn show(&self, out: &mut Printer<'_>, node: &str, line: &[u8]) -> io::Result<()> {
         let line = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line));
         out.item(&LineView { has_prefix: self.has_prefix, node, line: &line })
     }
@@ -113,11 +113,11 @@ impl LinePrinter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::Format;
+    use crate::output::OutputFormat;
 
-    fn printed(format: Format, has_prefix: bool) -> String {
+    fn printed(format: OutputFormat, has_prefix: bool) -> String {
         let mut bytes = Vec::new();
-        let mut out = Output::new(format, &mut bytes);
+        let mut out = Printer::new(format, &mut bytes);
         let mut printer = LinePrinter::new(has_prefix);
         for (node, text) in
             [("cp-1", "on"), ("cp-2", "two\nthr"), ("cp-1", "e\n"), ("cp-2", "ee\x1b[2J\nopen")]
@@ -130,10 +130,10 @@ mod tests {
 
     #[test]
     fn lines_of_several_nodes_are_put_together_and_cannot_control_the_terminal() {
-        let text = printed(Format::Table, true);
+        let text = printed(OutputFormat::Table, true);
         assert_eq!(text, "cp-2: two\ncp-1: one\ncp-2: three [2J\ncp-2: open\n");
-        assert_eq!(printed(Format::Table, false), "two\none\nthree [2J\nopen\n");
-        let json = printed(Format::Json, false);
+        assert_eq!(printed(OutputFormat::Table, false), "two\none\nthree [2J\nopen\n");
+        let json = printed(OutputFormat::Json, false);
         assert_eq!(json.lines().next(), Some(r#"{"node":"cp-2","line":"two"}"#));
         assert_eq!(json.lines().count(), 4);
     }

@@ -10,11 +10,11 @@ use muster_pki::token::{Token, TokenId, TokenIdError};
 use muster_types::{NodeName, Role};
 use serde::Serialize;
 
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::{candidates, parse};
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{format_relative, now, rfc3339};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Create, list and revoke the tokens that admit nodes
 #[derive(Debug, Subcommand)]
@@ -70,14 +70,18 @@ fn uses(text: &str) -> Result<u32, String> {
 }
 
 impl TokenCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Create(create) => create.run(api, out).await,
             Self::List => {
                 let message = ListTokensRequest {};
                 let reply = api
                     .call(
-                        CallKind::Idempotent,
+                        CallIdempotency::Idempotent,
                         "list the tokens",
                         message,
                         async |client, request| client.list_tokens(request).await,
@@ -90,7 +94,7 @@ impl TokenCommand {
                 let message = RevokeTokenRequest { id: id.to_string() };
                 let reply = api
                     .call(
-                        CallKind::Idempotent,
+                        CallIdempotency::Idempotent,
                         "revoke the token",
                         message,
                         async |client, request| client.revoke_token(request).await,
@@ -104,7 +108,7 @@ impl TokenCommand {
 }
 
 impl Create {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let token = Token::generate();
         let message = CreateTokenRequest {
             id: token.id().to_string(),
@@ -116,9 +120,12 @@ impl Create {
             description: self.description,
         };
         let reply = api
-            .call(CallKind::Idempotent, "create the token", message, async |client, request| {
-                client.create_token(request).await
-            })
+            .call(
+                CallIdempotency::Idempotent,
+                "create the token",
+                message,
+                async |client, request| client.create_token(request).await,
+            )
             .await?;
         let details = token_of(api, reply.token)?;
         let shown = out.show(&Created { token: token.expose().to_string(), details });
@@ -144,7 +151,7 @@ impl CommandError for SecretLost {
     }
 }
 
-fn token_of(api: &Api, token: Option<operator::Token>) -> Result<TokenView, CallError> {
+fn token_of(api: &ApiClient, token: Option<operator::Token>) -> Result<TokenView, CallError> {
     token.map(TokenView::from).ok_or_else(|| api.invalid_reply("no token in the reply"))
 }
 

@@ -7,10 +7,10 @@ use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgrade
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::rollout::{DrainPolicy, Start};
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render};
 
 /// Upgrade nodes to a release, one after the other; a node on which it fails returns to the last good one
 #[derive(Debug, Args)]
@@ -74,7 +74,11 @@ impl Upgrade {
         self.command.is_none()
     }
 
-    pub(crate) async fn run(mut self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        mut self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self.command {
             Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
             None if let Some(os) = self.os.clone() => {
@@ -97,7 +101,7 @@ impl Upgrade {
 }
 
 impl Finish {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { yes } = self;
         let (what, message) = ("finish the upgrade", FinishUpgradeRequest {});
         let before = api.fetch_version(what).await?.feature_levels.unwrap_or_default();
@@ -110,7 +114,7 @@ impl Finish {
             confirm(yes, "no control-plane node can go back afterwards", &question)?;
         }
         let FinishUpgradeReply { feature_levels } = api
-            .call(CallKind::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.finish_upgrade(request).await
             })
             .await?;

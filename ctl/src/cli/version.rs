@@ -5,10 +5,10 @@ use muster_messages::operator::{FeatureLevels, NodeStatusReply, VersionReply};
 use serde::Serialize;
 
 use super::answers::failure_of;
-use super::failure::Failure;
-use crate::client::{Api, CallError, NodeAnswers};
+use super::failure::CommandFailure;
+use crate::client::{ApiClient, CallError, NodeAnswers};
 use crate::context::ContextError;
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Show the version of this program and of the node that answers (or of those that --node selects)
 #[derive(Debug, Args)]
@@ -22,9 +22,9 @@ pub(crate) struct Version {
 impl Version {
     pub(crate) async fn run(
         self,
-        api: impl FnOnce() -> Result<Api, ContextError>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let client = muster_types::VERSION.to_owned();
         if self.client {
             return Ok(out.show(&VersionView::of_client(client))?);
@@ -56,11 +56,11 @@ impl Version {
 struct Asked {
     servers: Vec<Server>,
     levels: Option<FeatureLevels>,
-    failed: Option<Failure>,
+    failed: Option<CommandFailure>,
 }
 
 /// Asks the nodes that `--node` selects, otherwise any node. Only the latter reports the feature levels.
-async fn ask(api: &mut Api) -> Result<Asked, CallError> {
+async fn ask(api: &mut ApiClient) -> Result<Asked, CallError> {
     let what = "ask for the version";
     if api.has_target_node() {
         let NodeAnswers { answers, failures } = api.node_status(what).await?;

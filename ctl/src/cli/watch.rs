@@ -6,9 +6,9 @@ use clap::Args;
 use tokio::signal::ctrl_c;
 use tokio::time::sleep;
 
-use super::failure::{ExitCode, Failure};
+use super::failure::{CommandFailure, ExitCode};
 use super::parse;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Option of commands that can repeat their output.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -24,9 +24,9 @@ impl Watch {
     /// the repetition.
     pub(crate) async fn run(
         self,
-        out: &mut Output<'_>,
-        mut show: impl AsyncFnMut(&mut Output<'_>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+        mut show: impl AsyncFnMut(&mut Printer<'_>) -> Result<(), CommandFailure>,
+    ) -> Result<(), CommandFailure> {
         let Some(interval) = self.interval else { return show(out).await };
         let repeated = async {
             let mut reported = None;
@@ -52,6 +52,6 @@ impl Watch {
 }
 
 /// Returns true if the same command can succeed later: no majority, or a node that does not answer.
-fn may_pass(failure: &Failure) -> bool {
+fn may_pass(failure: &CommandFailure) -> bool {
     matches!(failure.exit_code(), ExitCode::NotReady | ExitCode::Unreachable)
 }

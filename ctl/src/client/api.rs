@@ -10,11 +10,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
 use super::classify::{NextStep, classify};
-use super::error::{Attempt, CallError, CallKind, FailureKind};
+use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
 use super::{bootstrap, trust};
-use crate::context::{Context, ContextError};
+use crate::context::{ClusterContext, ContextError};
 
 /// Default timeout of one call; `--timeout` overrides it.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,8 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Operator API of the cluster of one context. Clones share the connection.
 #[derive(Clone)]
-pub(crate) struct Api {
-    context: Context,
+pub(crate) struct ApiClient {
+    context: ClusterContext,
     /// Endpoints from the command line; they replace those of the context.
     endpoints: Vec<String>,
     /// Items of `--node`.
@@ -39,9 +39,9 @@ pub(crate) struct Api {
     session: Option<Session>,
 }
 
-impl Api {
+impl ApiClient {
     pub(crate) fn new(
-        context: Context,
+        context: ClusterContext,
         endpoints: Vec<String>,
         selectors: Vec<NodeArgument>,
         timeout: Duration,
@@ -64,7 +64,7 @@ impl Api {
         name.parse().map_err(|_| self.invalid_reply(&format!("its name is {name:?}")))
     }
 
-    pub(crate) fn context(&self) -> &Context {
+    pub(crate) fn context(&self) -> &ClusterContext {
         &self.context
     }
 
@@ -98,7 +98,7 @@ impl Api {
     /// Error for a stream that the node has ended because the operator may not read it any more.
     pub(crate) fn refused(&self, what: &'static str, why: &str) -> CallError {
         let (endpoint, why) = (self.endpoint().to_owned(), why.to_owned());
-        let refusal = Attempt { endpoint, why, failure: FailureKind::Rejected };
+        let refusal = FailedAttempt { endpoint, why, failure: AttemptFailureKind::Rejected };
         CallError::Refused { what, refusals: vec![refusal] }
     }
 
@@ -137,7 +137,7 @@ impl Api {
     /// result if the time is over before another one comes.
     pub(crate) async fn call<Q: Clone, R>(
         &mut self,
-        kind: CallKind,
+        kind: CallIdempotency,
         what: &'static str,
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
@@ -170,7 +170,7 @@ impl Api {
     /// Tries one endpoint after the other until one gives a final answer.
     async fn try_endpoints<Q: Clone, R>(
         &mut self,
-        (kind, what): (CallKind, &'static str),
+        (kind, what): (CallIdempotency, &'static str),
         message: &Q,
         call: &impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
         deadline: Instant,
@@ -241,7 +241,7 @@ impl Api {
         &mut self,
         endpoint: &str,
         deadline: Instant,
-    ) -> Result<Result<Session, Attempt>, CallError> {
+    ) -> Result<Result<Session, FailedAttempt>, CallError> {
         // First, so that a key that cannot be used is reported before anything is sent.
         let identity = self.context.identity()?;
         if self.context.anchor()?.is_none() {

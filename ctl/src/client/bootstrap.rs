@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use muster_messages::hello::{AnchorReply, AnchorRequest, NodeRole};
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_transport::endpoint::{Bind, Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
 use muster_transport::hello::ProveError;
 use muster_types::ClusterId;
 use muster_types::error::chain;
@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::endpoint::resolve;
-use super::error::{Attempt, CallError, CallKind, FailureKind, UnformedNode};
-use crate::context::{Context, TrustAnchor};
+use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt, UnformedNode};
+use crate::context::{ClusterContext, TrustAnchor};
 
 /// Timeout of the whole exchange with one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,25 +39,26 @@ enum BootstrapReply {
 
 /// Asks all nodes concurrently. Returns the trust anchor of the first that belongs to a cluster.
 pub(super) async fn learn_anchor(
-    context: &Context,
+    context: &ClusterContext,
     endpoints: &[String],
     deadline: Instant,
 ) -> Result<TrustAnchor, CallError> {
     let token = context.token()?.ok_or(CallError::NoToken)?;
     // Any key will do: the token is proved, not the operator's key.
-    let identity = Arc::new(Identity::generate());
+    let identity = Arc::new(IdentityKey::generate());
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
     let mut tasks = JoinSet::new();
     for endpoint in endpoints.iter().cloned() {
         let (token, identity) = (token.clone(), Arc::clone(&identity));
         tasks.spawn(async move {
             let outcome = timeout_at(deadline, query_node(&endpoint, identity, &token)).await;
-            let outcome =
-                outcome.unwrap_or_else(|_| Err((FailureKind::NoAnswer, NO_ANSWER.to_owned())));
-            outcome.map_err(|(failure, why)| Attempt { endpoint, why, failure })
+            let outcome = outcome
+                .unwrap_or_else(|_| Err((AttemptFailureKind::NoAnswer, NO_ANSWER.to_owned())));
+            outcome.map_err(|(failure, why)| FailedAttempt { endpoint, why, failure })
         });
     }
-    let (mut waiting, mut attempts): (Vec<UnformedNode>, Vec<Attempt>) = (Vec::new(), Vec::new());
+    let (mut waiting, mut attempts): (Vec<UnformedNode>, Vec<FailedAttempt>) =
+        (Vec::new(), Vec::new());
     // Every task ends by the deadline. Once a node has answered, the others get less time.
     let mut collect_until = deadline + STRAGGLER_TIMEOUT;
     while let Ok(Some(joined)) = timeout_at(collect_until, tasks.join_next()).await {
@@ -77,7 +78,7 @@ pub(super) async fn learn_anchor(
             || attempts.iter().any(|attempt| attempt.endpoint == *endpoint);
         if !answered {
             let (endpoint, why) = (endpoint.clone(), NO_ANSWER.to_owned());
-            attempts.push(Attempt { endpoint, why, failure: FailureKind::NoAnswer });
+            attempts.push(FailedAttempt { endpoint, why, failure: AttemptFailureKind::NoAnswer });
         }
     }
     if waiting.is_empty() {
@@ -85,7 +86,7 @@ pub(super) async fn learn_anchor(
         let given = false;
         return Err(CallError::unreachable(
             "contact the cluster",
-            CallKind::Idempotent,
+            CallIdempotency::Idempotent,
             attempts,
             given,
         ));
@@ -97,7 +98,7 @@ pub(super) async fn learn_anchor(
 
 /// Failure of the exchange at one address.
 enum QueryError {
-    Failed(FailureKind, String),
+    Failed(AttemptFailureKind, String),
     /// The node is a worker that does not know the token. The control plane answers at these addresses.
     Redirected(Vec<SocketAddr>),
 }
@@ -106,10 +107,10 @@ enum QueryError {
 /// worker.
 async fn query_node(
     endpoint: &str,
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     token: &Token,
-) -> Result<BootstrapReply, (FailureKind, String)> {
-    let failed = |why: String| (FailureKind::NoAnswer, why);
+) -> Result<BootstrapReply, (AttemptFailureKind, String)> {
+    let failed = |why: String| (AttemptFailureKind::NoAnswer, why);
     let mut addresses = VecDeque::from(resolve(endpoint).await.map_err(failed)?);
     let mut outcome = Err(failed("has no address".to_owned()));
     let mut is_redirected = false;
@@ -123,7 +124,9 @@ async fn query_node(
             }
             Err(QueryError::Redirected(_)) => {}
             // A rejection is an answer. Only a node that does not answer is tried at its next address.
-            Err(QueryError::Failed(FailureKind::NoAnswer, why)) => outcome = Err(failed(why)),
+            Err(QueryError::Failed(AttemptFailureKind::NoAnswer, why)) => {
+                outcome = Err(failed(why));
+            }
             Err(QueryError::Failed(failure, why)) => return Err((failure, why)),
         }
     }
@@ -133,30 +136,31 @@ async fn query_node(
 async fn query_address(
     endpoint: &str,
     address: SocketAddr,
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     token: &Token,
 ) -> Result<BootstrapReply, QueryError> {
-    let failed = |why: String| QueryError::Failed(FailureKind::NoAnswer, why);
+    let failed = |why: String| QueryError::Failed(AttemptFailureKind::NoAnswer, why);
     let from: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let trust = watch::Sender::new(Arc::new(Trust::default()));
-    let bind = Bind { address: SocketAddr::new(from, 0), identity, trust: trust.subscribe() };
+    let trust = watch::Sender::new(Arc::new(ClusterTrust::default()));
+    let bind =
+        EndpointOptions { address: SocketAddr::new(from, 0), identity, trust: trust.subscribe() };
     // The listener is never run, so no connection is accepted.
     let (quic, _listener) = Endpoint::bind(bind).map_err(|e| failed(chain(&e)))?;
     let session = quic.dial_hello(address).await.map_err(|e| failed(chain(&e)))?;
     session.prove(token).await.map_err(|error| match error {
         ProveError::Redirected { to, .. } => QueryError::Redirected(to),
         ProveError::Rejected { token, .. } | ProveError::Refused { token, .. } => QueryError::Failed(
-            FailureKind::Rejected,
+            AttemptFailureKind::Rejected,
             format!(
                 "it does not accept this context's token {token}: revoked, expired, used up, or of \
                  another cluster; use a context that has contacted the cluster, or put a new token \
                  (`musterctl token create`) into the context's file `token`"
             ),
         ),
-        ProveError::Impostor { .. } => QueryError::Failed(FailureKind::Rejected, chain(&error)),
+        ProveError::Impostor { .. } => QueryError::Failed(AttemptFailureKind::Rejected, chain(&error)),
         ProveError::Undecided { .. } | ProveError::Failed { .. } => failed(chain(&error)),
     })?;
     let reply = session.client().anchor(AnchorRequest {}).await;

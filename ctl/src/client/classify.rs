@@ -7,7 +7,7 @@ use muster_types::error::chain;
 use muster_types::wire::{NOT_BEGUN_METADATA, SILENT_NODE_METADATA};
 use tonic::{Code, ConnectError, Status};
 
-use super::error::{Attempt, CallError, CallKind, FailureKind};
+use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 
 /// Returns true if the call failed before it was sent, because no connection was made or it took no
 /// more calls. For any other failure this is not certain.
@@ -31,7 +31,7 @@ fn describe_break(error: &(dyn Error + 'static)) -> String {
 
 /// Next step after a failed call.
 pub(super) enum NextStep {
-    TryNext(Attempt),
+    TryNext(FailedAttempt),
     RetryLater(CallError),
     Fail(CallError),
 }
@@ -39,12 +39,12 @@ pub(super) enum NextStep {
 /// Classifies a status: one that the server sent, or one that tonic made for a broken connection.
 pub(super) fn classify(
     status: &Status,
-    kind: CallKind,
+    kind: CallIdempotency,
     what: &'static str,
     endpoint: &str,
 ) -> NextStep {
     let endpoint = endpoint.to_owned();
-    if status.metadata().contains_key(SILENT_NODE_METADATA) && kind == CallKind::Idempotent {
+    if status.metadata().contains_key(SILENT_NODE_METADATA) && kind == CallIdempotency::Idempotent {
         let message = status.message().to_owned();
         return NextStep::Fail(CallError::SilentNode { what, message });
     }
@@ -52,8 +52,12 @@ pub(super) fn classify(
     let is_cut_off = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
     if status.source().is_some() || is_cut_off {
         let why = status.source().map_or_else(|| status.message().to_owned(), describe_break);
-        return if kind == CallKind::Idempotent || was_never_sent(status) {
-            NextStep::TryNext(Attempt { endpoint, why, failure: FailureKind::NoAnswer })
+        return if kind == CallIdempotency::Idempotent || was_never_sent(status) {
+            NextStep::TryNext(FailedAttempt {
+                endpoint,
+                why,
+                failure: AttemptFailureKind::NoAnswer,
+            })
         } else {
             NextStep::Fail(CallError::OutcomeUnknown { what, endpoint, why })
         };
@@ -67,11 +71,15 @@ pub(super) fn classify(
     };
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => {
-            let refusal = Attempt { endpoint, why: message, failure: FailureKind::Rejected };
+            let refusal =
+                FailedAttempt { endpoint, why: message, failure: AttemptFailureKind::Rejected };
             NextStep::Fail(CallError::Refused { what, refusals: vec![refusal] })
         }
         // A node that answers "not now" may have begun anyway, unless it says that it has not.
-        code if is_retryable(code) && kind == CallKind::NonIdempotent && !has_not_begun(status) => {
+        code if is_retryable(code)
+            && kind == CallIdempotency::NonIdempotent
+            && !has_not_begun(status) =>
+        {
             NextStep::Fail(CallError::OutcomeUnknown { what, endpoint, why: message })
         }
         code if is_retryable(code) => {
@@ -102,7 +110,7 @@ mod tests {
     #[test]
     fn a_connection_that_ended_is_described_without_a_link() {
         let ended = io::Error::new(io::ErrorKind::UnexpectedEof, "https://docs.rs/rustls");
-        let step = classify(&broken(ended), CallKind::Idempotent, "do it", "cp-1");
+        let step = classify(&broken(ended), CallIdempotency::Idempotent, "do it", "cp-1");
         let NextStep::TryNext(attempt) = step else { panic!("another node may answer") };
         assert_eq!(attempt.why, "closed the connection during the call");
     }
@@ -112,11 +120,11 @@ mod tests {
     fn a_node_that_does_not_answer_another_one_is_named() {
         let mut silent = Status::deadline_exceeded("worker-1 did not answer within 3s");
         silent.metadata_mut().insert(SILENT_NODE_METADATA, "true".parse().unwrap());
-        let step = classify(&silent, CallKind::Idempotent, "list its units", "cp-1");
+        let step = classify(&silent, CallIdempotency::Idempotent, "list its units", "cp-1");
         let NextStep::Fail(error) = step else { panic!("it is the node's failure") };
         let text = error.to_string();
         assert!(text.starts_with("cannot list its units: worker-1 did not answer"), "{text}");
-        let step = classify(&silent, CallKind::NonIdempotent, "stop a unit", "cp-1");
+        let step = classify(&silent, CallIdempotency::NonIdempotent, "stop a unit", "cp-1");
         assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
     }
 
@@ -124,7 +132,7 @@ mod tests {
     #[test]
     fn a_call_that_a_node_of_another_version_does_not_have_says_so() {
         let unknown = Status::unimplemented("");
-        let step = classify(&unknown, CallKind::Idempotent, "finish the upgrade", "cp-1");
+        let step = classify(&unknown, CallIdempotency::Idempotent, "finish the upgrade", "cp-1");
         let NextStep::Fail(error) = step else { panic!("another node may not have it either") };
         assert!(error.to_string().contains("use the musterctl of its version"), "{error}");
     }
@@ -133,9 +141,9 @@ mod tests {
     #[test]
     fn a_call_that_was_cut_off_has_no_answer() {
         for status in [Status::deadline_exceeded("x"), Status::cancelled("Timeout expired")] {
-            let step = classify(&status, CallKind::NonIdempotent, "do it", "cp-1");
+            let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
             assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
-            let step = classify(&status, CallKind::Idempotent, "do it", "cp-1");
+            let step = classify(&status, CallIdempotency::Idempotent, "do it", "cp-1");
             assert!(matches!(step, NextStep::TryNext(_)));
         }
     }
@@ -146,19 +154,19 @@ mod tests {
     fn a_call_that_was_never_sent_goes_to_the_next_node_and_no_other_does() {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let reset = || io::Error::from(io::ErrorKind::ConnectionReset);
-        for kind in [CallKind::Idempotent, CallKind::NonIdempotent] {
+        for kind in [CallIdempotency::Idempotent, CallIdempotency::NonIdempotent] {
             let unsent = broken(ConnectError(refused().into()));
             let NextStep::TryNext(attempt) = classify(&unsent, kind, "do it", "cp-1") else {
                 panic!("{kind:?}: it is not sent to another node")
             };
             assert_eq!(
                 (attempt.endpoint.as_str(), attempt.failure),
-                ("cp-1", FailureKind::NoAnswer)
+                ("cp-1", AttemptFailureKind::NoAnswer)
             );
         }
         let mut certain = Status::unavailable("no leader");
         certain.metadata_mut().insert(NOT_BEGUN_METADATA, "true".parse().unwrap());
-        let step = classify(&certain, CallKind::NonIdempotent, "do it", "cp-1");
+        let step = classify(&certain, CallIdempotency::NonIdempotent, "do it", "cp-1");
         let NextStep::RetryLater(error) = step else { panic!("it has not begun: retry") };
         assert_eq!(
             error.to_string(),
@@ -167,7 +175,7 @@ mod tests {
         let told = Status::unavailable("etcd: Connection refused");
         for status in [broken(reset()), broken(refused()), told, Status::deadline_exceeded("late")]
         {
-            let step = classify(&status, CallKind::NonIdempotent, "do it", "cp-1");
+            let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
             assert!(
                 matches!(&step, NextStep::Fail(CallError::OutcomeUnknown { .. })),
                 "unknown whether it was sent: {status}"

@@ -8,7 +8,7 @@ use crate::context::ContextError;
 
 /// Effect of repeating a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CallKind {
+pub(crate) enum CallIdempotency {
     /// Same effect as one call.
     Idempotent,
     /// Possibly harmful: never repeated once it was sent and its reply lost.
@@ -17,15 +17,15 @@ pub(crate) enum CallKind {
 
 /// A failed attempt at one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Attempt {
+pub(crate) struct FailedAttempt {
     pub(crate) endpoint: String,
     pub(crate) why: String,
-    pub(crate) failure: FailureKind,
+    pub(crate) failure: AttemptFailureKind,
 }
 
 /// Kind of a failed attempt, ordered from least to most informative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum FailureKind {
+pub(crate) enum AttemptFailureKind {
     /// No answer, or the connection broke.
     NoAnswer,
     /// The node closed the connection before any call: it has no room for another one, or stops.
@@ -82,22 +82,22 @@ pub(crate) enum CallError {
     #[error("cannot {what}: {message}\ntry: `musterctl members` shows when it was last seen")]
     SilentNode { what: &'static str, message: String },
     #[error("there is no cluster yet\n{}", format_waiting(nodes))]
-    NoCluster { nodes: Vec<UnformedNode>, attempts: Vec<Attempt> },
-    /// No node took the call. A call of kind [`CallKind::NonIdempotent`] was never sent in that case.
+    NoCluster { nodes: Vec<UnformedNode>, attempts: Vec<FailedAttempt> },
+    /// No node took the call. A call of kind [`CallIdempotency::NonIdempotent`] was never sent in that case.
     #[error("cannot {what}{}: {}", not_done_note(*kind), describe_attempts(attempts, *given))]
     Unreachable {
         what: &'static str,
-        kind: CallKind,
-        attempts: Vec<Attempt>,
+        kind: CallIdempotency,
+        attempts: Vec<FailedAttempt>,
         /// True if the endpoints came from the command line instead of the context.
         given: bool,
     },
     /// Every node that answered refused the call.
     #[error("cannot {what}: {}", describe_refusals(refusals))]
-    Refused { what: &'static str, refusals: Vec<Attempt> },
-    /// A call of kind [`CallKind::NonIdempotent`] has not begun in that case.
+    Refused { what: &'static str, refusals: Vec<FailedAttempt> },
+    /// A call of kind [`CallIdempotency::NonIdempotent`] has not begun in that case.
     #[error("cannot {what}{}: {endpoint} is not ready: {message}", not_done_note(*kind))]
-    NotReady { what: &'static str, kind: CallKind, endpoint: String, message: String },
+    NotReady { what: &'static str, kind: CallIdempotency, endpoint: String, message: String },
     #[error(
         "{what}: outcome unknown, {endpoint} did not confirm it ({why})\n\
          it may have been done: check the state before you retry"
@@ -115,7 +115,7 @@ pub(crate) enum CallError {
 impl CallError {
     /// Returns true if a node of the pinned cluster has answered, and rejects this operator.
     pub(crate) fn is_rejected_by_member(&self) -> bool {
-        let is_rejected = |attempt: &Attempt| attempt.failure == FailureKind::Rejected;
+        let is_rejected = |attempt: &FailedAttempt| attempt.failure == AttemptFailureKind::Rejected;
         matches!(self, Self::Refused { refusals, .. } if refusals.iter().any(is_rejected))
     }
 
@@ -127,10 +127,10 @@ impl CallError {
         }
         Self::Refused {
             what,
-            refusals: vec![Attempt {
+            refusals: vec![FailedAttempt {
                 endpoint: node.to_owned(),
                 why,
-                failure: FailureKind::Rejected,
+                failure: AttemptFailureKind::Rejected,
             }],
         }
     }
@@ -138,14 +138,14 @@ impl CallError {
     /// Error for a call that failed at every endpoint.
     pub(super) fn unreachable(
         what: &'static str,
-        kind: CallKind,
-        attempts: Vec<Attempt>,
+        kind: CallIdempotency,
+        attempts: Vec<FailedAttempt>,
         given: bool,
     ) -> Self {
         if attempts.is_empty() {
             return Self::NoEndpoint;
         }
-        if attempts.iter().all(|attempt| attempt.failure == FailureKind::Rejected) {
+        if attempts.iter().all(|attempt| attempt.failure == AttemptFailureKind::Rejected) {
             return Self::Refused { what, refusals: attempts };
         }
         Self::Unreachable { what, kind, attempts, given }
@@ -165,7 +165,7 @@ impl CallError {
     /// Returns true if a node had no room for another connection. It may have some soon, and nothing was
     /// sent.
     pub(super) fn is_without_room(&self) -> bool {
-        let is_closed = |attempt: &Attempt| attempt.failure == FailureKind::Closed;
+        let is_closed = |attempt: &FailedAttempt| attempt.failure == AttemptFailureKind::Closed;
         matches!(self, Self::Unreachable { attempts, .. } if attempts.iter().any(is_closed))
     }
 
@@ -185,9 +185,9 @@ impl CallError {
 }
 
 /// Lists the endpoints that refused, together if they gave the same reason.
-fn describe_refusals(refusals: &[Attempt]) -> String {
+fn describe_refusals(refusals: &[FailedAttempt]) -> String {
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
-    for Attempt { endpoint, why, .. } in refusals {
+    for FailedAttempt { endpoint, why, .. } in refusals {
         match reasons.iter_mut().find(|(reason, _)| reason == why) {
             Some((_, endpoints)) => endpoints.push(endpoint),
             None => reasons.push((why, vec![endpoint])),
@@ -201,19 +201,19 @@ fn describe_refusals(refusals: &[Attempt]) -> String {
 }
 
 /// States that nothing was done, for a call that must not run twice.
-fn not_done_note(kind: CallKind) -> &'static str {
+fn not_done_note(kind: CallIdempotency) -> &'static str {
     match kind {
-        CallKind::Idempotent => "",
-        CallKind::NonIdempotent => ", and nothing was done",
+        CallIdempotency::Idempotent => "",
+        CallIdempotency::NonIdempotent => ", and nothing was done",
     }
 }
 
 /// Lists the attempts, possible causes and the next step.
-fn describe_attempts(attempts: &[Attempt], given: bool) -> String {
+fn describe_attempts(attempts: &[FailedAttempt], given: bool) -> String {
     let each: Vec<String> =
         attempts.iter().map(|attempt| format!("{}: {}", attempt.endpoint, attempt.why)).collect();
     let each = each.join("; ");
-    if attempts.iter().any(|attempt| attempt.failure == FailureKind::Untrusted) {
+    if attempts.iter().any(|attempt| attempt.failure == AttemptFailureKind::Untrusted) {
         let members = if given {
             "`musterctl members` without -e, which lists the members"
         } else {
@@ -251,27 +251,29 @@ mod tests {
 
     #[test]
     fn the_advice_depends_on_the_kind_of_failure() {
-        let attempt = |failure| Attempt { endpoint: "x".to_owned(), why: "y".to_owned(), failure };
+        let attempt =
+            |failure| FailedAttempt { endpoint: "x".to_owned(), why: "y".to_owned(), failure };
         let told = |kind, failure| {
             CallError::unreachable("do it", kind, vec![attempt(failure)], true).to_string()
         };
-        let silent = told(CallKind::Idempotent, FailureKind::NoAnswer);
+        let silent = told(CallIdempotency::Idempotent, AttemptFailureKind::NoAnswer);
         assert!(silent.starts_with("cannot do it: no node answered: x: y\npossible causes"));
-        let silent = told(CallKind::NonIdempotent, FailureKind::NoAnswer);
+        let silent = told(CallIdempotency::NonIdempotent, AttemptFailureKind::NoAnswer);
         assert!(silent.starts_with("cannot do it, and nothing was done: no node answered: x: y"));
-        let foreign = told(CallKind::Idempotent, FailureKind::Untrusted);
+        let foreign = told(CallIdempotency::Idempotent, AttemptFailureKind::Untrusted);
         assert!(foreign.starts_with("cannot do it: no member of this cluster answered: x: y\n"));
         assert!(
             foreign.contains("musterctl members") && !foreign.contains("musterd is not running")
         );
-        let attempts = vec![attempt(FailureKind::Untrusted), attempt(FailureKind::NoAnswer)];
-        let known =
-            CallError::unreachable("do it", CallKind::Idempotent, attempts, false).to_string();
+        let attempts =
+            vec![attempt(AttemptFailureKind::Untrusted), attempt(AttemptFailureKind::NoAnswer)];
+        let known = CallError::unreachable("do it", CallIdempotency::Idempotent, attempts, false)
+            .to_string();
         assert!(known.contains("no member of this cluster answered: x: y; x: y\nposs"), "{known}");
         assert!(known.contains("name a member with `-e ADDRESS`"), "{known}");
         assert!(!known.contains("musterctl members"), "it would ask the same nodes: {known}");
         assert_eq!(
-            told(CallKind::NonIdempotent, FailureKind::Rejected),
+            told(CallIdempotency::NonIdempotent, AttemptFailureKind::Rejected),
             "cannot do it: x refused: y"
         );
     }
@@ -279,17 +281,17 @@ mod tests {
     /// Regression: all endpoints were listed with the reason of the first one.
     #[test]
     fn every_refusal_is_reported_with_its_reason() {
-        let attempt = |endpoint: &str, why: &str| Attempt {
+        let attempt = |endpoint: &str, why: &str| FailedAttempt {
             endpoint: endpoint.to_owned(),
             why: why.to_owned(),
-            failure: FailureKind::Rejected,
+            failure: AttemptFailureKind::Rejected,
         };
         let attempts = vec![
             attempt("a", "unknown key"),
             attempt("b", "wrong token"),
             attempt("c", "unknown key"),
         ];
-        let error = CallError::unreachable("do it", CallKind::Idempotent, attempts, false);
+        let error = CallError::unreachable("do it", CallIdempotency::Idempotent, attempts, false);
         assert_eq!(
             error.to_string(),
             "cannot do it: a, c refused: unknown key; b refused: wrong token"

@@ -14,11 +14,11 @@ mod selector;
 mod session;
 mod trust;
 
-pub(crate) use self::api::{Api, CALL_TIMEOUT};
+pub(crate) use self::api::{ApiClient, CALL_TIMEOUT};
 pub(crate) use self::endpoint::parse as parse_endpoint;
 #[cfg(test)]
-pub(crate) use self::error::FailureKind;
-pub(crate) use self::error::{Attempt, CallError, CallKind, UnformedNode};
+pub(crate) use self::error::AttemptFailureKind;
+pub(crate) use self::error::{CallError, CallIdempotency, FailedAttempt, UnformedNode};
 pub(crate) use self::nodes::NodeAnswers;
 pub(crate) use self::selector::NodeArgument;
 pub(crate) use self::session::GrpcClient;

@@ -3,7 +3,7 @@
 use futures::{StreamExt as _, stream};
 use muster_messages::operator::MembersReply;
 
-use super::api::Api;
+use super::api::ApiClient;
 use super::error::CallError;
 use super::selector::{NodeArgument, select};
 
@@ -20,7 +20,7 @@ pub(crate) struct NodeAnswers<T> {
     pub(crate) failures: Vec<(String, CallError)>,
 }
 
-impl Api {
+impl ApiClient {
     /// Returns true if `--node` is given.
     pub(crate) fn has_target_node(&self) -> bool {
         !self.selectors.is_empty()
@@ -102,7 +102,7 @@ impl Api {
     }
 }
 
-impl Api {
+impl ApiClient {
     /// Returns true if `--node` is the name, id or address of one node.
     pub(crate) fn names_one_node(&self) -> bool {
         matches!(self.selectors.as_slice(), [NodeArgument::Node(_) | NodeArgument::Address(_)])

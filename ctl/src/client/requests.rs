@@ -5,12 +5,12 @@ use muster_messages::operator::{
     VersionReply, VersionRequest,
 };
 
-use super::api::Api;
-use super::error::{CallError, CallKind};
+use super::api::ApiClient;
+use super::error::{CallError, CallIdempotency};
 use super::nodes::NodeAnswers;
 use super::selector::NodeArgument;
 
-impl Api {
+impl ApiClient {
     /// Asks any node for its list of members.
     pub(crate) async fn list_members(&mut self) -> Result<MembersReply, CallError> {
         self.list_members_for("list the members").await
@@ -21,7 +21,7 @@ impl Api {
         &mut self,
         what: &'static str,
     ) -> Result<MembersReply, CallError> {
-        self.call(CallKind::Idempotent, what, MembersRequest {}, async |client, request| {
+        self.call(CallIdempotency::Idempotent, what, MembersRequest {}, async |client, request| {
             client.members(request).await
         })
         .await
@@ -32,7 +32,7 @@ impl Api {
         &mut self,
         what: &'static str,
     ) -> Result<VersionReply, CallError> {
-        self.call(CallKind::Idempotent, what, VersionRequest {}, async |client, request| {
+        self.call(CallIdempotency::Idempotent, what, VersionRequest {}, async |client, request| {
             client.version(request).await
         })
         .await
@@ -41,7 +41,7 @@ impl Api {
     /// Asks any node to run the health checks.
     pub(crate) async fn check_health(&mut self) -> Result<HealthReply, CallError> {
         let what = "check the health";
-        self.call(CallKind::Idempotent, what, HealthRequest {}, async |client, request| {
+        self.call(CallIdempotency::Idempotent, what, HealthRequest {}, async |client, request| {
             client.health(request).await
         })
         .await
@@ -53,9 +53,12 @@ impl Api {
         what: &'static str,
     ) -> Result<NodeAnswers<NodeStatusReply>, CallError> {
         self.on_each_node(what, async |api| {
-            api.call(CallKind::Idempotent, what, NodeStatusRequest::default(), async |c, r| {
-                c.node_status(r).await
-            })
+            api.call(
+                CallIdempotency::Idempotent,
+                what,
+                NodeStatusRequest::default(),
+                async |c, r| c.node_status(r).await,
+            )
             .await
         })
         .await

@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tower::service_fn;
 
 use super::endpoint::resolve;
-use super::error::{Attempt, FailureKind};
+use super::error::{AttemptFailureKind, FailedAttempt};
 use crate::clock;
 use crate::context::TrustAnchor;
 
@@ -69,9 +69,12 @@ impl Session {
         identity: &OperatorIdentity,
         anchor: &TrustAnchor,
         deadline: Instant,
-    ) -> Result<Self, Attempt> {
-        let silent =
-            |why| Attempt { endpoint: endpoint.to_owned(), why, failure: FailureKind::NoAnswer };
+    ) -> Result<Self, FailedAttempt> {
+        let silent = |why| FailedAttempt {
+            endpoint: endpoint.to_owned(),
+            why,
+            failure: AttemptFailureKind::NoAnswer,
+        };
         let addresses = resolve(endpoint).await.map_err(silent)?;
         Self::open_one_of(&addresses, endpoint, identity, anchor, deadline).await
     }
@@ -84,8 +87,8 @@ impl Session {
         identity: &OperatorIdentity,
         anchor: &TrustAnchor,
         deadline: Instant,
-    ) -> Result<Self, Attempt> {
-        let attempt = |failure, why| Attempt { endpoint: endpoint.to_owned(), why, failure };
+    ) -> Result<Self, FailedAttempt> {
+        let attempt = |failure, why| FailedAttempt { endpoint: endpoint.to_owned(), why, failure };
         let mut attempts = Vec::new();
         for &address in addresses {
             let mut has_cross_certificate = false;
@@ -107,23 +110,24 @@ impl Session {
                     });
                 }
                 Err(SessionError::Failed(why)) => {
-                    attempts.push(attempt(FailureKind::NoAnswer, why));
+                    attempts.push(attempt(AttemptFailureKind::NoAnswer, why));
                 }
                 Err(SessionError::Closed) => {
-                    attempts.push(attempt(FailureKind::Closed, CLOSED.to_owned()));
+                    attempts.push(attempt(AttemptFailureKind::Closed, CLOSED.to_owned()));
                 }
                 Err(SessionError::Untrusted(why)) => {
-                    attempts.push(attempt(FailureKind::Untrusted, why));
+                    attempts.push(attempt(AttemptFailureKind::Untrusted, why));
                 }
                 Err(SessionError::UnknownKey) => {
                     let why = "it does not know this operator's key; another operator can compare \
                                `musterctl operator list` with your `musterctl operator keygen`";
-                    attempts.push(attempt(FailureKind::Rejected, why.to_owned()));
+                    attempts.push(attempt(AttemptFailureKind::Rejected, why.to_owned()));
                 }
             }
         }
         let best = attempts.into_iter().max_by_key(|attempt| attempt.failure);
-        Err(best.unwrap_or_else(|| attempt(FailureKind::NoAnswer, "has no address".to_owned())))
+        Err(best
+            .unwrap_or_else(|| attempt(AttemptFailureKind::NoAnswer, "has no address".to_owned())))
     }
 }
 
@@ -241,7 +245,7 @@ mod tests {
     use tonic::{Code, Request, Response, Status};
 
     use super::super::classify::{NextStep, classify};
-    use super::super::error::CallKind;
+    use super::super::error::CallIdempotency;
     use super::*;
 
     /// Regression: a call on a connection that an earlier call had found broken was reported as
@@ -256,7 +260,7 @@ mod tests {
         let status = client.etcd_defrag(Request::new(EtcdDefragRequest {})).await.unwrap_err();
         assert!(
             matches!(
-                classify(&status, CallKind::NonIdempotent, "do it", "cp-1"),
+                classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1"),
                 NextStep::TryNext(_)
             ),
             "{status}"
@@ -297,7 +301,7 @@ mod tests {
                 break status;
             }
         };
-        let step = classify(&status, CallKind::NonIdempotent, "do it", "cp-1");
+        let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
         assert!(matches!(step, NextStep::TryNext(_)), "{status}");
     }
 
@@ -357,9 +361,9 @@ mod tests {
         tokio::select! {
             () = closing => unreachable!("it listens on"),
             () = async {
-                assert_eq!(open(&[mute, unused]).await, Some(FailureKind::Untrusted));
-                assert_eq!(open(&[unused, mute]).await, Some(FailureKind::Untrusted));
-                assert_eq!(open(&[unused]).await, Some(FailureKind::NoAnswer));
+                assert_eq!(open(&[mute, unused]).await, Some(AttemptFailureKind::Untrusted));
+                assert_eq!(open(&[unused, mute]).await, Some(AttemptFailureKind::Untrusted));
+                assert_eq!(open(&[unused]).await, Some(AttemptFailureKind::NoAnswer));
             } => {}
         }
     }

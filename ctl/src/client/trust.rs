@@ -4,15 +4,15 @@ use muster_messages::operator::VersionRequest;
 use muster_pki::bundle::TrustBundle;
 use tokio::time::Instant;
 
-use super::error::{Attempt, FailureKind};
+use super::error::{AttemptFailureKind, FailedAttempt};
 use super::session::Session;
-use crate::context::{Context, ContextStore, TrustAnchor};
+use crate::context::{ClusterContext, ContextStore, TrustAnchor};
 use crate::output::print_notice;
 
 /// Pins the authorities that the cluster names over a verified session.
 pub(super) async fn follow_rotation(
     session: &mut Session,
-    context: &Context,
+    context: &ClusterContext,
     pinned: &TrustAnchor,
 ) {
     let Ok(reply) = session.client.version(VersionRequest {}).await else { return };
@@ -26,8 +26,14 @@ pub(super) async fn follow_rotation(
 
 /// Adds to a failed attempt the cluster that the node, or the operator's key, belongs to. A node does not name its
 /// cluster to a stranger, so only the other contexts of this user can.
-pub(super) async fn name_other_cluster(attempt: &mut Attempt, own: &Context, deadline: Instant) {
-    let (FailureKind::Untrusted | FailureKind::Rejected) = attempt.failure else { return };
+pub(super) async fn name_other_cluster(
+    attempt: &mut FailedAttempt,
+    own: &ClusterContext,
+    deadline: Instant,
+) {
+    let (AttemptFailureKind::Untrusted | AttemptFailureKind::Rejected) = attempt.failure else {
+        return;
+    };
     let (Ok(store), Ok(own_identity)) = (ContextStore::of_user(), own.identity()) else { return };
     let others = store
         .names()
@@ -37,8 +43,10 @@ pub(super) async fn name_other_cluster(attempt: &mut Attempt, own: &Context, dea
     for other in others.filter(|other| other.description.cluster_id != own.description.cluster_id) {
         let (Ok(identity), Ok(Some(anchor))) = (other.identity(), other.anchor()) else { continue };
         let subject = match attempt.failure {
-            FailureKind::Rejected if identity.public_key() == own_identity.public_key() => "key",
-            FailureKind::Untrusted
+            AttemptFailureKind::Rejected if identity.public_key() == own_identity.public_key() => {
+                "key"
+            }
+            AttemptFailureKind::Untrusted
                 if Session::open(&attempt.endpoint, &identity, &anchor, deadline).await.is_ok() =>
             {
                 "node"

@@ -7,7 +7,7 @@ use super::*;
 
 #[test]
 fn a_context_is_read_as_it_was_written() {
-    let description = Description {
+    let description = ContextFile {
         format: FORMAT,
         cluster_name: "demo".to_owned(),
         operator: "admin".to_owned(),
@@ -24,14 +24,14 @@ fn a_context_is_read_as_it_was_written() {
     let text = String::from_utf8(sample).unwrap();
     let load = |text: &str| {
         fs::write(&path, text).unwrap();
-        Context::load(directory.path(), "demo")
+        ClusterContext::load(directory.path(), "demo")
     };
     let extended = format!("{text}addedByANewerVersion: {{a: 1}}\n");
     assert_eq!(load(&text).unwrap().description, description);
     let read = load(&extended).unwrap().description;
     // What a newer musterctl wrote is not lost when this one writes the file.
     assert!(compose(&path, &read).unwrap().contains("addedByANewerVersion"));
-    assert_eq!(Description { unknown: BTreeMap::new(), ..read }, description);
+    assert_eq!(ContextFile { unknown: BTreeMap::new(), ..read }, description);
     // A context that a person wrote may lack everything that has a default.
     let short = load("clusterName: demo\noperator: admin\n").unwrap().description;
     assert_eq!(short.cluster_name, "demo");
@@ -46,7 +46,7 @@ fn the_context_of_an_operator_reset_is_read() {
     let directory = tempfile::tempdir().unwrap();
     let sample = muster_compat::sample("node/operator-reset-context.json");
     fs::write(directory.path().join(FILE), sample).unwrap();
-    let read = Context::load(directory.path(), "demo").unwrap().description;
+    let read = ClusterContext::load(directory.path(), "demo").unwrap().description;
     assert_eq!((&*read.cluster_name, &*read.operator), ("demo", "recovered-admin"));
     assert_eq!(read.endpoints, ["192.0.2.1:50000"]);
     assert_eq!(read.cluster_id, Some(ClusterId::from_bytes([7; 32])));

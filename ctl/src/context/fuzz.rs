@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::error::chain;
 
 use super::*;
@@ -25,18 +25,19 @@ fn context() {
     target("context").seeds(seeds.map(Vec::from)).memory(1 << 20, 1024).run(move |bytes| {
         let path = directory.path().join("context.yaml");
         private(&path, bytes);
-        match Context::load(directory.path(), "demo") {
+        match ClusterContext::load(directory.path(), "demo") {
             Err(error) => refused(chain(&error)),
             Ok(mut context) => {
                 let description = context.description.clone();
                 let endpoints = description.endpoints.clone();
                 context.set_endpoints(endpoints).expect("the context is written");
-                let again = Context::load(directory.path(), "demo").unwrap_or_else(|error| {
-                    let text = fs::read_to_string(&path).unwrap_or_default();
-                    panic!("{}: {text}", chain(&error))
-                });
+                let again =
+                    ClusterContext::load(directory.path(), "demo").unwrap_or_else(|error| {
+                        let text = fs::read_to_string(&path).unwrap_or_default();
+                        panic!("{}: {text}", chain(&error))
+                    });
                 assert_eq!(again.description, description);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });
@@ -54,7 +55,7 @@ fn context_secrets() {
     target("context_secrets").seeds(seeds).tries(2000).run(move |bytes| {
         let Some((which, text)) = bytes.split_first() else { return refused("nothing at all") };
         let context =
-            Context::load(directory.path(), "demo").expect("the context was written above");
+            ClusterContext::load(directory.path(), "demo").expect("the context was written above");
         let file = |name| private(&directory.path().join(name), text);
         let read = match which {
             b't' => {
@@ -75,7 +76,7 @@ fn context_secrets() {
             }
         };
         match read {
-            Ok(()) => Verdict::Accepted,
+            Ok(()) => FuzzVerdict::Accepted,
             Err(error) => {
                 let told = chain(&error);
                 let mut parts = text.windows(16).filter_map(|part| std::str::from_utf8(part).ok());

@@ -106,7 +106,7 @@ pub(crate) enum ContextError {
 /// Content of `context.yaml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Description {
+pub(crate) struct ContextFile {
     #[serde(default = "format::first")]
     pub(crate) format: u32,
     pub(crate) cluster_name: String,
@@ -132,12 +132,12 @@ pub(crate) struct Description {
 /// Format of the description that this build writes, and the newest it reads.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The fields of a [`Description`]. A new one must differ from these by more than two letters, or an
+/// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
 const FIELDS: [&str; 7] =
     ["format", "clusterName", "operator", "endpoints", "learned", "clusterId", "local"];
 
-impl Description {
+impl ContextFile {
     /// Returns an unknown field whose name is nearly that of a known one, and that name: a typing
     /// error. Any other unknown field is one of a later version.
     fn misspelt(&self) -> Option<(&str, &'static str)> {
@@ -150,10 +150,10 @@ impl Description {
 
 /// An opened context.
 #[derive(Debug, Clone)]
-pub(crate) struct Context {
+pub(crate) struct ClusterContext {
     /// Name, or the path if it was opened by path.
     pub(crate) name: String,
-    pub(crate) description: Description,
+    pub(crate) description: ContextFile,
     pub(crate) directory: PathBuf,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct TrustAnchor {
     pub(crate) authorities: TrustBundle,
 }
 
-impl Context {
+impl ClusterContext {
     /// Reads the context in a directory; `path` may also be its `context.yaml`.
     pub(crate) fn load(path: &Path, name: &str) -> Result<Self, ContextError> {
         // The path may name the directory, or its context.yaml.
@@ -177,7 +177,7 @@ impl Context {
             || serde_saphyr::from_str(&text),
             || serde_saphyr::from_str(&text),
         );
-        let description: Description = parsed.map_err(|error| match error {
+        let description: ContextFile = parsed.map_err(|error| match error {
             RecordError::Newer(newer) => ContextError::Newer { path: file.clone(), newer },
             RecordError::Malformed(error) => {
                 ContextError::Malformed { path: file.clone(), source: Box::new(error) }
@@ -250,7 +250,7 @@ impl Context {
         let authorities = files::read(&self.directory.join(AUTHORITIES), MAX)?;
         let operator = operator.to_owned();
         let description =
-            Description { operator, endpoints, local: None, ..self.description.clone() };
+            ContextFile { operator, endpoints, local: None, ..self.description.clone() };
         let path = directory.join(FILE);
         let text = compose(&path, &description)?;
         files::create_private_directory(directory)?;
@@ -276,7 +276,7 @@ impl Context {
     }
 
     /// Changes the description on disk. Another `musterctl` may have changed it since it was read.
-    fn update(&mut self, change: impl FnOnce(&mut Description)) -> Result<(), ContextError> {
+    fn update(&mut self, change: impl FnOnce(&mut ContextFile)) -> Result<(), ContextError> {
         let failed = |error| FileError::Read(self.directory.clone(), error);
         let locked = File::open(&self.directory).map_err(failed)?;
         flock(&locked, FlockOperation::LockExclusive).map_err(|error| failed(error.into()))?;
@@ -291,7 +291,7 @@ impl Context {
 /// Returns the files of a new context. The caller creates them together with its own files.
 pub(crate) fn new_files(
     directory: &Path,
-    description: &Description,
+    description: &ContextFile,
     identity: &OperatorIdentity,
     token: &Token,
 ) -> Result<Vec<(PathBuf, zeroize::Zeroizing<String>)>, ContextError> {
@@ -304,7 +304,7 @@ pub(crate) fn new_files(
     ])
 }
 
-fn compose(path: &Path, description: &Description) -> Result<String, ContextError> {
+fn compose(path: &Path, description: &ContextFile) -> Result<String, ContextError> {
     serde_saphyr::to_string(description)
         .map_err(|e| ContextError::Compose(path.to_owned(), Box::new(e)))
 }
@@ -337,11 +337,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let text = "clusterName: prod\noperator: admin\nendpoints: [old]\n";
         std::fs::write(dir.path().join(FILE), text).unwrap();
-        let open = || Context::load(dir.path(), "prod").unwrap();
+        let open = || ClusterContext::load(dir.path(), "prod").unwrap();
         let (mut waiting, mut other) = (open(), open());
         other.set_endpoints(vec!["new".to_owned()]).unwrap();
         waiting.learn(vec!["192.0.2.1:50000".to_owned()]).unwrap();
-        let Description { endpoints, learned, .. } = open().description;
+        let ContextFile { endpoints, learned, .. } = open().description;
         assert_eq!((endpoints, learned), (vec!["new".into()], vec!["192.0.2.1:50000".into()]));
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{AUTHORITIES, CERTIFICATE, Context, ContextError, FILE, KEY, MAX, TOKEN};
+use super::{AUTHORITIES, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX, TOKEN};
 use crate::clock;
 use crate::files::{self, FileError};
 
@@ -80,9 +80,9 @@ impl ContextStore {
 
     /// Opens a context by name or by path (anything with a `/`). Without either, opens the current
     /// context, and without that, the only one.
-    pub(crate) fn open(&self, requested: Option<&str>) -> Result<Context, ContextError> {
+    pub(crate) fn open(&self, requested: Option<&str>) -> Result<ClusterContext, ContextError> {
         if let Some(path) = requested.filter(|path| path.contains('/')) {
-            return Context::load(Path::new(path), path);
+            return ClusterContext::load(Path::new(path), path);
         }
         let names = self.names()?;
         let name = match (requested, self.current()?, names.as_slice()) {
@@ -101,7 +101,7 @@ impl ContextStore {
                 _ => ContextError::Unknown { name, known: names.join(", ") },
             });
         }
-        Context::load(&directory, &name)
+        ClusterContext::load(&directory, &name)
     }
 
     /// Makes a context the current one and returns the previous one, if it was another. For a new
@@ -143,7 +143,7 @@ impl ContextStore {
     /// change the current one.
     pub(crate) fn add(
         &self,
-        from: &Context,
+        from: &ClusterContext,
         name: &str,
         endpoints: &[String],
         key: Option<&Path>,
@@ -191,7 +191,7 @@ impl ContextStore {
     /// Gives a context another name. It stays the current one if it was.
     pub(crate) fn rename(&self, name: &str, to: &str) -> Result<(), ContextError> {
         let directory = self.existing_directory(name)?;
-        if Context::load(&directory, name)?.description.local.is_some() {
+        if ClusterContext::load(&directory, name)?.description.local.is_some() {
             return Err(ContextError::Local { name: name.to_owned() });
         }
         let new = self.unused_directory(to)?;
@@ -243,11 +243,11 @@ mod tests {
     use muster_pki::token::Token;
 
     use super::*;
-    use crate::context::{Description, new_files};
+    use crate::context::{ContextFile, new_files};
 
     fn put(store: &ContextStore, name: &str) {
         let directory = store.create_directory(name).unwrap();
-        let description = Description {
+        let description = ContextFile {
             format: crate::context::FORMAT,
             cluster_name: name.to_owned(),
             operator: "admin".to_owned(),

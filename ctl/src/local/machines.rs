@@ -13,8 +13,8 @@ use muster_types::Subnet;
 use serde::{Deserialize, Serialize};
 
 use super::addresses::{AddressBlock, parse_destination};
-use super::process::{GRACE_PERIOD, Process, ProcessError};
-use super::program::Programs;
+use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity};
+use super::program::NodePrograms;
 use crate::files::{self, FileError};
 
 const NETWORK_SCRIPT: &str = include_str!("network.sh");
@@ -68,15 +68,15 @@ cd "$OLDPWD"; exec "$@""#;
 /// The part of a cluster's record that only a cluster with Kubernetes has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Machines {
+pub(crate) struct LocalMachinesRecord {
     /// Directory of the programs of Kubernetes on the real machine.
     pub(crate) programs: PathBuf,
     /// Process that holds the network namespace of the bridge. None until it is started.
     #[serde(default)]
-    pub(crate) bridge: Option<Process>,
+    pub(crate) bridge: Option<ProcessIdentity>,
 }
 
-impl Machines {
+impl LocalMachinesRecord {
     pub(super) fn script(cluster: &Path) -> PathBuf {
         cluster.join("machine.sh")
     }
@@ -120,7 +120,7 @@ impl Machines {
     /// Runs `musterd --check` for a control-plane node with this `node.yaml`. Leaves nothing behind.
     pub(crate) fn check_node(
         &self,
-        programs: &Programs,
+        programs: &NodePrograms,
         config: &str,
         address: IpAddr,
     ) -> Result<(), MachineError> {
@@ -149,7 +149,7 @@ impl Machines {
         let null = Path::new("/dev/null");
         let null = File::create(null).map_err(|e| FileError::Write(null.to_owned(), e))?;
         let arguments = ["--net", "sleep", "infinity"].map(str::to_owned);
-        self.bridge = Some(Process::start(Path::new("unshare"), &arguments, &null)?);
+        self.bridge = Some(ProcessIdentity::start(Path::new("unshare"), &arguments, &null)?);
         Ok(())
     }
 
@@ -187,7 +187,7 @@ impl Machines {
         address: IpAddr,
         (program, arguments): (&Path, Vec<String>),
         log: &File,
-    ) -> Result<Process, ProcessError> {
+    ) -> Result<ProcessIdentity, ProcessError> {
         let mut all = in_namespaces("node").map(str::to_owned).to_vec();
         all.extend([self.bridge_id(), address.to_string()]);
         let paths = [&Self::script(cluster), disk, &self.programs];
@@ -195,7 +195,7 @@ impl Machines {
         all.extend(["sh", "-ec", NEW_BOOT, "sh"].map(str::to_owned));
         all.push(program.display().to_string());
         all.extend(arguments);
-        Process::start(Path::new("unshare"), &all, log)
+        ProcessIdentity::start(Path::new("unshare"), &all, log)
     }
 }
 
@@ -214,7 +214,7 @@ fn foreign_owner(cluster: &Path) -> Option<String> {
 }
 
 /// Removes the cgroups of those of these machines that have ended. Needs no file of the cluster.
-pub(super) fn remove_cgroups(machines: &[Process]) -> Result<(), MachineError> {
+pub(super) fn remove_cgroups(machines: &[ProcessIdentity]) -> Result<(), MachineError> {
     if machines.is_empty() {
         return Ok(());
     }

@@ -13,7 +13,7 @@ mod record;
 
 pub(crate) use self::addresses::{AddressBlock, AddressError};
 pub(crate) use self::log::last_log_line;
-pub(crate) use self::machines::{MachineError, Machines, PROGRAMS_DIR, find_block};
-pub(crate) use self::process::Process;
-pub(crate) use self::program::{MusterdNotFound, Programs};
+pub(crate) use self::machines::{LocalMachinesRecord, MachineError, PROGRAMS_DIR, find_block};
+pub(crate) use self::process::ProcessIdentity;
+pub(crate) use self::program::{MusterdNotFound, NodePrograms};
 pub(crate) use self::record::{ClusterRecord, ClusterRecordError, LocalClusterNode};

@@ -41,7 +41,7 @@ pub(crate) enum ProcessError {
 /// Permanent identity of one process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Process {
+pub(crate) struct ProcessIdentity {
     pub(crate) pid: u32,
     /// Ticks since boot (`proc_pid_stat(5)`, field 22).
     start_time: u64,
@@ -49,14 +49,14 @@ pub(crate) struct Process {
 }
 
 #[cfg(test)]
-impl Process {
+impl ProcessIdentity {
     /// A process of another boot.
     pub(super) fn sample() -> Self {
         Self { pid: 7, start_time: 123_456, boot_id: "a-boot".to_owned() }
     }
 }
 
-impl Process {
+impl ProcessIdentity {
     /// Starts a program that outlives this one, in its own process group. Both outputs are appended
     /// to `log`.
     pub(crate) fn start(program: &Path, args: &[String], log: &File) -> Result<Self, ProcessError> {
@@ -180,11 +180,12 @@ fn field(pid: u32, number: usize) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    fn sh_into(script: &str, log: &File) -> Process {
-        Process::start(Path::new("/bin/sh"), &["-c".to_owned(), script.to_owned()], log).unwrap()
+    fn sh_into(script: &str, log: &File) -> ProcessIdentity {
+        ProcessIdentity::start(Path::new("/bin/sh"), &["-c".to_owned(), script.to_owned()], log)
+            .unwrap()
     }
 
-    fn sh(script: &str) -> Process {
+    fn sh(script: &str) -> ProcessIdentity {
         sh_into(script, &tempfile::tempfile().unwrap())
     }
 
@@ -211,10 +212,10 @@ mod tests {
     #[tokio::test]
     async fn another_process_under_the_same_id_is_left_alone() {
         let mine = sh("exec sleep 60");
-        let recorded = Process { start_time: mine.start_time - 1, ..mine.clone() };
+        let recorded = ProcessIdentity { start_time: mine.start_time - 1, ..mine.clone() };
         assert!(!recorded.is_alive());
         assert!(!recorded.stop(GRACE_PERIOD).await.unwrap());
-        let before_reboot = Process { boot_id: "another".to_owned(), ..mine.clone() };
+        let before_reboot = ProcessIdentity { boot_id: "another".to_owned(), ..mine.clone() };
         assert!(!before_reboot.stop(GRACE_PERIOD).await.unwrap());
         assert!(mine.is_alive());
         assert!(mine.stop(GRACE_PERIOD).await.unwrap());

@@ -17,13 +17,13 @@ pub(crate) enum MusterdNotFound {
 
 /// Programs that run a node.
 #[derive(Debug)]
-pub(crate) struct Programs {
+pub(crate) struct NodePrograms {
     musterd: PathBuf,
     /// `muster-init`, if it lies next to `musterd`. Without it the nodes cannot switch releases.
     init: Option<PathBuf>,
 }
 
-impl Programs {
+impl NodePrograms {
     /// Finds `$MUSTERD`, else the `musterd` next to this program, else the one on the PATH.
     pub(crate) fn find() -> Result<Self, MusterdNotFound> {
         let musterd = find_musterd()?;

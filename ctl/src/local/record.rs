@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::addresses::AddressBlock;
-use super::machines::{MachineError, Machines, STATE_DIR, remove_cgroups};
-use super::process::{GRACE_PERIOD, Process, ProcessError, processes_with_open};
-use super::program::Programs;
+use super::machines::{LocalMachinesRecord, MachineError, STATE_DIR, remove_cgroups};
+use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, processes_with_open};
+use super::program::NodePrograms;
 use crate::files::{self, FileError};
 
 const FILE: &str = "cluster.yaml";
@@ -83,7 +83,7 @@ pub(crate) struct ClusterRecord {
     pub(crate) block: String,
     pub(crate) nodes: Vec<LocalClusterNode>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kubernetes: Option<Machines>,
+    pub(crate) kubernetes: Option<LocalMachinesRecord>,
 }
 
 /// A node of a local cluster.
@@ -95,7 +95,7 @@ pub(crate) struct LocalClusterNode {
     pub(crate) address: IpAddr,
     /// None until it is started.
     #[serde(default)]
-    pub(crate) process: Option<Process>,
+    pub(crate) process: Option<ProcessIdentity>,
 }
 
 impl LocalClusterNode {
@@ -105,7 +105,7 @@ impl LocalClusterNode {
 
     /// Returns true while the recorded process runs.
     pub(crate) fn is_running(&self) -> bool {
-        self.process.as_ref().is_some_and(Process::is_alive)
+        self.process.as_ref().is_some_and(ProcessIdentity::is_alive)
     }
 
     /// State directory of `musterd`, or the disk of its machine.
@@ -120,11 +120,11 @@ impl LocalClusterNode {
     /// Starts this node with its output in `log`.
     pub(crate) fn start(
         &self,
-        programs: &Programs,
-        machines: Option<&Machines>,
+        programs: &NodePrograms,
+        machines: Option<&LocalMachinesRecord>,
         cluster: &Path,
         log: &File,
-    ) -> Result<Process, ProcessError> {
+    ) -> Result<ProcessIdentity, ProcessError> {
         let state = self.state(cluster);
         let command = |state: &Path| programs.command(state, self.arguments(cluster, state));
         if let Some(machines) = machines {
@@ -132,7 +132,7 @@ impl LocalClusterNode {
             return machines.start((cluster, &state), self.address, command, log);
         }
         let (program, arguments) = command(&state);
-        Process::start(program, &arguments, log)
+        ProcessIdentity::start(program, &arguments, log)
     }
 
     /// Command-line arguments for this node's `musterd`.
@@ -156,7 +156,7 @@ impl ClusterRecord {
         name: &str,
         block: AddressBlock,
         nodes: Vec<LocalClusterNode>,
-        kubernetes: Option<Machines>,
+        kubernetes: Option<LocalMachinesRecord>,
     ) -> Self {
         let format = if kubernetes.is_some() { FORMAT } else { format::first() };
         Self { format, name: name.to_owned(), block: block.to_string(), nodes, kubernetes }
@@ -189,7 +189,7 @@ impl ClusterRecord {
         Ok(files::replace(&Self::path(directory), text.as_bytes())?)
     }
 
-    fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Vec<ProcessIdentity> {
         self.nodes.iter().filter_map(|node| node.process.clone()).collect()
     }
 
@@ -199,7 +199,9 @@ impl ClusterRecord {
         directory: &Path,
     ) -> Result<(), ClusterRecordError> {
         let Some(mut machines) = self.kubernetes.clone() else { return Ok(()) };
-        if machines.bridge.as_ref().is_some_and(Process::is_alive) && self.has_running_node() {
+        if machines.bridge.as_ref().is_some_and(ProcessIdentity::is_alive)
+            && self.has_running_node()
+        {
             return Ok(remove_cgroups(&self.processes())?);
         }
         self.stop().await?;
@@ -225,17 +227,23 @@ impl ClusterRecord {
     pub(crate) async fn discard(&self) -> Result<usize, MachineError> {
         let running = self.running().0.len();
         if self.kubernetes.is_some() {
-            self.processes().iter().flat_map(Process::children).for_each(|init| init.kill());
+            self.processes()
+                .iter()
+                .flat_map(ProcessIdentity::children)
+                .for_each(|init| init.kill());
         }
         self.stop().await.map(|_| running)
     }
 
     /// Stops these nodes concurrently, and the network with the last one. Returns how many were still running.
-    pub(crate) async fn stop_nodes(&self, nodes: Vec<Process>) -> Result<usize, MachineError> {
+    pub(crate) async fn stop_nodes(
+        &self,
+        nodes: Vec<ProcessIdentity>,
+    ) -> Result<usize, MachineError> {
         let Some(machines) = &self.kubernetes else { return Ok(stop_all(nodes).await?) };
         let running = nodes.iter().filter(|node| node.is_alive()).count();
         // A machine's process ignores SIGTERM. Its child is the machine's init, which ends last.
-        stop_all(nodes.iter().flat_map(Process::children).collect()).await?;
+        stop_all(nodes.iter().flat_map(ProcessIdentity::children).collect()).await?;
         stop_all(nodes.clone()).await?;
         if !self.has_running_node() {
             machines.stop_bridge().await?;
@@ -270,7 +278,7 @@ impl ClusterRecord {
     pub(crate) fn check_removable(&self, directory: &Path) -> Result<(), ClusterRecordError> {
         let mut ours = vec![directory.join("node.yaml"), Self::path(directory)];
         ours.extend(self.nodes.iter().map(|node| node.directory(directory)));
-        ours.extend(self.kubernetes.iter().map(|_| Machines::script(directory)));
+        ours.extend(self.kubernetes.iter().map(|_| LocalMachinesRecord::script(directory)));
         check_entries(directory, &ours)?;
         for node in &self.nodes {
             let log = node.log(directory);
@@ -303,7 +311,7 @@ impl ClusterRecord {
                 Ok(()) | Err(_) => {}
             }
         }
-        files::remove(&Machines::script(directory))?;
+        files::remove(&LocalMachinesRecord::script(directory))?;
         files::remove(&directory.join("node.yaml"))?;
         files::remove(&Self::path(directory))?;
         fs::remove_dir(directory).map_err(|e| failed(directory, e))
@@ -311,7 +319,7 @@ impl ClusterRecord {
 }
 
 /// Stops processes concurrently. Returns how many were still running.
-async fn stop_all(processes: Vec<Process>) -> Result<usize, ProcessError> {
+async fn stop_all(processes: Vec<ProcessIdentity>) -> Result<usize, ProcessError> {
     let mut stops = JoinSet::new();
     for process in processes {
         stops.spawn(async move { process.stop(GRACE_PERIOD).await });
@@ -383,7 +391,7 @@ mod tests {
     #[test]
     fn a_record_is_read_as_it_was_written() {
         let mut record = record();
-        record.nodes[0].process = Some(Process::sample());
+        record.nodes[0].process = Some(ProcessIdentity::sample());
         check_sample("ctl/cluster.yaml", &record);
     }
 
@@ -391,8 +399,10 @@ mod tests {
     fn so_is_one_with_kubernetes() {
         let block = AddressBlock::parse("10.77.3.0/24").unwrap();
         let node = LocalClusterNode { address: block.control_plane(1), ..record().nodes.remove(0) };
-        let machines =
-            Machines { programs: "/opt/kubernetes".into(), bridge: Some(Process::sample()) };
+        let machines = LocalMachinesRecord {
+            programs: "/opt/kubernetes".into(),
+            bridge: Some(ProcessIdentity::sample()),
+        };
         let record = ClusterRecord::new("demo", block, vec![node], Some(machines));
         check_sample("ctl/cluster-with-kubernetes.yaml", &record);
     }

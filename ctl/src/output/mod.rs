@@ -42,7 +42,7 @@ fn print_prose(text: &str) {
 
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     #[value(alias = "wide")]
     Table,
     Json,
@@ -75,8 +75,8 @@ const ERASE: &[u8] = b"\x1b[H\x1b[J";
 const FREE_LINES: usize = 3;
 
 /// Destination and format of the output.
-pub(crate) struct Output<'a> {
-    format: Format,
+pub(crate) struct Printer<'a> {
+    format: OutputFormat,
     out: &'a mut dyn Write,
     repetition: Repetition,
     /// True if sentences follow the data, instead of going to standard error.
@@ -94,29 +94,29 @@ enum Repetition {
     Follows,
 }
 
-impl<'a> Output<'a> {
-    pub(crate) fn new(format: Format, out: &'a mut dyn Write) -> Self {
+impl<'a> Printer<'a> {
+    pub(crate) fn new(format: OutputFormat, out: &'a mut dyn Write) -> Self {
         Self { format, out, repetition: Repetition::Never, has_prose: false }
     }
 
     /// An output that is kept, together with the sentences for people.
-    pub(crate) fn captured(format: Format, out: &'a mut dyn Write) -> Self {
+    pub(crate) fn captured(format: OutputFormat, out: &'a mut dyn Write) -> Self {
         Self { has_prose: true, ..Self::new(format, out) }
     }
 
     /// Returns true if the output is for people.
     pub(crate) fn is_table(&self) -> bool {
-        self.format == Format::Table
+        self.format == OutputFormat::Table
     }
 
     /// Writes the whole output in the selected format. One that is repeated is an item of a stream.
     pub(crate) fn show<V: Render>(&mut self, view: &V) -> io::Result<()> {
-        if self.repetition != Repetition::Never && self.format != Format::Table {
+        if self.repetition != Repetition::Never && self.format != OutputFormat::Table {
             self.item(view)?;
             return self.out.flush();
         }
         match self.format {
-            Format::Table => {
+            OutputFormat::Table => {
                 let (data, prose) = (sanitize_lines(&view.text()), view.prose());
                 let width = view.is_cut_to_terminal().then(terminal_width).flatten();
                 let data = cut_lines(&data, width);
@@ -130,8 +130,10 @@ impl<'a> Output<'a> {
                 self.out.flush()?;
                 self.prose(&prose)?;
             }
-            Format::Json => writeln!(self.out, "{}", escape(&serde_json::to_string_pretty(view)?))?,
-            Format::Yaml => {
+            OutputFormat::Json => {
+                writeln!(self.out, "{}", escape(&serde_json::to_string_pretty(view)?))?;
+            }
+            OutputFormat::Yaml => {
                 let text = serde_saphyr::to_string(view).map_err(io::Error::other)?;
                 // Only a double-quoted scalar can hold an escape, so spaces replace what is left.
                 write!(self.out, "{}", sanitize_lines(&text))?;
@@ -144,9 +146,9 @@ impl<'a> Output<'a> {
     /// until [`Self::flush`].
     pub(crate) fn item<V: Render>(&mut self, view: &V) -> io::Result<()> {
         match self.format {
-            Format::Table => writeln!(self.out, "{}", sanitize_lines(&view.text())),
-            Format::Json => writeln!(self.out, "{}", escape(&serde_json::to_string(view)?)),
-            Format::Yaml => {
+            OutputFormat::Table => writeln!(self.out, "{}", sanitize_lines(&view.text())),
+            OutputFormat::Json => writeln!(self.out, "{}", escape(&serde_json::to_string(view)?)),
+            OutputFormat::Yaml => {
                 let text = serde_saphyr::to_string(view).map_err(io::Error::other)?;
                 write!(self.out, "---\n{}", sanitize_lines(&text))
             }
@@ -173,7 +175,7 @@ impl<'a> Output<'a> {
     /// output that is repeated there.
     fn replace_last(&mut self) -> io::Result<Option<usize>> {
         let height = terminal_size_of(io::stdout()).map(|(_, Height(height))| height.into());
-        let height = height.filter(|_| self.format == Format::Table);
+        let height = height.filter(|_| self.format == OutputFormat::Table);
         match (self.repetition, height) {
             (Repetition::Never, _) | (_, None) => return Ok(None),
             (Repetition::Replaces, _) => self.out.write_all(ERASE)?,
@@ -190,7 +192,7 @@ impl<'a> Output<'a> {
 
     /// Prints a sentence for people only; omitted with JSON and YAML output.
     pub(crate) fn note(&mut self, line: &str) {
-        if self.format == Format::Table {
+        if self.format == OutputFormat::Table {
             // Not worth a failure.
             self.prose(line).ok();
         }
@@ -266,9 +268,9 @@ mod tests {
         }
     }
 
-    fn shown(format: Format, view: &Foreign) -> String {
+    fn shown(format: OutputFormat, view: &Foreign) -> String {
         let mut bytes = Vec::new();
-        Output::new(format, &mut bytes).show(view).unwrap();
+        Printer::new(format, &mut bytes).show(view).unwrap();
         String::from_utf8(bytes).unwrap()
     }
 
@@ -288,11 +290,11 @@ mod tests {
     #[test]
     fn a_repeated_output_is_a_line_or_a_document_each_time() {
         for (format, text) in [
-            (Format::Json, "{\"name\":\"a\"}\n".repeat(2)),
-            (Format::Yaml, "---\nname: a\n".repeat(2)),
+            (OutputFormat::Json, "{\"name\":\"a\"}\n".repeat(2)),
+            (OutputFormat::Yaml, "---\nname: a\n".repeat(2)),
         ] {
             let mut bytes = Vec::new();
-            let mut out = Output::new(format, &mut bytes);
+            let mut out = Printer::new(format, &mut bytes);
             for _ in 0..2 {
                 out.begin_repetition();
                 out.show(&Foreign { name: "a".to_owned() }).unwrap();
@@ -309,13 +311,13 @@ mod tests {
         {
             let name = format!("cp-1{unsafe_char}yes");
             let view = Foreign { name: name.clone() };
-            for format in [Format::Table, Format::Json, Format::Yaml] {
+            for format in [OutputFormat::Table, OutputFormat::Json, OutputFormat::Yaml] {
                 let text = shown(format, &view);
                 assert!(!text.contains(unsafe_char), "{format:?}: {text:?}");
                 assert!(text.contains("cp-1"), "{format:?}: {text:?}");
             }
             let json: serde_json::Value =
-                serde_json::from_str(&shown(Format::Json, &view)).unwrap();
+                serde_json::from_str(&shown(OutputFormat::Json, &view)).unwrap();
             assert_eq!(json["name"], name, "JSON keeps the data");
         }
     }

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use crate::support::{Node, User, mode};
+use crate::support::{MockNode, TestUser, mode};
 
-fn tar(user: &User, arguments: &[&str]) -> String {
+fn tar(user: &TestUser, arguments: &[&str]) -> String {
     let output = Command::new("tar").args(arguments).current_dir(user.path("")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -12,9 +12,9 @@ fn tar(user: &User, arguments: &[&str]) -> String {
 
 #[test]
 fn a_bundle_has_what_answers_and_names_what_does_not() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let bundle = ["debug", "bundle", "case.tar.gz", "-o", "json"];
     let written = user.run_at(&[node.address], &bundle).json();
     assert_eq!(written["nodes"], serde_json::json!(["cp-1", "worker-1", "cp-2"]));

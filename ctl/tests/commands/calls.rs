@@ -6,13 +6,13 @@ use muster_kit::ports::unused_address;
 use muster_messages::operator::FeatureLevels;
 use ring::digest::{SHA256, digest};
 
-use crate::support::{CommandOutput, Node, User, mode};
+use crate::support::{CommandOutput, MockNode, TestUser, mode};
 
 #[test]
 fn a_role_that_does_not_suffice_is_refused_with_the_servers_message() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.deny = true);
     let output = user.run_at(&[node.address], &["node", "remove", "worker-1"]);
     let error = output.failure(5);
@@ -22,9 +22,9 @@ fn a_role_that_does_not_suffice_is_refused_with_the_servers_message() {
 
 #[test]
 fn a_call_that_an_older_node_does_not_have_names_the_remedy() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.unknown_call = Some("etcd_defrag".to_owned()));
     let output = user.run_at(&[node.address], &["etcd", "defrag"]);
     let error = output.failure(1);
@@ -33,9 +33,9 @@ fn a_call_that_an_older_node_does_not_have_names_the_remedy() {
 
 #[test]
 fn a_defragmentation_without_an_answer_is_never_repeated() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let (one, two) = (Node::start(&cluster), Node::start(&cluster));
+    let (one, two) = (MockNode::start(&cluster), MockNode::start(&cluster));
     assert_eq!(user.run_at(&[one.address], &["members"]).code, 0);
     let both = [one.address, two.address];
     cluster.script(|script| script.never_answered = Some("etcd_defrag".to_owned()));
@@ -50,9 +50,9 @@ fn a_defragmentation_without_an_answer_is_never_repeated() {
 
 #[test]
 fn a_defragmentation_goes_to_the_next_node_while_it_was_not_sent_and_says_so() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[unused_address(), node.address], &["etcd", "defrag", "-o", "json"]);
     assert_eq!(output.json()["node"], "cp-1");
     let output = user.run_at(&[unused_address()], &["etcd", "defrag"]);
@@ -71,9 +71,9 @@ fn a_defragmentation_goes_to_the_next_node_while_it_was_not_sent_and_says_so() {
 
 #[test]
 fn a_defragmentation_names_the_node_to_the_server_and_to_the_operator() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["etcd", "defrag"]);
     assert_eq!(output.err, "Defragmented the etcd of cp-1: 2.0 KiB before, 1.0 KiB after.\n");
     assert_eq!(cluster.received.lock().unwrap().node.as_deref(), Some("cp-1"));
@@ -90,9 +90,9 @@ fn a_defragmentation_names_the_node_to_the_server_and_to_the_operator() {
 /// the name".
 #[test]
 fn a_removal_whose_answer_was_lost_is_repeated_by_id() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.reply_lost = true);
     let output =
         user.run_at(&[node.address], &["node", "remove", "worker-1", "--yes", "-o", "json"]);
@@ -103,9 +103,9 @@ fn a_removal_whose_answer_was_lost_is_repeated_by_id() {
 
 #[test]
 fn a_refused_removal_says_why_and_what_to_do() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["node", "remove", "cp-1", "--yes"]);
     assert!(output.failure(1).contains("needed for a majority; start cp-3"), "{output:?}");
     let output = user.run_at(&[node.address], &["node", "remove", "worker-1", "--yes"]);
@@ -116,9 +116,9 @@ fn a_refused_removal_says_why_and_what_to_do() {
 /// Regression: a healthy member, even the leader, was removed without a question.
 #[test]
 fn a_healthy_member_is_removed_only_with_a_confirmation() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let removals = || {
         let calls = cluster.received.lock().unwrap().calls.clone();
         calls.iter().filter(|call| *call == "remove_node").count()
@@ -144,9 +144,9 @@ fn a_healthy_member_is_removed_only_with_a_confirmation() {
 /// A control-plane node cannot return to an older version afterwards.
 #[test]
 fn an_upgrade_is_finished_only_with_a_confirmation() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let finish =
         |more: &[&str]| user.run_at(&[node.address], &[&["upgrade", "finish"], more].concat());
     let mut levels = FeatureLevels { current: 1, newest: 2, behind: vec!["cp-2 (0.1.0)".into()] };
@@ -161,9 +161,9 @@ fn an_upgrade_is_finished_only_with_a_confirmation() {
 
 #[test]
 fn a_dry_run_shows_what_a_removal_would_leave_and_changes_nothing() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["node", "remove", "cp-1", "--dry-run"]);
     assert_eq!(output.code, 0, "{output:?}");
     let row = output.out.lines().nth(1).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
@@ -183,9 +183,9 @@ fn a_dry_run_shows_what_a_removal_would_leave_and_changes_nothing() {
 /// Regression: `--disarm` cleared CORRUPT too, and every alarm was shown as disarmed.
 #[test]
 fn corruption_stays_an_alarm_until_its_member_is_named() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["etcd", "alarms", "--disarm"]);
     let rows: Vec<_> = output.out.lines().map(|line| line.split_whitespace().last()).collect();
     assert_eq!(rows, [Some("STATE"), Some("disarmed"), Some("active")], "{output:?}");
@@ -200,9 +200,9 @@ fn corruption_stays_an_alarm_until_its_member_is_named() {
 
 #[test]
 fn ill_health_has_its_own_exit_code_and_a_complete_answer() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.unhealthy = true);
     let output = user.run_at(&[node.address], &["health", "-o", "json"]);
     assert!(output.failure(3).contains("not healthy: 1 of 2 checks failed"), "{output:?}");
@@ -218,9 +218,9 @@ fn ill_health_has_its_own_exit_code_and_a_complete_answer() {
 /// Right after the start of a new machine, `health --wait` returned at once: the cluster did not know it.
 #[test]
 fn health_fails_until_the_expected_members_have_joined() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["health", "--wait", "--members", "3"]);
     assert_eq!(output.code, 0, "{output:?}");
     let output = user.run_at(&[node.address], &["health", "--members", "4"]);
@@ -231,9 +231,9 @@ fn health_fails_until_the_expected_members_have_joined() {
 /// Regression: it was printed at every check, because the seconds in its text changed.
 #[test]
 fn ill_health_is_reported_once_while_only_its_text_changes() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.unhealthy = true);
     let output = user.run_at(&[node.address], &["health", "--wait", "--timeout", "3s"]);
     let looks = |calls: &[String]| calls.iter().filter(|call| *call == "health").count();
@@ -245,9 +245,9 @@ fn ill_health_is_reported_once_while_only_its_text_changes() {
 /// Regression: without member names it was printed again, and waiting for them passed the deadline.
 #[test]
 fn unanswered_members_calls_neither_repeat_ill_health_nor_pass_the_deadline() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
     cluster.script(|script| (script.unhealthy, script.members_left) = (true, Some(4)));
     let begun = Instant::now();
@@ -261,9 +261,9 @@ fn unanswered_members_calls_neither_repeat_ill_health_nor_pass_the_deadline() {
 
 #[test]
 fn the_node_that_a_command_is_about_is_named_to_the_server() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["etcd", "forfeit-leadership", "-n", "cp-2"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(cluster.received.lock().unwrap().node.as_deref(), Some("cp-2"));
@@ -282,9 +282,9 @@ fn the_node_that_a_command_is_about_is_named_to_the_server() {
 
 #[test]
 fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let ask = |nodes: &str| {
         user.run_at(&[node.address], &["version", "-n", nodes, "-o", "json", "--timeout", "2s"])
     };
@@ -310,9 +310,9 @@ fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
 
 #[test]
 fn a_snapshot_is_complete_or_absent() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let data = vec![3; 100_000];
     let whole = [data.as_slice(), digest(&SHA256, &data).as_ref()].concat();
     cluster.script(|script| script.snapshot = whole.chunks(33_000).map(<[u8]>::to_vec).collect());
@@ -336,9 +336,9 @@ fn a_snapshot_is_complete_or_absent() {
 
 #[test]
 fn openssl_accepts_the_client_certificate_and_its_key() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["etcd", "client-config", "--out", "creds"]);
     assert_eq!(output.code, 0, "{output:?}");
     let dir = user.path("creds");

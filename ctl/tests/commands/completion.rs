@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use crate::support::{Node, User};
+use crate::support::{MockNode, TestUser};
 
 /// Completes a line in bash. The words are those that bash passes to the function; `current` is the one
 /// before the cursor.
-fn complete_in_bash(user: &User, words: &[&str], current: &str) -> Vec<String> {
+fn complete_in_bash(user: &TestUser, words: &[&str], current: &str) -> Vec<String> {
     let script = r#"
         source <(musterctl completion bash)
         current=$1; shift
@@ -27,9 +27,9 @@ fn complete_in_bash(user: &User, words: &[&str], current: &str) -> Vec<String> {
 
 #[test]
 fn bash_completes_what_the_cluster_and_the_user_have() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     let names = |words: &[&str], current| complete_in_bash(&user, words, current);
     assert_eq!(user.run(&["context", "endpoints", &address]).code, 0);
@@ -60,9 +60,9 @@ fn bash_completes_what_the_cluster_and_the_user_have() {
 
 #[test]
 fn a_cluster_that_does_not_answer_costs_neither_time_nor_an_error() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run(&["context", "endpoints", &node.address.to_string()]).code, 0);
     assert_eq!(user.run(&["members"]).code, 0);
     cluster.script(|script| script.never_answered = Some("members".to_owned()));
@@ -84,7 +84,7 @@ const IN_ZSH: &str = r#"
 
 #[test]
 fn zsh_and_fish_complete_a_context() {
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     let program = user.command(&[]);
     let directory = std::path::Path::new(program.get_program()).parent().unwrap();
@@ -110,7 +110,7 @@ fn zsh_and_fish_complete_a_context() {
 /// The scripts of zsh and fish read a candidate with its description.
 #[test]
 fn other_shells_get_descriptions() {
-    let user = User::new();
+    let user = TestUser::new();
     for (shell, line) in [("zsh", "forfeit-leadership:Move"), ("fish", "forfeit-leadership\tMove")]
     {
         let script = user.run(&["completion", shell]);

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use muster_kit::ports::unused_address;
 use muster_pki::token::Token;
 
-use crate::support::{Cluster, Node, User};
+use crate::support::{MockCluster, MockNode, TestUser};
 
 #[test]
 fn the_first_contact_pins_the_cluster_and_forgets_the_token() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let token = user.path("config/contexts/demo/token");
     assert!(token.exists());
 
@@ -37,9 +37,9 @@ fn the_first_contact_pins_the_cluster_and_forgets_the_token() {
 
 #[test]
 fn any_node_that_answers_will_do() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user
         .run_at(&[unused_address(), node.address, unused_address()], &["version", "-o", "json"]);
     assert_eq!(output.json()["server"]["node"], "cp-1");
@@ -51,9 +51,9 @@ fn any_node_that_answers_will_do() {
 
 #[test]
 fn before_birth_every_node_says_what_it_waits_for() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let waits = "2 more control-plane nodes; cluster.expect differs on cp-3";
     cluster.script(|script| script.waiting_for = Some(waits.to_owned()));
 
@@ -74,7 +74,7 @@ fn before_birth_every_node_says_what_it_waits_for() {
 
 #[test]
 fn every_failed_attempt_is_reported() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
     let (one, two) = (unused_address(), unused_address());
     let output = user.run_at(&[one, two], &["members", "--timeout", "1s"]);
@@ -82,7 +82,7 @@ fn every_failed_attempt_is_reported() {
     assert!(error.contains(&one.to_string()) && error.contains(&two.to_string()), "{error}");
     assert!(error.contains("UDP, which only the first contact needs"), "{error}");
 
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
     drop(node);
     let output = user.run_at(&[one, two], &["members"]);
@@ -94,10 +94,10 @@ fn every_failed_attempt_is_reported() {
 
 #[test]
 fn a_key_that_the_cluster_does_not_know_is_refused() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
     cluster.operators.lock().unwrap().clear();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["members"]);
     let error = output.failure(5);
     assert!(error.contains("does not know this operator's key"), "{error}");
@@ -105,11 +105,11 @@ fn a_key_that_the_cluster_does_not_know_is_refused() {
 
 #[test]
 fn a_token_that_the_nodes_do_not_hold_is_refused() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
     cluster.hello.tokens.lock().unwrap().clear();
     cluster.hello.accept_token(&Token::generate());
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["members"]);
     let error = output.failure(5);
     assert!(error.contains("does not accept this context's token"), "{error}");
@@ -118,14 +118,14 @@ fn a_token_that_the_nodes_do_not_hold_is_refused() {
 
 #[test]
 fn a_node_of_another_cluster_is_rejected() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
 
     let operator = cluster.operators.lock().unwrap()[0];
-    let other = Cluster::new(&Token::generate(), operator);
-    let impostor = Node::start(&other);
+    let other = MockCluster::new(&Token::generate(), operator);
+    let impostor = MockNode::start(&other);
     let output = user.run_at(&[impostor.address], &["members"]);
     let error = output.failure(4);
     assert!(error.contains("is not from a control-plane node of this"), "{error}");
@@ -137,9 +137,9 @@ fn a_node_of_another_cluster_is_rejected() {
 /// Regression: for a machine that was not a member yet, the error was "no answer" or a TLS failure.
 #[test]
 fn a_machine_that_is_not_a_member_is_distinguished_from_one_that_does_not_answer() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
 
     // musterd does this before it belongs to a cluster, when it has no certificate. A worker that
@@ -176,9 +176,9 @@ fn a_machine_that_is_not_a_member_is_distinguished_from_one_that_does_not_answer
 
 #[test]
 fn an_election_is_waited_for_and_a_lost_majority_is_reported() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.unavailable_calls = 3);
     let args = ["token", "create", "--role", "worker", "-o", "json"];
     let created = user.run_at(&[node.address], &args).json();
@@ -204,8 +204,8 @@ fn an_election_is_waited_for_and_a_lost_majority_is_reported() {
 
 #[test]
 fn a_node_or_a_key_of_another_known_cluster_is_named_in_json() {
-    let (user, colleague) = (User::new(), User::new());
-    let (own, other) = (Node::start(&user.init()), Node::start(&colleague.init()));
+    let (user, colleague) = (TestUser::new(), TestUser::new());
+    let (own, other) = (MockNode::start(&user.init()), MockNode::start(&colleague.init()));
     assert_eq!(user.run_at(&[own.address], &["members"]).code, 0);
     assert_eq!(
         user.run(&["context", "add", colleague.path("demo").to_str().unwrap(), "--name", "other"])
@@ -213,7 +213,7 @@ fn a_node_or_a_key_of_another_known_cluster_is_named_in_json() {
         0
     );
     assert_eq!(user.run_at(&[other.address], &["members", "--context", "other"]).code, 0);
-    let assert_named = |node: &Node, subject: &str| {
+    let assert_named = |node: &MockNode, subject: &str| {
         let output = user.run_at(&[node.address], &["members", "--context", "demo", "-o", "json"]);
         let error: serde_json::Value = serde_json::from_str(&output.err).unwrap();
         assert_eq!(error["exitCode"], output.code);

@@ -2,11 +2,11 @@
 
 use muster_kit::ports::unused_address;
 
-use crate::support::{Node, User, mode};
+use crate::support::{MockNode, TestUser, mode};
 
 #[test]
 fn without_a_context_the_error_says_how_to_get_one() {
-    let user = User::new();
+    let user = TestUser::new();
     let output = user.run(&["members"]);
     assert!(output.failure(78).contains("musterctl init"), "{output:?}");
     user.init();
@@ -18,7 +18,7 @@ fn without_a_context_the_error_says_how_to_get_one() {
 
 #[test]
 fn init_writes_private_files_and_never_over_others() {
-    let user = User::new();
+    let user = TestUser::new();
     let output = user.run(&["init", "demo", "-e", "10.0.0.1", "-o", "json"]);
     assert_eq!(output.json()["context"], "demo");
     for file in ["node.yaml", "operator.key", "token", "context.yaml"] {
@@ -39,7 +39,7 @@ fn init_writes_private_files_and_never_over_others() {
 
 #[test]
 fn a_context_is_imported_selected_and_removed() {
-    let user = User::new();
+    let user = TestUser::new();
     assert_eq!(user.run(&["init", "one", "--no-context"]).code, 0);
     assert_eq!(
         user.run(&["context", "list", "-o", "json"]).json()["contexts"],
@@ -66,7 +66,7 @@ fn a_context_is_imported_selected_and_removed() {
 
 #[test]
 fn a_renamed_context_stays_the_current_one() {
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     assert_eq!(user.run(&["init", "other"]).code, 0);
     assert_eq!(user.run(&["context", "current"]).out, "other\n");
@@ -85,7 +85,7 @@ fn a_renamed_context_stays_the_current_one() {
 /// failed.
 #[test]
 fn a_context_switch_is_reported_with_the_way_back() {
-    let user = User::new();
+    let user = TestUser::new();
     let output = user.run(&["init", "one", "-o", "json"]);
     assert_eq!((output.code, output.err.as_str()), (0, ""), "there was no other");
     let output = user.run(&["init", "two", "-o", "json"]);
@@ -128,7 +128,7 @@ fn a_context_switch_is_reported_with_the_way_back() {
 #[test]
 fn a_key_that_others_can_read_is_not_used() {
     use std::os::unix::fs::PermissionsExt as _;
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     let key = user.path("config/contexts/demo/operator.key");
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
@@ -138,7 +138,7 @@ fn a_key_that_others_can_read_is_not_used() {
 
 #[test]
 fn a_damaged_context_is_reported_with_its_file() {
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     let file = user.path("config/contexts/demo/context.yaml");
     std::fs::write(&file, "clusterName: demo\noperator: admin\nendpoint: [x]\n").unwrap();
@@ -150,7 +150,7 @@ fn a_damaged_context_is_reported_with_its_file() {
 /// Regression: it deleted the only copy of the key without a question.
 #[test]
 fn a_context_is_removed_only_with_a_confirmation() {
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     let output = user.run(&["context", "remove", "demo"]);
     let error = output.failure(2);
@@ -164,7 +164,7 @@ fn a_context_is_removed_only_with_a_confirmation() {
 /// Regression: the next command said that the context names no endpoint.
 #[test]
 fn static_addresses_of_init_are_the_endpoints_of_the_context() {
-    let user = User::new();
+    let user = TestUser::new();
     let args = ["init", "one", "--static", "10.0.0.1", "--static", "cp-2:7", "-e", "10.0.0.9"];
     let output = user.run(&args);
     assert!(output.code == 0 && !output.err.contains("context endpoints"), "{output:?}");
@@ -175,7 +175,7 @@ fn static_addresses_of_init_are_the_endpoints_of_the_context() {
 /// Regression: it was "there is no context yet", with exit code 0.
 #[test]
 fn contexts_that_cannot_be_read_are_reported() {
-    let user = User::new();
+    let user = TestUser::new();
     std::fs::create_dir(user.path("config")).unwrap();
     std::fs::write(user.path("config/contexts"), "").unwrap();
     for args in [&["context", "list"][..], &["members"], &["version"], &["cluster", "list"]] {
@@ -188,9 +188,9 @@ fn contexts_that_cannot_be_read_are_reported() {
 /// Regression: it was the error of a temporary file.
 #[test]
 fn a_first_contact_that_cannot_be_recorded_says_what_to_do() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     // Not writable, for root either.
     std::fs::create_dir(user.path("config/contexts/demo/authorities.pem")).unwrap();
     let output = user.run_at(&[node.address], &["members"]);

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::support::User;
+use crate::support::TestUser;
 
 /// Returns the nodes of the local cluster `demo` that run.
-fn running(user: &User) -> usize {
+fn running(user: &TestUser) -> usize {
     let output = user.run(&["cluster", "show", "-o", "json"]);
     let shown: Value = serde_json::from_str(&output.out).unwrap_or_default();
     let nodes = shown["nodes"].as_array().cloned().unwrap_or_default();
@@ -17,7 +17,7 @@ fn running(user: &User) -> usize {
 }
 
 /// Runs `cluster create` until it has started both nodes, which never become healthy.
-fn creating(user: &User) -> Child {
+fn creating(user: &TestUser) -> Child {
     let musterd = user.fake_musterd("exec sleep 300");
     let mut create = user.command(&["cluster", "create", "--dir", "c", "--control-planes", "1"]);
     create.env("MUSTERD", musterd).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -34,7 +34,7 @@ fn creating(user: &User) -> Child {
 #[test]
 fn a_signal_during_create_stops_the_nodes() {
     for signal in ["INT", "TERM", "HUP"] {
-        let user = User::new();
+        let user = TestUser::new();
         let create = creating(&user);
         let (kill, pid) = (format!("-{signal}"), create.id().to_string());
         assert!(Command::new("kill").args([kill, pid]).status().unwrap().success());
@@ -50,7 +50,7 @@ fn a_signal_during_create_stops_the_nodes() {
 
 #[test]
 fn a_local_cluster_is_stopped_and_started_by_its_name() {
-    let user = User::new();
+    let user = TestUser::new();
     let create = creating(&user);
     let musterd = user.fake_musterd("exec sleep 300");
     let environment = [("MUSTERD", musterd.as_str())];
@@ -77,7 +77,7 @@ fn a_local_cluster_is_stopped_and_started_by_its_name() {
 
 #[test]
 fn a_local_cluster_whose_musterd_ends_at_once_leaves_no_process_behind() {
-    let user = User::new();
+    let user = TestUser::new();
     let musterd = user.fake_musterd("echo 'no etcd on the PATH' >&2\nexit 78");
     let path = musterd.as_str();
     let output = user.run_with(&[("MUSTERD", path)], &["cluster", "create", "--dir", "c"]);
@@ -100,7 +100,7 @@ fn a_local_cluster_whose_musterd_ends_at_once_leaves_no_process_behind() {
 
 #[test]
 fn destroy_stops_what_was_started_and_nothing_else() {
-    let user = User::new();
+    let user = TestUser::new();
     let musterd = user.fake_musterd("exec sleep 300");
     let mut bystander = Command::new("sleep").arg("300").spawn().unwrap();
 
@@ -119,7 +119,7 @@ fn destroy_stops_what_was_started_and_nothing_else() {
 
 #[test]
 fn destroy_refuses_what_is_not_its_own_below_a_node_too() {
-    let user = User::new();
+    let user = TestUser::new();
     let musterd = user.fake_musterd("exec sleep 300");
     let environment = [("MUSTERD", musterd.as_str())];
     let args = ["cluster", "create", "--dir", "c", "--control-planes", "1", "--timeout", "1s"];
@@ -147,7 +147,7 @@ fn destroy_refuses_what_is_not_its_own_below_a_node_too() {
 
 #[test]
 fn create_with_kubernetes_lists_what_is_missing_and_creates_nothing() {
-    let user = User::new();
+    let user = TestUser::new();
     let musterd = user.fake_musterd("exit 0");
     let create = |programs: &str, directory: &str| {
         let environment = [("MUSTERD", musterd.as_str()), ("PATH", "/nowhere")];

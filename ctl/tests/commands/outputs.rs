@@ -8,7 +8,7 @@ use muster_kit::ports::unused_address;
 use muster_pki::token::Token;
 use ring::digest::{SHA256, digest};
 
-use crate::support::{Node, User};
+use crate::support::{MockNode, TestUser};
 
 /// Standard output whose reader is gone, as after `| head -n 0`.
 fn closed_pipe() -> Stdio {
@@ -24,9 +24,9 @@ fn full_disk() -> Stdio {
 /// Regression: the exit code was 0, or 1 with a full disk.
 #[test]
 fn a_verdict_that_cannot_be_written_keeps_its_exit_code() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     let health = ["health", "-e", address.as_str()];
     assert_eq!(user.run_into(closed_pipe(), &health).failure(0), "", "healthy, and not read");
@@ -45,7 +45,7 @@ fn a_verdict_that_cannot_be_written_keeps_its_exit_code() {
 /// Regression: it was 0, because the version of musterctl itself could not be written.
 #[test]
 fn a_version_without_an_answer_keeps_its_exit_code() {
-    let user = User::new();
+    let user = TestUser::new();
     user.init();
     let nowhere = unused_address().to_string();
     let version = ["version", "-e", nowhere.as_str()];
@@ -56,9 +56,9 @@ fn a_version_without_an_answer_keeps_its_exit_code() {
 /// Regression: the exit code was 0, and the cluster had a token whose secret was lost.
 #[test]
 fn a_token_whose_secret_cannot_be_written_is_a_failure_that_names_it() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     for format in ["table", "json", "yaml"] {
         for stdout in [closed_pipe(), full_disk()] {
@@ -75,9 +75,9 @@ fn a_token_whose_secret_cannot_be_written_is_a_failure_that_names_it() {
 /// Regression: it ended with 4 if the deadline cut off a check.
 #[test]
 fn a_deadline_within_a_check_leaves_the_last_verdict() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
     cluster.script(|script| (script.unhealthy, script.health_left) = (true, Some(1)));
     let wait = ["health", "--wait", "--timeout", "2s"];
@@ -98,9 +98,9 @@ fn a_deadline_within_a_check_leaves_the_last_verdict() {
 
 #[test]
 fn a_verdict_is_void_once_no_node_answers() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
     cluster.script(|script| script.unhealthy = true);
@@ -115,9 +115,9 @@ fn a_verdict_is_void_once_no_node_answers() {
 /// Regression: the token was followed by two lines of prose.
 #[test]
 fn the_output_of_token_create_is_the_token() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let output = user.run_at(&[node.address], &["token", "create", "--role", "worker"]);
     let token: Token = output.out.strip_suffix('\n').unwrap().parse().unwrap();
     let verifier = token.verifier().to_bytes().to_vec();
@@ -127,12 +127,12 @@ fn the_output_of_token_create_is_the_token() {
 
 #[test]
 fn sentences_go_to_standard_error_and_documents_replace_them() {
-    let user = User::new();
+    let user = TestUser::new();
     let output = user.run(&["context", "list"]);
     assert_eq!((output.code, output.out.as_str()), (0, ""));
     assert!(output.err.contains("There is no context yet"), "{output:?}");
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     cluster.script(|script| script.snapshot = vec![snapshot_of(b"data")]);
     for (args, sentence) in [
         (&["init", "other"][..], "Wrote the cluster other"),
@@ -179,9 +179,9 @@ fn snapshot_of(data: &[u8]) -> Vec<u8> {
 /// Regression: `-` became a file of that name, and the sentence about it went into the pipe.
 #[test]
 fn a_snapshot_goes_to_standard_output_and_fails_if_it_is_incomplete() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     let whole = snapshot_of(&vec![7; 100_000]);
     cluster.script(|script| script.snapshot = whole.chunks(33_000).map(<[u8]>::to_vec).collect());
@@ -204,9 +204,9 @@ fn a_snapshot_goes_to_standard_output_and_fails_if_it_is_incomplete() {
 
 #[test]
 fn a_path_that_is_no_new_file_is_refused_with_the_reason() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     for args in [
         &["init", "other", "--out", "-"][..],
         &["etcd", "client-config", "--out", "-"],

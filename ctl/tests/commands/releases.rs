@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{CommandOutput, User, mode};
+use crate::support::{CommandOutput, TestUser, mode};
 
 /// The file that the tests build.
 const FILE: &str = "muster.release";
 
 /// Writes programs of some MiB. `musterd` is a script that states its version.
-fn programs(user: &User) {
+fn programs(user: &TestUser) {
     std::fs::create_dir(user.path("dist")).unwrap();
     let script = "printf 'musterd 0.2.0\\nfeature level 2\\n'";
     std::fs::rename(user.fake_musterd(script), user.path("dist/musterd")).unwrap();
@@ -24,13 +24,13 @@ fn ok(output: &CommandOutput) -> String {
 }
 
 /// Runs another program in the user's directory; returns whether it succeeded, and its output.
-fn run(user: &User, program: &str, args: &[&str]) -> (bool, String) {
+fn run(user: &TestUser, program: &str, args: &[&str]) -> (bool, String) {
     let output = Command::new(program).args(args).current_dir(user.path("")).output().unwrap();
     let text = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(text).unwrap())
 }
 
-fn build(user: &User) -> String {
+fn build(user: &TestUser) -> String {
     programs(user);
     ok(&user.run(&["release", "build", "dist", FILE]));
     ok(&user.run(&["release", "keygen", "release.key"]))
@@ -38,7 +38,7 @@ fn build(user: &User) -> String {
 
 #[test]
 fn a_release_is_built_signed_and_verified_without_a_cluster() {
-    let user = User::new();
+    let user = TestUser::new();
     let public = build(&user);
     assert_eq!(mode(&user.path("release.key")), 0o600);
     let verify = ["release", "verify", FILE, "--key", &public];
@@ -69,7 +69,7 @@ fn a_release_is_built_signed_and_verified_without_a_cluster() {
 
 #[test]
 fn a_stock_minisign_verifies_a_release() {
-    let user = User::new();
+    let user = TestUser::new();
     let public = build(&user);
     ok(&user.run(&["release", "sign", FILE, "--key", "release.key"]));
     let (unpacked, text) = run(&user, "tar", &["-xvf", FILE]);
@@ -84,7 +84,7 @@ fn a_stock_minisign_verifies_a_release() {
 
 #[test]
 fn keys_and_signatures_of_a_stock_minisign_sign_a_release() {
-    let user = User::new();
+    let user = TestUser::new();
     build(&user);
     let key = ["-G", "-W", "-p", "stock.pub", "-s", "stock.key"];
     let (created, text) = run(&user, "minisign", &key);
@@ -108,7 +108,7 @@ fn keys_and_signatures_of_a_stock_minisign_sign_a_release() {
 
 #[test]
 fn a_directory_that_is_no_release_is_refused_with_the_next_step() {
-    let user = User::new();
+    let user = TestUser::new();
     std::fs::create_dir(user.path("dist")).unwrap();
     let build = ["release", "build", "dist", FILE];
     assert!(user.run(&build).failure(1).contains("dist has no musterd\ntry: "));

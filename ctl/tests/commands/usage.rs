@@ -2,11 +2,11 @@
 
 use muster_pki::token::Token;
 
-use crate::support::User;
+use crate::support::TestUser;
 
 #[test]
 fn wrong_usage_has_exit_code_2_and_says_what_would_be_right() {
-    let user = User::new();
+    let user = TestUser::new();
     for (args, words) in [
         (&["frobnicate"][..], "unrecognized subcommand"),
         (&["init", "Demo"], "lower-case"),
@@ -26,7 +26,7 @@ fn wrong_usage_has_exit_code_2_and_says_what_would_be_right() {
 /// found", and `--uses 0` meant any number.
 #[test]
 fn a_bad_value_is_reported_in_one_line_with_an_example() {
-    let user = User::new();
+    let user = TestUser::new();
     let (endpoint, duration) = ("is not ADDRESS, ADDRESS:PORT", "is not a duration: numbers with");
     let token = |option, value| vec!["token", "create", "--role", "worker", option, value];
     let create = |option, value| vec!["cluster", "create", option, value];
@@ -76,7 +76,7 @@ fn a_bad_value_is_reported_in_one_line_with_an_example() {
 /// clap repeats a value that it rejects, and so does musterctl.
 #[test]
 fn a_token_where_something_else_is_wanted_does_not_show_its_secret() {
-    let user = User::new();
+    let user = TestUser::new();
     let token = Token::generate();
     let text = token.expose().to_string();
     let (id, secret) = text.split_once('.').unwrap();
@@ -118,7 +118,7 @@ fn a_token_where_something_else_is_wanted_does_not_show_its_secret() {
 
 #[test]
 fn the_version_needs_no_cluster() {
-    let user = User::new();
+    let user = TestUser::new();
     let output = user.run(&["version", "-o", "yaml"]);
     let version = muster_types::VERSION;
     assert_eq!(

@@ -5,13 +5,13 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Node, User};
+use crate::support::{MockNode, TestUser};
 
 #[test]
 fn a_watched_list_outlives_a_lost_majority_and_ends_cleanly() {
-    let user = User::new();
+    let user = TestUser::new();
     let cluster = user.init();
-    let node = Node::start(&cluster);
+    let node = MockNode::start(&cluster);
     let address = node.address.to_string();
     let args = ["members", "-w", "100ms", "-o", "json", "--timeout", "1s", "-e", &address];
     let mut command = user.command(&args);

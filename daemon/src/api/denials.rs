@@ -13,7 +13,7 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use muster_state::command::RecordAudit;
 use muster_state::{AuditAction, ClusterState, Command, OPERATOR_CHANGES, OperatorOrigin};
 
@@ -116,7 +116,7 @@ impl DenialLimiter {
 /// Records denials until `stop`.
 pub(super) async fn record(
     mut denials: mpsc::Receiver<Denial>,
-    group: Group,
+    group: RaftGroup,
     stop: CancellationToken,
 ) {
     let mut limiter = DenialLimiter::new();
@@ -138,7 +138,7 @@ pub(super) async fn record(
     }
 }
 
-fn entry(group: &Group, state: &ClusterState, denial: Denial, skipped: u64) -> RecordAudit {
+fn entry(group: &RaftGroup, state: &ClusterState, denial: Denial, skipped: u64) -> RecordAudit {
     let Denial { origin: OperatorOrigin { key, address }, call, reason } = denial;
     let also = match skipped {
         0 => String::new(),

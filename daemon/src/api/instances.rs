@@ -16,7 +16,7 @@ const REPORT_TIME: Duration = Duration::from_mins(4);
 
 /// Instances that called this node.
 #[derive(Debug)]
-pub struct Instances(Mutex<Table>);
+pub struct CallerInstances(Mutex<Table>);
 
 #[derive(Debug)]
 struct Table {
@@ -45,14 +45,14 @@ impl Instance {
     }
 }
 
-impl Default for Instances {
+impl Default for CallerInstances {
     fn default() -> Self {
         let last = u64::from(rand::random::<u32>()) + 1;
         Self(Mutex::new(Table { last, members: BTreeMap::new() }))
     }
 }
 
-impl Instances {
+impl CallerInstances {
     /// Records a call of an instance of `member`, which has received `received`. Returns the next number.
     pub fn record(
         &self,
@@ -106,7 +106,7 @@ mod tests {
     /// they are two machines after each call.
     fn calls(order: &[u64]) -> Vec<bool> {
         let (instances, member, now) =
-            (Instances::default(), NodeId::from_bytes([1; 32]), Instant::now());
+            (CallerInstances::default(), NodeId::from_bytes([1; 32]), Instant::now());
         let mut received = BTreeMap::new();
         let call = |id: &u64| {
             let last = received.get(id).copied().unwrap_or(0);
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn a_number_of_another_start_of_this_node_proves_nothing() {
         let (instances, member, now) =
-            (Instances::default(), NodeId::from_bytes([1; 32]), Instant::now());
+            (CallerInstances::default(), NodeId::from_bytes([1; 32]), Instant::now());
         let address = SocketAddr::from(([192, 0, 2, 1], 50_000));
         for id in [1, 2, 1, 2, 1, 2] {
             instances.record(member, (id, u64::MAX), address, now);

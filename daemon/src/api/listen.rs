@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_pki::operator::operator_key_of;
 use muster_pki::tls::PeerError;
 use muster_state::OperatorOrigin;
-use muster_transport::limits::{ConcurrencyLimiter, Permit, SourceAddress};
+use muster_transport::limits::{ConcurrencyLimiter, ConcurrencyPermit, SourceAddress};
 use muster_types::{OperatorKey, OperatorRole};
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -63,8 +63,8 @@ struct OperatorLimiter {
 /// Place of one operator's connection, released on drop.
 #[derive(Debug)]
 struct OperatorPermit {
-    _by_key: Permit<OperatorKey>,
-    _without_admins: Option<Permit<()>>,
+    _by_key: ConcurrencyPermit<OperatorKey>,
+    _without_admins: Option<ConcurrencyPermit<()>>,
 }
 
 impl OperatorLimiter {

@@ -10,21 +10,21 @@ use muster_messages::operator as wire;
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect::describe;
-use muster_pki::leaf::Leaf;
+use muster_pki::leaf::LeafCertificate;
 use muster_release::Digest;
 use muster_state::view::authority_kind;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis, VERSION};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::instances::Instances;
+use super::instances::CallerInstances;
 use super::port_probes::PortProber;
 use crate::clock;
 use crate::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
 use crate::status::{
     ConfigStatus, NodeStatus, OtherClusterContact, PublishedUnit, ReleaseStatus, SnapshotStatus,
-    StatusReader, UnitLeaf,
+    StatusReader, UnitCertificate,
 };
 
 /// Provides this node's status.
@@ -37,11 +37,11 @@ pub struct NodeStatusProvider {
     /// Status that the node's tasks write.
     pub status: StatusReader,
     /// Current credentials and directory.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// QUIC endpoint, for probes of other nodes.
     pub endpoint: Endpoint,
     /// Instances of members that called this node.
-    pub instances: Instances,
+    pub instances: CallerInstances,
 }
 
 impl NodeStatusProvider {
@@ -131,13 +131,17 @@ impl NodeStatusProvider {
     fn leaves(
         &self,
         operator_api: Option<CertificateDer<'static>>,
-        of_units: impl Iterator<Item = UnitLeaf>,
+        of_units: impl Iterator<Item = UnitCertificate>,
     ) -> Vec<wire::Leaf> {
         let credentials = self.trust.borrow().credentials.clone();
         let node = credentials.and_then(|credentials| credentials.chain().first().cloned());
         let own = [("node", node), ("operator-api", operator_api)].into_iter();
         let own = own.filter_map(|(name, certificate)| {
-            Some(UnitLeaf { name, authority: AuthorityKind::Machine, certificate: certificate? })
+            Some(UnitCertificate {
+                name,
+                authority: AuthorityKind::Machine,
+                certificate: certificate?,
+            })
         });
         own.chain(of_units).filter_map(leaf_message).collect()
     }
@@ -233,10 +237,10 @@ const fn unit_phase(phase: UnitPhase) -> wire::unit::Phase {
     }
 }
 
-fn leaf_message(unit_leaf: UnitLeaf) -> Option<wire::Leaf> {
-    let UnitLeaf { name, authority, certificate } = unit_leaf;
+fn leaf_message(unit_leaf: UnitCertificate) -> Option<wire::Leaf> {
+    let UnitCertificate { name, authority, certificate } = unit_leaf;
     let described = describe(&certificate).ok()?;
-    let leaf = Leaf::from_chain(vec![certificate]).ok()?;
+    let leaf = LeafCertificate::from_chain(vec![certificate]).ok()?;
     let ms = |time| UnixMillis::from(time).as_millis();
     Some(wire::Leaf {
         name: name.to_owned(),
@@ -252,9 +256,9 @@ fn leaf_message(unit_leaf: UnitLeaf) -> Option<wire::Leaf> {
 
 #[cfg(test)]
 mod tests {
-    use muster_init::supervisor::Exit;
-    use muster_pki::identity::Identity;
-    use muster_transport::endpoint::Bind;
+    use muster_init::supervisor::ProcessExit;
+    use muster_pki::identity::IdentityKey;
+    use muster_transport::endpoint::EndpointOptions;
 
     use super::*;
     use crate::status::StatusWriter;
@@ -263,9 +267,9 @@ mod tests {
     async fn a_registered_unit_is_listed_without_another_line() {
         let status = StatusWriter::new(None, Vec::new());
         let (_sender, trust) = watch::channel(Arc::default());
-        let (endpoint, _task) = Endpoint::bind(Bind {
+        let (endpoint, _task) = Endpoint::bind(EndpointOptions {
             address: "127.0.0.1:0".parse().unwrap(),
-            identity: Arc::new(Identity::generate()),
+            identity: Arc::new(IdentityKey::generate()),
             trust: trust.clone(),
         })
         .unwrap();
@@ -275,7 +279,7 @@ mod tests {
             status: status.reader(),
             trust,
             endpoint,
-            instances: Instances::default(),
+            instances: CallerInstances::default(),
         };
         assert_eq!(provider.reply().units, []);
         let _kubelet = status.register_unit(UnitName::new("kubelet"));
@@ -300,7 +304,7 @@ mod tests {
             let status = UnitStatus {
                 restarts: 1,
                 unplanned_restarts,
-                last_exit: Some(Exit::Signal(9)),
+                last_exit: Some(ProcessExit::Signal(9)),
                 is_exit_planned,
                 last_error: Some("a line".to_owned()),
                 ..UnitStatus::STOPPED
@@ -308,7 +312,7 @@ mod tests {
             let unit = unit_message(UnitName::new("kubelet"), &status);
             (unit.restarts, unit.last_exit)
         };
-        assert_eq!(shown(0, true), (0, format!("planned ({})", Exit::Signal(9))));
-        assert_eq!(shown(1, false), (1, format!("{}: a line", Exit::Signal(9))));
+        assert_eq!(shown(0, true), (0, format!("planned ({})", ProcessExit::Signal(9))));
+        assert_eq!(shown(1, false), (1, format!("{}: a line", ProcessExit::Signal(9))));
     }
 }

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use muster_init::units::etcd::client::EtcdTls;
 use muster_messages::operator::PortProbe;
 use muster_state::ClusterState;
-use muster_transport::endpoint::{Endpoint, Peer, Trust};
+use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, Endpoint};
 use muster_transport::mtu_hole;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeId, NodeName};
 use tokio::net::TcpStream;
@@ -34,7 +34,7 @@ pub(super) struct PortProber {
     /// This node's name.
     pub(super) me: NodeName,
     pub(super) endpoint: Endpoint,
-    pub(super) trust: Arc<Trust>,
+    pub(super) trust: Arc<ClusterTrust>,
     /// `None` on a worker, and before Raft has started: then etcd is not probed.
     pub(super) state: Option<Arc<ClusterState>>,
 }
@@ -53,7 +53,7 @@ impl PortProber {
     }
 
     /// Probes UDP 50000.
-    async fn member_port(&self, peer: &Peer) -> PortProbe {
+    async fn member_port(&self, peer: &DirectoryEntry) -> PortProbe {
         let answered = is_answered(self.endpoint.probe(&peer.addresses)).await;
         let from: Vec<IpAddr> = peer.addresses.iter().map(SocketAddr::ip).collect();
         let latest = self.endpoint.latest_handshake(from).await;
@@ -85,7 +85,7 @@ async fn etcd_port(
 }
 
 /// Probes TCP 50000, and the path that the connection takes for an MTU hole.
-async fn operator_port(peer: &Peer) -> PortProbe {
+async fn operator_port(peer: &DirectoryEntry) -> PortProbe {
     let end = Instant::now() + PROBE_TIMEOUT;
     let Ok(Some(connection)) = timeout_at(end, dial_any(&peer.addresses)).await else {
         return probe_of(peer);
@@ -119,7 +119,7 @@ async fn is_answered(probe: impl Future<Output = bool>) -> bool {
 }
 
 /// Returns an unanswered probe of the port that the node announces.
-fn probe_of(peer: &Peer) -> PortProbe {
+fn probe_of(peer: &DirectoryEntry) -> PortProbe {
     let port = peer.addresses.first().map_or(0, |address| address.port().into());
     PortProbe { node: peer.name.to_string(), port, ..PortProbe::default() }
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_transport::limits::{ConcurrencyLimiter, SourceAddress};
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
@@ -44,7 +44,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Relays connections to the operator port until `stop`. Waits for the port while it is busy.
 pub async fn serve(
     port: OperatorPort,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
     stop: CancellationToken,
 ) {
     if let Some(listener) = stop.run_until_cancelled(port.into_listener()).await {
@@ -52,7 +52,11 @@ pub async fn serve(
     }
 }
 
-async fn relay(listener: TcpListener, trust: watch::Receiver<Arc<Trust>>, stop: CancellationToken) {
+async fn relay(
+    listener: TcpListener,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
+    stop: CancellationToken,
+) {
     let unproven = UnprovenConnections::new(MAX_UNPROVEN, MAX_UNPROVEN_PER_SOURCE);
     let proven = ConcurrencyLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE);
     let serve = |operator, remote| {
@@ -85,7 +89,7 @@ async fn relay(listener: TcpListener, trust: watch::Receiver<Arc<Trust>>, stop: 
 }
 
 /// Returns the addresses to try. Each connection starts with another node.
-fn control_plane_addresses(trust: &Trust, client: SocketAddr) -> Vec<SocketAddr> {
+fn control_plane_addresses(trust: &ClusterTrust, client: SocketAddr) -> Vec<SocketAddr> {
     let nodes = trust.control_plane().map(|(_, peer)| peer.addresses.as_slice());
     let mut nodes: Vec<_> = nodes.collect();
     let first = usize::from(client.port()) % nodes.len().max(1);
@@ -130,7 +134,7 @@ async fn copy_both_ways(operator: &mut TcpStream, node: &mut TcpStream) -> io::R
 
 #[cfg(test)]
 mod tests {
-    use muster_transport::endpoint::{Directory, Peer};
+    use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
     use muster_types::{NodeId, PublicKey, Role};
     use tokio::io::AsyncReadExt as _;
     use tokio::task::JoinSet;
@@ -141,14 +145,14 @@ mod tests {
     /// A relay in front of a node that sends one reply and closes.
     async fn relay_to_a_closing_node(tasks: &mut JoinSet<()>) -> SocketAddr {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = Peer {
+        let peer = DirectoryEntry {
             public_key: PublicKey::from_bytes([1; 32]),
             name: "cp-1".parse().unwrap(),
             role: Role::ControlPlane,
             addresses: vec![node.local_addr().unwrap()],
         };
-        let directory = Directory::from([(NodeId::from_bytes([1; 32]), Arc::new(peer))]);
-        let trust = Arc::new(Trust { credentials: None, directory });
+        let directory = MemberDirectory::from([(NodeId::from_bytes([1; 32]), Arc::new(peer))]);
+        let trust = Arc::new(ClusterTrust { credentials: None, directory });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tasks.spawn(async move {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_kubernetes::api::{Client, drain};
+use muster_kubernetes::api::{KubernetesApiClient, drain};
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
 use muster_services::node::node_client::NodeClient;
@@ -12,7 +12,7 @@ use muster_state::command::StartRollout;
 use muster_state::rollout::{
     Disruption, Rollout, RolloutOptions, is_slot_kept_for_operator, kubelet_obstacles,
 };
-use muster_state::{Actor, ClusterState, Command};
+use muster_state::{AuditActor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::node_calls::NodeCalls;
 use super::status::unavailable;
 use crate::clock::cluster_now;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::rollout_observer::RolloutObserver;
 use crate::status::StatusReader;
 
@@ -80,7 +80,7 @@ pub async fn send(
 
 /// Answers a request of `node`.
 pub async fn answer(
-    group: &Group,
+    group: &RaftGroup,
     own: &Arc<NodeCalls>,
     node: NodeId,
     request: RequestSlotRequest,
@@ -94,7 +94,7 @@ pub async fn answer(
 
 /// Starts the rollout that restarts the kubelet of `node`. Returns the reason if it cannot begin now.
 async fn restart_kubelet(
-    group: &Group,
+    group: &RaftGroup,
     own: &Arc<NodeCalls>,
     node: NodeId,
 ) -> Result<Option<String>, Status> {
@@ -107,7 +107,7 @@ async fn restart_kubelet(
         Disruption::RestartKubelet,
         options,
         vec![node],
-        Actor::Node(node),
+        AuditActor::Node(node),
     );
     // Many nodes may ask during a long rollout. Their requests stay out of the log.
     if let Err(refusal) = state.planned_rollout(&start) {
@@ -130,7 +130,7 @@ async fn restart_kubelet(
 
 /// Asks for the slot for the machine of `node`, or for its end.
 async fn request_slot(
-    group: &Group,
+    group: &RaftGroup,
     status: &StatusReader,
     node: NodeId,
     is_done: bool,
@@ -148,7 +148,7 @@ async fn request_slot(
             Disruption::RestartMachine,
             options,
             vec![node],
-            Actor::Node(node),
+            AuditActor::Node(node),
         );
         let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
         if let Err(refusal) = proposed.map_err(|error| unavailable(&error))?.into_result() {
@@ -171,7 +171,7 @@ async fn request_slot(
 
 /// Returns the reason why the pods of the node are not ready for the restart.
 async fn undrained(
-    group: &Group,
+    group: &RaftGroup,
     status: &StatusReader,
     node: &NodeId,
 ) -> Result<Option<String>, Status> {
@@ -180,10 +180,11 @@ async fn undrained(
         return Ok(None);
     };
     match status.get(|own| own.kubernetes.specs.clone()) {
-        Some(specs) => {
-            Ok(Box::pin(drain::run(&mut Client::local(&specs, KeyFile::AdminClient), &member.name))
-                .await)
-        }
+        Some(specs) => Ok(Box::pin(drain::run(
+            &mut KubernetesApiClient::local(&specs, KeyFile::AdminClient),
+            &member.name,
+        ))
+        .await),
         None if *node == group.me() => Ok(None),
         None => {
             Err(Status::unavailable("this node runs no Kubernetes, so it cannot drain another"))

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_init::logs::{Log, LogConfig, LogWriter};
+use muster_init::logs::{LogConfig, LogWriter, ProcessLog};
 use muster_messages::node::FetchAuditRequest;
 use muster_services::node::node_client::NodeClient;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{LogIndex, UnixMillis};
 use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::raft::codec::decode;
 use crate::status::StatusWriter;
 use muster_state::{AuditAction, AuditEntry, AuditExport};
@@ -103,7 +103,7 @@ impl AuditFile {
         let cursor = PathBuf::from(format!("{}.cursor", path.display()));
         let saved = std::fs::read_to_string(&cursor).ok().and_then(|text| decode_cursor(&text));
         let written = last.map(|last| last.max(saved.unwrap_or_default())).unwrap_or_default();
-        Ok(Self { file: Log::new(config).writer()?, written, cursor, saved: written })
+        Ok(Self { file: ProcessLog::new(config).writer()?, written, cursor, saved: written })
     }
 
     /// Appends the entries that the file does not have.
@@ -185,9 +185,9 @@ fn last_entry(path: &Path) -> io::Result<Option<LogIndex>> {
 /// The place where a node reads the audit log.
 #[derive(Debug)]
 pub enum AuditSource {
-    Replica(Box<Group>),
+    Replica(Box<RaftGroup>),
     /// For a worker: any control-plane node of the directory.
-    ControlPlane(Endpoint, watch::Receiver<Arc<Trust>>),
+    ControlPlane(Endpoint, watch::Receiver<Arc<ClusterTrust>>),
 }
 
 impl AuditSource {
@@ -258,11 +258,11 @@ mod tests {
 
     use muster_state::Command;
     use muster_state::command::RecordAudit;
-    use muster_state::fixtures::{Replica, id};
+    use muster_state::fixtures::{TestReplica, id};
 
     use super::*;
 
-    fn act(replica: &mut Replica, subject: &str) {
+    fn act(replica: &mut TestReplica, subject: &str) {
         replica.done(Command::RecordAudit(RecordAudit {
             by: id(1),
             operator: None,
@@ -285,7 +285,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit.jsonl");
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         act(&mut replica, "one");
         AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         for (subject, left) in
@@ -312,7 +312,7 @@ mod tests {
     fn a_node_that_was_away_for_too_long_says_that_entries_may_be_missing() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit.jsonl");
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         act(&mut replica, "first");
         AuditFile::open(&path).unwrap().append(&replica.state.export_audit(LogIndex(0))).unwrap();
         for number in 0..=muster_state::limits::MAX_AUDIT_REJECTIONS + 1 {
@@ -328,7 +328,7 @@ mod tests {
     /// The audit log had a sanitiser of its own, which kept this character.
     #[test]
     fn an_entry_cannot_reverse_the_direction_of_writing() {
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         act(&mut replica, "a\u{202e}b");
         assert_eq!(replica.state.audit().last().unwrap().subject, "a b");
     }

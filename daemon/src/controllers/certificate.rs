@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
-use muster_pki::leaf::{Leaf, Profile};
+use muster_pki::leaf::{CertificateProfile, LeafCertificate};
 use muster_pki::tls::ServerCertificate;
 use muster_state::ClusterState;
 use muster_types::PublicKey;
@@ -17,8 +17,8 @@ use tracing::info;
 
 use crate::certificate::{issue, issue_for_operators, profile};
 use crate::clock;
-use crate::clock_steps::ClockSteps;
-use crate::raft::Group;
+use crate::clock_steps::ClockStepDetector;
+use crate::raft::RaftGroup;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
 
@@ -26,19 +26,19 @@ use crate::trust_store::TrustStore;
 /// valid yet, or the profile has changed.
 fn is_due(
     present: Option<&[CertificateDer<'static>]>,
-    profile: &Profile,
-    issued_for: Option<&Profile>,
+    profile: &CertificateProfile,
+    issued_for: Option<&CertificateProfile>,
     now: SystemTime,
 ) -> bool {
     let Some(present) = present else { return true };
     issued_for != Some(profile)
-        || Leaf::from_chain(present.to_vec()).map_or(true, |leaf| leaf.is_due(now))
+        || LeafCertificate::from_chain(present.to_vec()).map_or(true, |leaf| leaf.is_due(now))
 }
 
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
 pub struct CertificateController {
-    pub group: Group,
+    pub group: RaftGroup,
     /// This node's key.
     pub me: PublicKey,
     /// Handle to the trust store, for the node certificate.
@@ -54,7 +54,7 @@ impl CertificateController {
     pub async fn run(self, stop: CancellationToken) {
         let mut states = self.group.watch_state();
         let (mut issued_for, mut issued_under) = (None, Vec::new());
-        let steps = ClockSteps::watch();
+        let steps = ClockStepDetector::watch();
         loop {
             let state = Arc::clone(&states.borrow_and_update());
             self.renew_node(&state, &mut issued_for).await;
@@ -70,7 +70,7 @@ impl CertificateController {
     }
 
     /// Renews the node certificate if one is due. `issued_for` is the profile of the last one.
-    async fn renew_node(&self, state: &ClusterState, issued_for: &mut Option<Profile>) {
+    async fn renew_node(&self, state: &ClusterState, issued_for: &mut Option<CertificateProfile>) {
         let member = state.member(&self.group.me());
         let Some(member) = member.filter(|member| member.public_key == self.me) else { return };
         let profile = profile(member);

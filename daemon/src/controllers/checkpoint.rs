@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::fatal::Fatal;
-use crate::raft::{Group, GroupError};
+use crate::fatal::FatalError;
+use crate::raft::{GroupError, RaftGroup};
 use muster_state::{ClusterState, Command};
 
 /// Interval between two checkpoints of one leader.
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Proposes checkpoints until `stop`: one after the start, as a difference is most likely after an upgrade
 /// or a repair; then regularly while this node leads.
-pub async fn propose(group: Group, stop: CancellationToken) {
+pub async fn propose(group: RaftGroup, stop: CancellationToken) {
     let mut last: Option<Instant> = None;
     while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
         let is_due =
@@ -40,7 +40,7 @@ pub async fn propose(group: Group, stop: CancellationToken) {
 }
 
 /// Proposes a checkpoint if it could show something new. Returns false if there is no cluster yet.
-async fn propose_one(group: &Group) -> Result<bool, GroupError> {
+async fn propose_one(group: &RaftGroup) -> Result<bool, GroupError> {
     let state = group.catch_up().await?;
     if state.needs_checkpoint() {
         group.propose(Command::Checkpoint).await?;
@@ -50,7 +50,11 @@ async fn propose_one(group: &Group) -> Result<bool, GroupError> {
 
 /// Stops the node if a majority contradicts its state. Ignores the checkpoints that it applied before its
 /// start: another version may have done that, or the state may have been repaired.
-pub async fn watch(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: CancellationToken) {
+pub async fn watch(
+    group: RaftGroup,
+    fatal_sender: mpsc::Sender<FatalError>,
+    stop: CancellationToken,
+) {
     let (me, start) = (group.me(), group.index_at_start());
     let mut states = group.watch_state();
     let find = |state: &ClusterState| {
@@ -62,14 +66,14 @@ pub async fn watch(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: Cancel
         find(&state).map(|index| diverged_message(&state, &me, index))
     };
     if let Some(Some(why)) = stop.run_until_cancelled(diverged).await {
-        fatal_sender.send(Fatal::Machine(why)).await.ok();
+        fatal_sender.send(FatalError::Machine(why)).await.ok();
     }
     stop.cancelled().await;
 }
 
 /// Logs each checkpoint after the start at which all control-plane nodes had the same state, until `stop`.
 /// After the upgrade of a node, this shows the operator that both versions compute the same.
-pub async fn log_agreement(group: Group, stop: CancellationToken) {
+pub async fn log_agreement(group: RaftGroup, stop: CancellationToken) {
     let (mut states, mut last) = (group.watch_state(), group.index_at_start());
     loop {
         let agreed = states.wait_for(|state| state.agreed_after(last).is_some());

@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use muster_state::Command;
 
 /// Interval of the comparison.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
-pub async fn run(group: Group, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, stop: CancellationToken) {
     while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
         if !group.has_wrong_time() {
             continue;
@@ -32,27 +32,27 @@ mod tests {
     use std::sync::Arc;
 
     use muster_kit::{bounded, until};
-    use muster_pki::identity::Identity;
+    use muster_pki::identity::IdentityKey;
     use muster_state::TimestampedCommand;
-    use muster_transport::endpoint::{Bind, Endpoint};
+    use muster_transport::endpoint::{Endpoint, EndpointOptions};
     use muster_types::ClusterId;
     use tokio::sync::watch;
     use tokio::task::JoinSet;
 
     use super::*;
     use crate::clock;
-    use crate::raft::{StartOptions, start, timing};
+    use crate::raft::{RaftStartOptions, start, timing};
 
     /// Most clocks were a day ahead for one command. Nothing was written later, so the time stayed.
     #[tokio::test]
     async fn an_idle_cluster_corrects_its_time() {
         let dir = tempfile::tempdir().unwrap();
-        let identity = Arc::new(Identity::generate());
+        let identity = Arc::new(IdentityKey::generate());
         let me = identity.node_id();
         let (_trust, trust) = watch::channel(Arc::default());
-        let bind = Bind { address: (Ipv4Addr::LOCALHOST, 0).into(), identity, trust };
+        let bind = EndpointOptions { address: (Ipv4Addr::LOCALHOST, 0).into(), identity, trust };
         let (endpoint, _listener) = Endpoint::bind(bind).unwrap();
-        let options = StartOptions {
+        let options = RaftStartOptions {
             dir: dir.path().join("raft"),
             me,
             cluster: ClusterId::from_bytes([7; 32]),

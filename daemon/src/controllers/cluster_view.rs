@@ -9,7 +9,7 @@ use std::time::Duration;
 use muster_gossip::LivenessView;
 use muster_messages::node::ClusterView;
 use muster_pki::CertificateDer;
-use muster_transport::endpoint::{Directory, Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint, MemberDirectory};
 use muster_types::{NodeId, Timeline};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -41,7 +41,7 @@ pub struct ClusterViewWatcher {
     /// Endpoint to call control-plane nodes with.
     pub endpoint: Endpoint,
     /// Current credentials and directory.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// Liveness and addresses from gossip.
     pub liveness: watch::Receiver<LivenessView>,
     /// Handle to the trust store, which the views are applied to.
@@ -122,7 +122,7 @@ impl ClusterViewWatcher {
 
     /// Returns true if a view is not older than this worker's admission or its last view. A
     /// control-plane node that has just joined may be behind. After a recovery the index may be lower.
-    fn is_up_to_date(&self, view: &ClusterView, registry: &Directory) -> bool {
+    fn is_up_to_date(&self, view: &ClusterView, registry: &MemberDirectory) -> bool {
         let cluster_view = self.status.reader().cluster_view();
         let known = cluster_view.map_or((0, 0), |known| (known.timeline, known.index));
         (view.timeline, view.index) >= known
@@ -130,7 +130,7 @@ impl ClusterViewWatcher {
             && registry.contains_key(&self.me)
     }
 
-    async fn apply(&self, view: &ClusterView, directory: Directory) {
+    async fn apply(&self, view: &ClusterView, directory: MemberDirectory) {
         self.trust_store.raise_timeline(Timeline(view.timeline)).await;
         self.trust_store.set_directory(directory).await;
         let authorities: Vec<CertificateDer<'static>> =

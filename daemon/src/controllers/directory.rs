@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use muster_gossip::{Liveness, LivenessState, LivenessView};
-use muster_transport::endpoint::{Directory, Peer};
+use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeMap, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::throttle;
 use crate::trust_store::TrustStore;
 use muster_state::ClusterState;
@@ -21,8 +21,8 @@ use muster_state::ClusterState;
 const SPEED_UP: usize = 8;
 
 /// Converts the registry to a directory.
-pub fn registry(state: &ClusterState) -> Directory {
-    let peer = |member: &muster_state::Member| Peer {
+pub fn registry(state: &ClusterState) -> MemberDirectory {
+    let peer = |member: &muster_state::Member| DirectoryEntry {
         public_key: member.public_key,
         name: member.name.clone(),
         role: member.role,
@@ -32,7 +32,10 @@ pub fn registry(state: &ClusterState) -> Directory {
 }
 
 /// Adds the addresses from gossip before those of the registry, up to [`MAX_ADDRESSES`].
-pub fn with_gossip_addresses(mut registry: Directory, seen: &NodeMap<Liveness>) -> Directory {
+pub fn with_gossip_addresses(
+    mut registry: MemberDirectory,
+    seen: &NodeMap<Liveness>,
+) -> MemberDirectory {
     for (id, liveness) in seen.iter().filter(|(_, peer)| peer.state != LivenessState::Unknown) {
         let Some(meta) = &liveness.meta else { continue };
         if registry.get(id).is_some_and(|peer| peer.addresses == meta.addresses) {
@@ -49,7 +52,11 @@ pub fn with_gossip_addresses(mut registry: Directory, seen: &NodeMap<Liveness>) 
 
 /// Adds the control-plane members of `known` that this node's state does not have yet. The control plane
 /// may have been replaced while this node was off, and only the new members can send it their state.
-fn with_newcomers(mut registry: Directory, state: &ClusterState, known: &Directory) -> Directory {
+fn with_newcomers(
+    mut registry: MemberDirectory,
+    state: &ClusterState,
+    known: &MemberDirectory,
+) -> MemberDirectory {
     for (id, peer) in known {
         if peer.role == Role::ControlPlane && !state.is_removed(id) && !registry.contains_key(id) {
             registry.insert(*id, Arc::clone(peer));
@@ -60,7 +67,7 @@ fn with_newcomers(mut registry: Directory, state: &ClusterState, known: &Directo
 
 /// Updates the directory of a control-plane node from the state until `stop`.
 pub async fn run(
-    group: Group,
+    group: RaftGroup,
     mut liveness: watch::Receiver<LivenessView>,
     trust_store: TrustStore,
     stop: CancellationToken,
@@ -106,7 +113,7 @@ pub async fn run(
 mod tests {
     use muster_gossip::NodeMeta;
     use muster_state::Command;
-    use muster_state::fixtures::{Replica, admit, id, remove};
+    use muster_state::fixtures::{TestReplica, admit, id, remove};
     use muster_types::{NodeId, PublicKey};
 
     use super::*;
@@ -116,13 +123,13 @@ mod tests {
         let id = NodeId::from_bytes([1; 32]);
         let old = "10.0.0.1:50000".parse().unwrap();
         let new = "10.0.0.9:50000".parse().unwrap();
-        let peer = Peer {
+        let peer = DirectoryEntry {
             public_key: PublicKey::from_bytes([1; 32]),
             name: "a".parse().unwrap(),
             role: Role::Worker,
             addresses: vec![old],
         };
-        let registry = Directory::from([(id, Arc::new(peer))]);
+        let registry = MemberDirectory::from([(id, Arc::new(peer))]);
         let mut seen = Liveness {
             state: LivenessState::Alive,
             last_heard: None,
@@ -140,9 +147,9 @@ mod tests {
 
     #[test]
     fn a_node_that_is_behind_keeps_only_the_new_control_plane_nodes() {
-        let mut own = Replica::founded(3);
+        let mut own = TestReplica::founded(3);
         own.run(remove(3));
-        let mut later = Replica::founded(3);
+        let mut later = TestReplica::founded(3);
         later.run(Command::Admit(admit(4, Role::ControlPlane)));
         later.run(Command::Admit(admit(5, Role::Worker)));
         let known = registry(&later.state);

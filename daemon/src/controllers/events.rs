@@ -11,7 +11,7 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::command::RecordEvent;
 use muster_state::feature_level::EVENTS;
 use muster_state::limits::MAX_AUDIT_TEXT;
-use muster_state::{Command, Event};
+use muster_state::{Command, ObservedEvent};
 use muster_types::text::sanitize_within;
 use muster_types::{FeatureLevel, VERSION};
 use rand::seq::IteratorRandom as _;
@@ -41,7 +41,7 @@ pub async fn run(
     liveness: watch::Receiver<LivenessView>,
     stop: CancellationToken,
 ) {
-    let (queue, mut waiting) = mpsc::channel::<(Event, Instant)>(QUEUE_CAPACITY);
+    let (queue, mut waiting) = mpsc::channel::<(ObservedEvent, Instant)>(QUEUE_CAPACITY);
     let recording = async {
         while let Some((event, observed)) = waiting.recv().await {
             let nonce = rand::random();
@@ -63,15 +63,15 @@ pub async fn run(
 }
 
 /// Queues the changes of this node's status.
-async fn observe(mut status: StatusReader, queue: mpsc::Sender<(Event, Instant)>) {
-    let mut events = vec![Event::NodeStarted { version: VERSION.into() }];
+async fn observe(mut status: StatusReader, queue: mpsc::Sender<(ObservedEvent, Instant)>) {
+    let mut events = vec![ObservedEvent::NodeStarted { version: VERSION.into() }];
     let mut drifts = BTreeMap::new();
     let mut before = status.get_and_update(NodeStatus::clone);
     loop {
         drifts.retain(|_, at: &mut Instant| at.elapsed() < MAX_AGE);
         for event in events {
             // Another program may change a setting again and again.
-            if let Event::ConfigDrift { path } = &event {
+            if let ObservedEvent::ConfigDrift { path } = &event {
                 let Entry::Vacant(new) = drifts.entry(path.clone()) else { continue };
                 new.insert(Instant::now());
             }
@@ -86,25 +86,26 @@ async fn observe(mut status: StatusReader, queue: mpsc::Sender<(Event, Instant)>
     }
 }
 
-fn changes(before: &NodeStatus, now: &NodeStatus) -> Vec<Event> {
+fn changes(before: &NodeStatus, now: &NodeStatus) -> Vec<ObservedEvent> {
     let mut events = Vec::new();
     for (name, unit) in &now.units {
         let (old, new) = (before.units.get(name).and_then(|old| old.status.pid), unit.status.pid);
         if old != new {
             let reason = unit.status.last_exit.map(|exit| exit.to_string()).unwrap_or_default();
-            events.extend(old.map(|_| Event::UnitExited { unit: name.to_string(), reason }));
-            events.extend(new.map(|_| Event::UnitStarted { unit: name.to_string() }));
+            events
+                .extend(old.map(|_| ObservedEvent::UnitExited { unit: name.to_string(), reason }));
+            events.extend(new.map(|_| ObservedEvent::UnitStarted { unit: name.to_string() }));
         }
     }
     let drift = now.config.drift.iter().filter(|drift| !before.config.drift.contains(drift));
-    events.extend(
-        drift.map(|(path, _)| Event::ConfigDrift { path: sanitize_within(path, MAX_AUDIT_TEXT) }),
-    );
+    events.extend(drift.map(|(path, _)| ObservedEvent::ConfigDrift {
+        path: sanitize_within(path, MAX_AUDIT_TEXT),
+    }));
     events
 }
 
 /// Makes one attempt. An older control plane is not asked: it would take the call for an attack.
-async fn record(node: &NodeStatusProvider, event: &Event, nonce: u64) -> Option<()> {
+async fn record(node: &NodeStatusProvider, event: &ObservedEvent, nonce: u64) -> Option<()> {
     if let Some(group) = node.status.group() {
         group.state().check_feature_level(EVENTS).ok()?;
         // Without a majority each attempt would leave an entry in the log.
@@ -129,7 +130,8 @@ async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>)
             continue;
         }
         let seen = Arc::clone(&liveness.borrow());
-        let elected = RecordEvent { node: group.me(), event: Event::LeaderElected, nonce: term };
+        let elected =
+            RecordEvent { node: group.me(), event: ObservedEvent::LeaderElected, nonce: term };
         let mut records = Vec::from_iter((term != recorded_term).then_some(elected));
         for node in state.members().map(|member| member.id) {
             let own = (node == group.me()).then_some(LivenessState::Alive);
@@ -137,8 +139,8 @@ async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>)
                 own.or(seen.get(&node).map(|seen| seen.state)),
                 state.is_recorded_as_down(&node),
             ) {
-                (Some(LivenessState::Down), false) => Event::NodeDown,
-                (Some(LivenessState::Alive), true) => Event::NodeUp,
+                (Some(LivenessState::Down), false) => ObservedEvent::NodeDown,
+                (Some(LivenessState::Alive), true) => ObservedEvent::NodeUp,
                 _ => continue,
             };
             records.push(RecordEvent { node, event, nonce: rand::random() });

@@ -9,15 +9,15 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::fatal::Fatal;
-use crate::raft::Group;
+use crate::fatal::FatalError;
+use crate::raft::RaftGroup;
 use crate::state_dir::StateDir;
 
 /// Runs until `stop`.
 pub async fn run(
-    group: Group,
+    group: RaftGroup,
     state_dir: Arc<StateDir>,
-    fatal_sender: mpsc::Sender<Fatal>,
+    fatal_sender: mpsc::Sender<FatalError>,
     stop: CancellationToken,
 ) {
     let mut known = FeatureLevel::FIRST;
@@ -33,7 +33,7 @@ pub async fn run(
         }
         if level > SUPPORTED {
             let why = too_old(level, SUPPORTED, VERSION, newer);
-            fatal_sender.send(Fatal::Machine(why)).await.ok();
+            fatal_sender.send(FatalError::Machine(why)).await.ok();
             break;
         }
         known = level;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use muster_config::Config;
+use muster_config::NodeConfig;
 use muster_formation::birth;
 use muster_messages::hello::BirthCertificate;
 use muster_pki::authority::Authority;
@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::certificate::generate_authorities;
 use crate::imported_authorities;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use muster_state::Operator;
 use muster_state::command::{FoundCluster, Founder, InstallAuthorities};
 use muster_state::{ClusterState, Command};
@@ -26,16 +26,16 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The founding, as a founder knows it.
 #[derive(Debug)]
-pub struct Founding {
+pub struct FoundingInputs {
     found: FoundCluster,
     /// The authorities of the configuration.
     imported: Vec<Authority>,
 }
 
-impl Founding {
+impl FoundingInputs {
     pub fn new(
-        certificate: &birth::Certificate,
-        config: &Config,
+        certificate: &birth::BirthCertificate,
+        config: &NodeConfig,
         token: &Token,
         digest: [u8; 32],
     ) -> Self {
@@ -63,7 +63,7 @@ impl Founding {
         Self { found, imported }
     }
 
-    fn next_command(&self, state: &ClusterState, group: &Group) -> Option<Command> {
+    fn next_command(&self, state: &ClusterState, group: &RaftGroup) -> Option<Command> {
         if state.birth().is_none() {
             return Some(Command::FoundCluster(Box::new(self.found.clone())));
         }
@@ -72,7 +72,7 @@ impl Founding {
 
     /// `now` is the time that the founders have agreed on, not this node's clock: the authorities last
     /// for ten years.
-    fn authorities(&self, now: UnixMillis, group: &Group) -> Command {
+    fn authorities(&self, now: UnixMillis, group: &RaftGroup) -> Command {
         let FoundCluster { cluster_name, cluster_id, .. } = &self.found;
         let mut authorities = generate_authorities(cluster_name, cluster_id, now.into());
         for imported in &self.imported {
@@ -83,7 +83,7 @@ impl Founding {
 }
 
 /// Proposes missing commands while this node leads; returns when both are applied.
-pub async fn run(founding: Founding, group: Group, stop: CancellationToken) {
+pub async fn run(founding: FoundingInputs, group: RaftGroup, stop: CancellationToken) {
     let mut metrics = group.metrics();
     loop {
         let state = group.state();

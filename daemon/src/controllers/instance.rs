@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_messages::node::ReportRequest;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -20,7 +20,7 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(10);
 /// Shows this instance of node `me` until `stop`.
 pub async fn run(
     endpoint: Endpoint,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
     (me, instance): (NodeId, u64),
     stop: CancellationToken,
 ) {
@@ -42,7 +42,7 @@ pub async fn run(
 
 /// Returns the control-plane nodes to call, in an order that depends on the identity only. So both machines with
 /// one identity begin with the same one.
-fn peers(trust: &Trust, me: NodeId) -> Vec<NodeId> {
+fn peers(trust: &ClusterTrust, me: NodeId) -> Vec<NodeId> {
     let mut peers: Vec<_> =
         trust.control_plane().map(|(id, _)| *id).filter(|id| *id != me).collect();
     if !peers.is_empty() {

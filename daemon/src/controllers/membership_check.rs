@@ -23,9 +23,9 @@ use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{RenewRequest, renew_reply};
 use muster_pki::CertificateDer;
 use muster_pki::identity::node_id;
-use muster_pki::leaf::Leaf;
+use muster_pki::leaf::LeafCertificate;
 use muster_state::PowerAction;
-use muster_transport::endpoint::{Directory, Endpoint, Peer, Trust};
+use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, Endpoint, MemberDirectory};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, PublicKey, Role, Timeline, UnixMillis};
 use rand::seq::IteratorRandom as _;
@@ -35,9 +35,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use self::sampler::AddressSampler;
-use crate::clock_steps::ClockSteps;
-use crate::membership::{Membership, NodeCertificate};
-use crate::raft::Group;
+use crate::clock_steps::ClockStepDetector;
+use crate::membership::{NodeCertificate, NodeMembership};
+use crate::raft::RaftGroup;
 use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
 use crate::trust_store::TrustStore;
@@ -71,7 +71,7 @@ pub struct MembershipCheck {
     /// Endpoint to dial peers with.
     pub endpoint: Endpoint,
     /// Current credentials and directory.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// Connectivity of this node. Set to removed once that is known.
     pub status: StatusWriter,
     /// Handle to the trust store, for renewed credentials.
@@ -86,9 +86,9 @@ pub struct MembershipCheck {
 
 /// Result of asking the members.
 enum MembershipAnswer {
-    Confirmed(Box<Membership>),
+    Confirmed(Box<NodeMembership>),
     /// A member that cannot decide now answers at an unknown address; this directory has it.
-    Moved(Directory),
+    Moved(MemberDirectory),
     Removed(Removal),
     Unknown,
 }
@@ -153,7 +153,7 @@ impl MembershipCheck {
 
     /// Returns the addresses of the control-plane members that gossip does not find alive. If there are any, also
     /// some at which no member is.
-    fn missing_addresses(&self, trust: &Trust) -> BTreeSet<SocketAddr> {
+    fn missing_addresses(&self, trust: &ClusterTrust) -> BTreeSet<SocketAddr> {
         let seen = Arc::clone(&self.liveness.borrow());
         let is_alive = |id| seen.get(id).is_some_and(|peer| peer.state == LivenessState::Alive);
         let missing = trust.control_plane().filter(|(id, _)| **id != self.me && !is_alive(*id));
@@ -172,7 +172,7 @@ impl MembershipCheck {
     async fn check_until_removed(&self) -> Removal {
         let mut silent = Duration::ZERO;
         let mut sampler = AddressSampler::new(Arc::default());
-        let steps = ClockSteps::watch();
+        let steps = ClockStepDetector::watch();
         loop {
             sleep(CHECK_INTERVAL).await;
             silent = if self.is_connected() {
@@ -220,7 +220,7 @@ impl MembershipCheck {
         }
     }
 
-    fn has_new_members(&self, before: &Trust) -> bool {
+    fn has_new_members(&self, before: &ClusterTrust) -> bool {
         self.trust_store.trust().borrow().directory.keys().ne(before.directory.keys())
     }
 
@@ -231,7 +231,7 @@ impl MembershipCheck {
         }
     }
 
-    fn group(&self) -> Option<Group> {
+    fn group(&self) -> Option<RaftGroup> {
         self.status.reader().group()
     }
 
@@ -239,14 +239,14 @@ impl MembershipCheck {
     /// one.
     fn needs_certificate(&self) -> bool {
         let group = self.group();
-        let state = group.as_ref().map(Group::state);
+        let state = group.as_ref().map(RaftGroup::state);
         if state.is_some_and(|state| state.authorities().is_some()) {
             return false;
         }
         match &self.trust.borrow().credentials {
             None => self.role == Role::Worker || group.is_some(),
             Some(present) if present.is_superseded(clock::now()) => true,
-            Some(present) => Leaf::from_chain(present.chain().to_vec())
+            Some(present) => LeafCertificate::from_chain(present.chain().to_vec())
                 .map_or(true, |leaf| leaf.is_due(clock::now())),
         }
     }
@@ -255,7 +255,7 @@ impl MembershipCheck {
     /// once the clock is right. Returns what is wrong with the clock if the new one is due already.
     async fn store_certificate(&self, certificate: NodeCertificate) -> Option<String> {
         let now = clock::now();
-        let leaf = Leaf::from_chain(certificate.chain.clone()).ok()?;
+        let leaf = LeafCertificate::from_chain(certificate.chain.clone()).ok()?;
         let is_first = self.trust.borrow().credentials.is_none();
         if is_first || (leaf.not_before..leaf.not_after).contains(&now) {
             self.trust_store.set_certificate(certificate).await;
@@ -281,7 +281,7 @@ impl MembershipCheck {
 
     /// Asks the control-plane member at an address. `None` if no known member answers there, or if
     /// it cannot decide.
-    async fn query(&self, trust: &Trust, address: SocketAddr) -> Option<MembershipAnswer> {
+    async fn query(&self, trust: &ClusterTrust, address: SocketAddr) -> Option<MembershipAnswer> {
         let session = match self.endpoint.dial_hello(address).await {
             Ok(session) => session,
             Err(error) => {
@@ -315,7 +315,7 @@ impl MembershipCheck {
         match reply.outcome? {
             renew_reply::Outcome::Renewed(_) if is_left_behind => None,
             renew_reply::Outcome::Renewed(admitted) => {
-                let mut membership = Membership::from_admission(&admitted, self.role).ok()?;
+                let mut membership = NodeMembership::from_admission(&admitted, self.role).ok()?;
                 let mut directory = with_control_plane(&trust.directory, &membership.directory());
                 if let Some(peer) = directory.get_mut(&peer) {
                     prefer(Arc::make_mut(peer), address);
@@ -346,7 +346,7 @@ impl MembershipCheck {
 }
 
 /// Returns true if a peer that this node does not know is a control-plane node by its certificate.
-fn has_certificate(trust: &Trust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool {
+fn has_certificate(trust: &ClusterTrust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool {
     let Some(own) = trust.credentials.as_ref().filter(|_| !chain.is_empty()) else { return false };
     let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
     match own.check_control_plane(&chain, peer, clock::now()) {
@@ -359,7 +359,7 @@ fn has_certificate(trust: &Trust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool
 }
 
 /// Replaces the control-plane members. The workers' entries stay until the next cluster view.
-fn with_control_plane(known: &Directory, control_plane: &Directory) -> Directory {
+fn with_control_plane(known: &MemberDirectory, control_plane: &MemberDirectory) -> MemberDirectory {
     let workers = known.iter().filter(|(_, peer)| peer.role == Role::Worker);
     workers.chain(control_plane).map(|(id, peer)| (*id, Arc::clone(peer))).collect()
 }
@@ -375,7 +375,7 @@ fn clock_problem(own: UnixMillis, of_member: UnixMillis) -> String {
 }
 
 /// Makes an address the first one at which a peer is dialled.
-fn prefer(peer: &mut Peer, address: SocketAddr) {
+fn prefer(peer: &mut DirectoryEntry, address: SocketAddr) {
     peer.addresses.retain(|known| *known != address);
     peer.addresses.insert(0, address);
     peer.addresses.truncate(MAX_ADDRESSES);

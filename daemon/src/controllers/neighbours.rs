@@ -18,7 +18,7 @@ use tracing::debug;
 
 use crate::api::hello::HelloService;
 use crate::clock;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::{OtherClusterContact, StatusReader};
 use muster_state::command::RecordAudit;
 use muster_state::{AuditAction, Command};
@@ -43,17 +43,17 @@ const AUDIT_LIMIT: (u32, Duration) = (3, Duration::from_hours(1));
 
 /// Inputs of the greetings.
 #[derive(Debug)]
-pub struct Neighbours {
+pub struct NeighbourGreeter {
     pub endpoint: Endpoint,
     /// Provides this node's greeting and evaluates the replies.
     pub hello: Arc<HelloService>,
     /// Addresses from the discovery sources.
     pub hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     pub status: StatusReader,
-    pub group: Group,
+    pub group: RaftGroup,
 }
 
-impl Neighbours {
+impl NeighbourGreeter {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut schedule = Schedule::default();

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use muster_messages::node::{ReportReply, ReportRequest};
 use muster_services::node::node_client::NodeClient;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{NodeId, VERSION};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::{self, StatusReader};
 use muster_state::Command;
-use muster_state::command::Report;
+use muster_state::command::MemberReport;
 use muster_state::feature_level::SUPPORTED;
 
 /// Interval of a check without events, in case a report was lost.
@@ -29,13 +29,13 @@ const VERSION_INTERVAL: Duration = Duration::from_millis(20);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Proposes reports of a control-plane node through the group until `stop`.
-pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, mut own: StatusReader, stop: CancellationToken) {
     let (mut states, mut addresses) = (group.watch_state(), own.addresses());
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let (etcd, releases) =
             own.get_and_update(|node| (node.etcd_report.clone(), status::complete(&node.releases)));
-        let report = Report {
+        let report = MemberReport {
             node: group.me(),
             addresses: addresses.borrow_and_update().clone(),
             version: VERSION.into(),
@@ -71,7 +71,7 @@ pub async fn run(group: Group, mut own: StatusReader, stop: CancellationToken) {
 /// Sends a worker's report to any control-plane node, after each change of its content, until `stop`.
 pub async fn run_on_worker(
     endpoint: Endpoint,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
     mut own: StatusReader,
     stop: CancellationToken,
 ) {

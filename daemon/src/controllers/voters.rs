@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::raft::voters::next_change;
 use muster_state::{ClusterState, QuorumEvidence};
 
@@ -18,7 +18,7 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(200);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until `stop`.
-pub async fn run(group: Group, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, stop: CancellationToken) {
     let next = |state: &ClusterState, evidence: &QuorumEvidence| {
         let have = group.raft_membership();
         state.birth().and_then(|_| next_change(&state.control_plane_ids(), &have, evidence))

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::hello::Peer;
 use muster_messages::node::ClusterView;
-use muster_transport::endpoint::Directory;
+use muster_transport::endpoint::MemberDirectory;
 use prost::Message as _;
 
 use super::{decode_view, directory, peers};
@@ -38,7 +38,7 @@ fn view() {
         image_archives: Vec::new(),
     };
     target("view").seed(view.encode_to_vec()).memory(256 << 10, 128).run(|bytes| {
-        let received = decode_view(&mut &bytes[..], &Directory::new());
+        let received = decode_view(&mut &bytes[..], &MemberDirectory::new());
         let view = match ClusterView::decode(bytes) {
             Ok(view) => view,
             Err(error) => {
@@ -56,7 +56,7 @@ fn view() {
         let received = received.expect("the generated decoder accepts it");
         assert_eq!(received.registry, known);
         assert_eq!(received.view, ClusterView { members: Vec::new(), ..view });
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     });
 }
 

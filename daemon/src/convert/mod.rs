@@ -10,7 +10,7 @@ use bytes::Buf;
 use muster_messages::hello::{Hint, NodeRole, Peer as WirePeer};
 use muster_messages::node::ClusterView;
 use muster_pki::identity;
-use muster_transport::endpoint::{Directory, Peer, Trust};
+use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
 use muster_types::address::{address_strings, parse_addresses};
 use muster_types::{NodeId, PublicKey};
 use prost::encoding::{DecodeContext, decode_key};
@@ -22,12 +22,15 @@ pub struct ReceivedView {
     /// The message without its members.
     pub view: ClusterView,
     /// The members.
-    pub registry: Directory,
+    pub registry: MemberDirectory,
 }
 
 /// Decodes a cluster view. Converts one member at a time, because all of them as messages take five times
 /// the size of their encoding. Shares the entries of `known` that have not changed.
-pub fn decode_view(buf: &mut impl Buf, known: &Directory) -> Result<ReceivedView, DecodeError> {
+pub fn decode_view(
+    buf: &mut impl Buf,
+    known: &MemberDirectory,
+) -> Result<ReceivedView, DecodeError> {
     let (mut view, mut members) = (ClusterView::default(), Vec::new());
     while buf.has_remaining() {
         let (tag, wire_type) = decode_key(buf)?;
@@ -41,19 +44,19 @@ pub fn decode_view(buf: &mut impl Buf, known: &Directory) -> Result<ReceivedView
             members.push((id, entry));
         }
     }
-    let mut registry: Directory = members.into_iter().collect();
+    let mut registry: MemberDirectory = members.into_iter().collect();
     registry.share_with(known);
     Ok(ReceivedView { view, registry })
 }
 
 /// Converts the members of a message to a directory.
-pub fn directory(peers: &[WirePeer]) -> Directory {
+pub fn directory(peers: &[WirePeer]) -> MemberDirectory {
     let peers = peers.iter().filter_map(parse_peer);
     peers.map(|peer| (identity::node_id(&peer.public_key), Arc::new(peer))).collect()
 }
 
-fn parse_peer(message: &WirePeer) -> Option<Peer> {
-    Some(Peer {
+fn parse_peer(message: &WirePeer) -> Option<DirectoryEntry> {
+    Some(DirectoryEntry {
         public_key: PublicKey::try_from(message.public_key.as_slice()).ok()?,
         name: message.name.parse().ok()?,
         role: NodeRole::role_of(message.role)?,
@@ -62,8 +65,8 @@ fn parse_peer(message: &WirePeer) -> Option<Peer> {
 }
 
 /// Converts a directory to messages.
-pub fn peers(directory: &Directory) -> Vec<WirePeer> {
-    let peer = |peer: &Arc<Peer>| WirePeer {
+pub fn peers(directory: &MemberDirectory) -> Vec<WirePeer> {
+    let peer = |peer: &Arc<DirectoryEntry>| WirePeer {
         public_key: peer.public_key.to_vec(),
         name: peer.name.to_string(),
         role: NodeRole::from(peer.role).into(),
@@ -73,8 +76,8 @@ pub fn peers(directory: &Directory) -> Vec<WirePeer> {
 }
 
 /// Returns the control-plane members as hints, for a peer that called the wrong node.
-pub fn control_plane_hints(trust: &Trust) -> Vec<Hint> {
-    let hint = |(id, peer): (&NodeId, &Peer)| Hint {
+pub fn control_plane_hints(trust: &ClusterTrust) -> Vec<Hint> {
+    let hint = |(id, peer): (&NodeId, &DirectoryEntry)| Hint {
         node_id: id.to_vec(),
         addresses: address_strings(&peer.addresses),
         reachable: false,

@@ -11,13 +11,13 @@ pub(super) type Attempt = (u64, i64);
 
 /// Progress of an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Progress {
+pub enum DisruptionProgress {
     Working,
     Done,
     Failed(String),
 }
 
-impl From<Result<(), String>> for Progress {
+impl From<Result<(), String>> for DisruptionProgress {
     fn from(result: Result<(), String>) -> Self {
         result.map_or_else(Self::Failed, |()| Self::Done)
     }
@@ -30,8 +30,8 @@ pub(super) struct Job(Mutex<Option<Run>>);
 #[derive(Debug)]
 struct Run {
     attempt: Attempt,
-    task: JoinSet<Progress>,
-    progress: Progress,
+    task: JoinSet<DisruptionProgress>,
+    progress: DisruptionProgress,
     /// Time at which `progress` was first returned.
     since: Instant,
 }
@@ -41,18 +41,19 @@ impl Job {
     pub(super) fn poll(
         &self,
         attempt: Attempt,
-        work: impl Future<Output = Progress> + Send + 'static,
-    ) -> Progress {
+        work: impl Future<Output = DisruptionProgress> + Send + 'static,
+    ) -> DisruptionProgress {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|run| run.attempt != attempt);
         let run = last.get_or_insert_with(|| Run {
             attempt,
             task: JoinSet::from_iter([work]),
-            progress: Progress::Working,
+            progress: DisruptionProgress::Working,
             since: Instant::now(),
         });
         if let Some(ended) = run.task.try_join_next() {
-            run.progress = ended.unwrap_or_else(|error| Progress::Failed(error.to_string()));
+            run.progress =
+                ended.unwrap_or_else(|error| DisruptionProgress::Failed(error.to_string()));
             run.since = Instant::now();
         }
         run.progress.clone()
@@ -71,14 +72,14 @@ impl Job {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .as_ref()
-            .is_some_and(|run| run.progress == Progress::Working)
+            .is_some_and(|run| run.progress == DisruptionProgress::Working)
     }
 
     /// Lets failed work begin again once its failure was shown for this time.
     pub(super) fn forget_failure(&self, after: Duration) {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|run| {
-            matches!(run.progress, Progress::Failed(_)) && run.since.elapsed() > after
+            matches!(run.progress, DisruptionProgress::Failed(_)) && run.since.elapsed() > after
         });
     }
 }

@@ -4,23 +4,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use muster_boot::{BootPhase, BootSlot, BootSlots, Status};
-use muster_init::units::Version;
-use muster_kubernetes::host::Host;
+use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus};
+use muster_init::units::ProgramVersion;
+use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::spec::NodeSpec;
-use muster_kubernetes::units::Definition;
+use muster_kubernetes::units::UnitDefinition;
 use muster_kubernetes::{release, units};
 use muster_release::Digest;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
-use muster_types::kubernetes::{Flags, KUBELET, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{CommandLineFlags, KUBELET, PROGRAMS, UpgradeStage};
 use muster_types::{Role, VERSION};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use super::former_programs;
 use crate::node_paths::NodePaths;
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::state_dir::StateDir;
 
 /// File in the state directory that names the last good release with Kubernetes: a line each for its slot and its
@@ -34,7 +34,7 @@ const CANDIDATE: &str = "candidate";
 ///
 /// If an administrator has replaced the installed `musterd`, no release runs any more. The programs of the last one then
 /// stay, until the installed ones are as new.
-pub async fn select_programs(paths: Arc<NodePaths>, host: &Host) -> Result<(), String> {
+pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<(), String> {
     let former = former_programs::directory(&paths.state_dir);
     let read = move || Some((programs(&paths)?, former_programs::stage(&paths.state_dir)));
     let select = async {
@@ -128,10 +128,10 @@ impl PreviousPrograms {
 pub async fn version_after_rollback(
     paths: &NodePaths,
     release: Digest,
-) -> Option<io::Result<Version>> {
+) -> Option<io::Result<ProgramVersion>> {
     let installed = paths.kubernetes.as_ref()?;
     let directory = PreviousPrograms::read(paths, release).await.ok()??.directory;
-    let host = Host::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
+    let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
     Some(units::version_in(&host, directory).await)
 }
 
@@ -139,7 +139,7 @@ pub async fn version_after_rollback(
 pub(super) fn record_good(
     paths: &NodePaths,
     slots: &BootSlots,
-    status: &Status,
+    status: &BootStatus,
 ) -> Result<(), String> {
     let path = paths.state_dir.join(KEPT);
     let text = match status.digest.filter(|_| slots.program(status.slot, KUBELET).is_some()) {
@@ -154,13 +154,13 @@ pub(super) fn record_good(
 /// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes, if this
 /// node would return to older programs with it.
 pub(super) async fn check_upgrade(
-    (paths, releases): (&NodePaths, &Releases),
+    (paths, releases): (&NodePaths, &NodeReleases),
     digest: &Digest,
     (role, spec): (Role, &NodeSpec),
 ) -> Result<(), String> {
     let Some(installed) = &paths.kubernetes else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
-    let host = Host::inspect(installed, &directory);
+    let host = KubernetesHost::inspect(installed, &directory);
     let stored = releases.staged(digest).await.ok_or("the release was removed")?;
     let Some(version) = &stored.signed().manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
@@ -184,7 +184,7 @@ pub(super) async fn check_rollback(
     let Some(installed) = &paths.kubernetes else { return Ok(()) };
     let Some(previous) = PreviousPrograms::read(paths, digest).await? else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
-    let host = units::without_release(&Host::inspect(installed, &directory));
+    let host = units::without_release(&KubernetesHost::inspect(installed, &directory));
     for (unit, flags) in configured_units(role, spec) {
         let name = unit.name.as_str();
         let checked = if let Some(slot) = &previous.directory {
@@ -199,7 +199,10 @@ pub(super) async fn check_rollback(
 }
 
 /// Returns the units whose programs are in releases and have flags of the operator, with these.
-fn configured_units(role: Role, spec: &NodeSpec) -> Vec<(&'static Definition, &Flags)> {
+fn configured_units(
+    role: Role,
+    spec: &NodeSpec,
+) -> Vec<(&'static UnitDefinition, &CommandLineFlags)> {
     units::of_node(role, &spec.network)
         .filter(|unit| PROGRAMS.contains(&unit.name.as_str()))
         .filter_map(|unit| Some((unit, spec.flags.get(unit.name.as_str())?)))

@@ -27,13 +27,13 @@ use muster_types::{LogIndex, Role};
 use tokio::sync::watch;
 use tracing::info;
 
-pub use self::job::Progress;
+pub use self::job::DisruptionProgress;
 use self::job::{Attempt, Job};
 use self::stages::Stages;
-use self::upgrade::{Readiness, TrialVerdict, UpgradeOrder, Upgrades};
+use self::upgrade::{NodeUpgrader, TrialReadiness, TrialVerdict, UpgradeOrder};
 use crate::node_paths::NodePaths;
 use crate::node_reset::check_kernel;
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::status::{NodeStatus, StatusReader};
 use crate::unit_orders::UnitOrders;
 
@@ -42,13 +42,13 @@ const PREPARATION_RETRY: Duration = Duration::from_secs(1);
 
 /// Makes the disruptions of this node.
 #[derive(Debug)]
-pub struct Disruptions {
+pub struct DisruptionExecutor {
     /// A random number of this start of `musterd`.
     pub instance: u64,
     /// True once `musterd` is to be restarted.
     restart: watch::Sender<bool>,
     unit: Mutex<Option<UnitRestart>>,
-    pub upgrades: Upgrades,
+    pub upgrades: NodeUpgrader,
     stages: Stages,
     pub paths: Arc<NodePaths>,
     preparation: Job,
@@ -77,13 +77,13 @@ enum DisruptionStep {
     Wait,
 }
 
-impl Disruptions {
+impl DisruptionExecutor {
     /// Returns the disruptions, and the order to restart `musterd`.
-    pub fn new(paths: NodePaths, releases: Releases) -> (Self, watch::Receiver<bool>) {
+    pub fn new(paths: NodePaths, releases: NodeReleases) -> (Self, watch::Receiver<bool>) {
         let (restart, ordered) = watch::channel(false);
         let (paths, first_index) = (Arc::new(paths), AtomicU64::new(u64::MAX));
         let (preparation, reboot) = (Job::default(), reboot::RebootJobs::default());
-        let upgrades = Upgrades::new(Arc::clone(&paths), releases, restart.clone());
+        let upgrades = NodeUpgrader::new(Arc::clone(&paths), releases, restart.clone());
         let instance = rand::random::<u64>() | 1;
         let (unit, stages) = (Mutex::default(), Stages::new(Arc::clone(&paths)));
         (
@@ -114,9 +114,9 @@ impl Disruptions {
         let end_boot = |order| reboot::proceed(&self.paths, &self.reboot, attempt, order);
         let progress = match &request.action {
             _ if request.by_updater && updater::is_pending(&self.paths.state_dir).await => {
-                Progress::Working
+                DisruptionProgress::Working
             }
-            _ if request.by_updater => Progress::Done,
+            _ if request.by_updater => DisruptionProgress::Done,
             None if request.release.is_empty() => return self.restart(request, status, orders),
             None => self.switch(request, &request.release, (status, orders), is_ready).await,
             Some(Action::Rollback(release)) => {
@@ -128,15 +128,19 @@ impl Disruptions {
             Some(Action::Rotate(_)) => self.load_keys(request),
         };
         let (result, failure) = match progress {
-            Progress::Working => (Outcome::Unspecified, String::new()),
-            Progress::Done => (Outcome::Done, String::new()),
-            Progress::Failed(why) => (Outcome::Failed, why),
+            DisruptionProgress::Working => (Outcome::Unspecified, String::new()),
+            DisruptionProgress::Done => (Outcome::Done, String::new()),
+            DisruptionProgress::Failed(why) => (Outcome::Failed, why),
         };
         DisruptReply { result: result.into(), failure, health: None }
     }
 
     /// Prepares for an order that comes later. For one that is only planned, only checks it.
-    pub async fn prepare(&self, order: &DisruptRequest, status: &StatusReader) -> Progress {
+    pub async fn prepare(
+        &self,
+        order: &DisruptRequest,
+        status: &StatusReader,
+    ) -> DisruptionProgress {
         self.preparation.forget_failure(PREPARATION_RETRY);
         let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
         let (upgrades, config_dir) = (self.upgrades.clone(), self.paths.config_dir.clone());
@@ -156,10 +160,10 @@ impl Disruptions {
             {
                 let level = status.group().map(|group| group.state().feature_level());
                 if let Err(why) = upgrades.check_rollback(release, level).await {
-                    return Progress::Failed(why);
+                    return DisruptionProgress::Failed(why);
                 }
                 let (attempt, node) = flag_check(order, &release, status);
-                let Some((role, spec)) = node else { return Progress::Done };
+                let Some((role, spec)) = node else { return DisruptionProgress::Done };
                 let paths = Arc::clone(&self.paths);
                 self.preparation.poll(attempt, async move {
                     kubernetes::check_rollback(&paths, release, (role, spec.as_ref())).await.into()
@@ -169,7 +173,7 @@ impl Disruptions {
                 let staged =
                     status.get(|node| node.releases.get(&release).cloned()).unwrap_or_default();
                 match upgrades.slots() {
-                    Err(why) => Progress::Failed(why),
+                    Err(why) => DisruptionProgress::Failed(why),
                     Ok(_) if staged.is_complete => {
                         let (attempt, node) = flag_check(order, &release, status);
                         self.preparation.poll(attempt, async move {
@@ -177,15 +181,14 @@ impl Disruptions {
                             upgrades.check_upgrade(release, node).await.into()
                         })
                     }
-                    Ok(_) if staged.is_disk_full => Progress::Failed(staged.problem),
-                    Ok(_) => Progress::Working,
+                    Ok(_) if staged.is_disk_full => DisruptionProgress::Failed(staged.problem),
+                    Ok(_) => DisruptionProgress::Working,
                 }
             }
             // Not once the rollout runs: a node that has just started has no units yet.
-            (None, None) if !is_started => {
-                missing_unit(order, status).map_or(Progress::Done, Progress::Failed)
-            }
-            _ => Progress::Done,
+            (None, None) if !is_started => missing_unit(order, status)
+                .map_or(DisruptionProgress::Done, DisruptionProgress::Failed),
+            _ => DisruptionProgress::Done,
         }
     }
 
@@ -200,16 +203,16 @@ impl Disruptions {
     }
 
     /// Restarts `musterd` unless it has started with the keys of this phase. etcd and the API server read theirs once.
-    fn load_keys(&self, request: &DisruptRequest) -> Progress {
+    fn load_keys(&self, request: &DisruptRequest) -> DisruptionProgress {
         if request.instance != self.instance
             && self.first_index.load(Ordering::SeqCst) >= request.rollout
         {
-            return Progress::Done;
+            return DisruptionProgress::Done;
         }
         if !self.restart.send_replace(true) {
             info!(rollout = request.rollout, "a rotation restarts musterd");
         }
-        Progress::Working
+        DisruptionProgress::Working
     }
 
     async fn switch(
@@ -218,9 +221,9 @@ impl Disruptions {
         release: &[u8],
         (status, orders): (&StatusReader, &UnitOrders),
         is_ready: bool,
-    ) -> Progress {
+    ) -> DisruptionProgress {
         let Some(release) = Digest::from_slice(release) else {
-            return Progress::Failed("the digest of the release is malformed".to_owned());
+            return DisruptionProgress::Failed("the digest of the release is malformed".to_owned());
         };
         let order = UpgradeOrder {
             attempt: (request.rollout, request.granted_ms),
@@ -244,12 +247,12 @@ impl Disruptions {
             return self.stages.proceed(order, status, orders).await;
         }
         let readiness = match (request.defers_restart, is_ready) {
-            (true, _) => Readiness::OtherNodeWaits,
-            (false, false) => Readiness::ThisNodeWaits,
-            (false, true) => Readiness::Ready,
+            (true, _) => TrialReadiness::OtherNodeWaits,
+            (false, false) => TrialReadiness::ThisNodeWaits,
+            (false, true) => TrialReadiness::Ready,
         };
         match self.upgrades.proceed(order.clone(), readiness).await {
-            Progress::Done if !order.is_rollback => {
+            DisruptionProgress::Done if !order.is_rollback => {
                 self.stages.proceed(order, status, orders).await
             }
             progress => progress,

@@ -12,8 +12,8 @@ use tokio::fs::read_to_string;
 use tokio::task::spawn_blocking;
 use tracing::info;
 
-use super::job::{Attempt, Job, Progress};
-use crate::hooks::Hook;
+use super::job::{Attempt, DisruptionProgress, Job};
+use crate::hooks::HookProgram;
 use crate::node_paths::NodePaths;
 use crate::node_reset::driver_action;
 
@@ -37,8 +37,8 @@ impl RebootJobs {
     }
 }
 
-pub(super) fn driver(config_dir: &Path) -> Result<Hook, String> {
-    Hook::driver(config_dir)
+pub(super) fn driver(config_dir: &Path) -> Result<HookProgram, String> {
+    HookProgram::driver(config_dir)
 }
 
 /// Runs an action of the driver about an operating system. Without one there is nothing to do.
@@ -55,27 +55,29 @@ pub(super) async fn proceed(
     RebootJobs { switch: job, reboot: last }: &RebootJobs,
     attempt: Attempt,
     (order, action): (&Reboot, PowerAction),
-) -> Progress {
+) -> DisruptionProgress {
     let (path, config_dir, os) =
         (paths.state_dir.join(RECORD), paths.config_dir.clone(), order.os.clone());
     let boot = match muster_files::boot_id() {
         Ok(boot) => boot,
-        Err(error) => return Progress::Failed(error.to_string()),
+        Err(error) => return DisruptionProgress::Failed(error.to_string()),
     };
     let record = read_to_string(&path).await.unwrap_or_default();
     match (ordered_in(&record, attempt), order.drain()) {
-        (Some(before), _) if before != boot && os.is_empty() => Progress::Done,
+        (Some(before), _) if before != boot && os.is_empty() => DisruptionProgress::Done,
         (Some(before), _) if before != boot => {
             job.poll(attempt, async move { run_driver(&config_dir, "status", &os).await.into() })
         }
-        (None, Drain::Unspecified) if !job.has_begun(attempt) => Progress::Working,
+        (None, Drain::Unspecified) if !job.has_begun(attempt) => DisruptionProgress::Working,
         (None, Drain::Cancelled) if !job.has_begun(attempt) => {
-            job.poll(attempt, async { Progress::Failed(NOT_DRAINED.to_owned()) })
+            job.poll(attempt, async { DisruptionProgress::Failed(NOT_DRAINED.to_owned()) })
         }
         _ => {
             let record = (path, encode(attempt, &boot));
             match job.poll(attempt, async move { switch(&config_dir, record, &os).await.into() }) {
-                Progress::Done => last.poll(attempt, end_boot(paths.config_dir.clone(), action)),
+                DisruptionProgress::Done => {
+                    last.poll(attempt, end_boot(paths.config_dir.clone(), action))
+                }
                 progress => progress,
             }
         }
@@ -105,29 +107,29 @@ async fn switch(
 }
 
 /// Reports the progress of a drain.
-pub(super) fn drained(order: &Reboot) -> Progress {
+pub(super) fn drained(order: &Reboot) -> DisruptionProgress {
     match order.drain() {
-        Drain::Unspecified => Progress::Working,
-        Drain::Done => Progress::Done,
-        Drain::Cancelled => Progress::Failed(NOT_DRAINED.to_owned()),
+        Drain::Unspecified => DisruptionProgress::Working,
+        Drain::Done => DisruptionProgress::Done,
+        Drain::Cancelled => DisruptionProgress::Failed(NOT_DRAINED.to_owned()),
     }
 }
 
-async fn end_boot(config_dir: PathBuf, action: PowerAction) -> Progress {
+async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgress {
     let action = driver_action(action);
     info!(action, "a rollout calls the driver of this machine");
     let driver = match driver(&config_dir) {
         Ok(driver) => driver,
-        Err(why) => return Progress::Failed(why),
+        Err(why) => return DisruptionProgress::Failed(why),
     };
     match driver.run(&[action], DRIVER_TIMEOUT).await {
         Ok(()) => {}
         Err(error) if error.is_interrupted => {
             info!(%error, "the driver was ended, perhaps by the shutdown");
         }
-        Err(error) => return Progress::Failed(error.to_string()),
+        Err(error) => return DisruptionProgress::Failed(error.to_string()),
     }
-    Progress::Working
+    DisruptionProgress::Working
 }
 
 #[cfg(test)]

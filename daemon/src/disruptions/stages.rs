@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::former_programs;
-use super::job::{Attempt, Job, Progress};
+use super::job::{Attempt, DisruptionProgress, Job};
 use super::kubernetes::PreviousPrograms;
 use super::upgrade::{TrialVerdict, UpgradeOrder};
 use crate::node_paths::NodePaths;
@@ -53,7 +53,7 @@ enum StageAction {
     Confirm,
     /// Undo the stage, for this reason.
     FallBack(String),
-    Report(Progress),
+    Report(DisruptionProgress),
 }
 
 /// Returns the stages whose units must change their programs for an order. Those up to `reached` run the release.
@@ -74,7 +74,7 @@ fn next(
         return StageAction::Begin;
     };
     if let Some(failure) = &trial.failure {
-        return StageAction::Report(Progress::Failed(failure.clone()));
+        return StageAction::Report(DisruptionProgress::Failed(failure.clone()));
     }
     let is_new =
         |(unit, pid): (_, &Option<u32>)| pid.is_some() && trial.before.get(unit) != Some(pid);
@@ -85,8 +85,8 @@ fn next(
         _ if now - trial.begun > order.deadline => {
             StageAction::FallBack("the node did not become ready in time".to_owned())
         }
-        _ if has_restarted => StageAction::Report(Progress::Done),
-        _ => StageAction::Report(Progress::Working),
+        _ if has_restarted => StageAction::Report(DisruptionProgress::Done),
+        _ => StageAction::Report(DisruptionProgress::Working),
     }
 }
 
@@ -101,10 +101,12 @@ impl Stages {
         order: UpgradeOrder,
         status: &StatusReader,
         orders: &UnitOrders,
-    ) -> Progress {
+    ) -> DisruptionProgress {
         let (this, status, orders) = (self.clone(), status.clone(), orders.clone());
         let stepped = spawn_blocking(move || this.step(&order, &status, &orders)).await;
-        stepped.map_or(Progress::Working, |progress| progress.unwrap_or_else(Progress::Failed))
+        stepped.map_or(DisruptionProgress::Working, |progress| {
+            progress.unwrap_or_else(DisruptionProgress::Failed)
+        })
     }
 
     /// Repeats an order after its deadline, without a verdict.
@@ -123,7 +125,7 @@ impl Stages {
         order: &UpgradeOrder,
         status: &StatusReader,
         orders: &UnitOrders,
-    ) -> Result<Progress, String> {
+    ) -> Result<DisruptionProgress, String> {
         let mut trial = self.trial.lock().unwrap_or_else(PoisonError::into_inner);
         let reached =
             former_programs::stage(&self.paths.state_dir).unwrap_or(UpgradeStage::Kubelets);
@@ -134,7 +136,7 @@ impl Stages {
             None
         };
         if due.is_empty() || order.is_rollback && previous.is_none() {
-            return Ok(Progress::Done);
+            return Ok(DisruptionProgress::Done);
         }
         let is_due = |unit: &UnitName| due.contains(&UpgradeStage::of_unit(unit.as_str()));
         let processes = status.get(|node| {
@@ -142,7 +144,7 @@ impl Stages {
             let processes = units.map(|(unit, published)| (*unit, published.status.pid));
             node.kubernetes.specs.is_some().then(|| processes.collect::<Processes>())
         });
-        let Some(processes) = processes else { return Ok(Progress::Working) };
+        let Some(processes) = processes else { return Ok(DisruptionProgress::Working) };
         let restart_with = |stage| {
             (self.select)(stage).map_err(|error| error.to_string())?;
             for unit in processes.keys() {
@@ -161,12 +163,12 @@ impl Stages {
                 let (attempt, before) = (order.attempt, processes);
                 *trial = Some(StageTrial { attempt, begun: now, before, failure: None });
                 self.start_timer(order, status, orders);
-                Ok(Progress::Working)
+                Ok(DisruptionProgress::Working)
             }
             StageAction::Confirm => {
                 former_programs::set_stage(&self.paths.state_dir, order.stage)
                     .map_err(|error| error.to_string())?;
-                Ok(Progress::Done)
+                Ok(DisruptionProgress::Done)
             }
             StageAction::FallBack(reason) => {
                 restart_with(reached)?;
@@ -196,7 +198,7 @@ mod tests {
     use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
     use tokio::sync::watch;
 
-    use super::Progress::{Done, Failed, Working};
+    use super::DisruptionProgress::{Done, Failed, Working};
     use super::StageAction::{Begin, Confirm, FallBack, Report};
     use super::TrialVerdict::{Accepted, Open, Rejected};
     use super::*;

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_boot::{BootPhase, BootSlot, BootSlots, InstalledRelease, Program, Status, TrialLimits};
+use muster_boot::{
+    BootPhase, BootSlot, BootSlots, BootStatus, InstalledRelease, ReleaseProgram, TrialLimits,
+};
 use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::{self, Tool};
+use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::spec::NodeSpec;
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
@@ -23,9 +25,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::job::{Attempt, Job, Progress};
+use super::job::{Attempt, DisruptionProgress, Job};
 use crate::node_paths::NodePaths;
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::state_dir::StateDir;
 
 /// Name of the program that a slot starts.
@@ -47,7 +49,7 @@ pub enum TrialVerdict {
 
 /// The readiness of the nodes that a restart of a release on trial depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Readiness {
+pub enum TrialReadiness {
     Ready,
     ThisNodeWaits,
     /// Another control-plane node may be away.
@@ -78,9 +80,9 @@ pub struct UpgradeOrder {
 
 /// Upgrades this node. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Upgrades {
+pub struct NodeUpgrader {
     paths: Arc<NodePaths>,
-    releases: Releases,
+    releases: NodeReleases,
     /// Ordered once a switch is prepared.
     restart: watch::Sender<bool>,
     job: Arc<Job>,
@@ -99,35 +101,35 @@ enum Action {
     /// Give it up, for this reason.
     Reject(String),
     /// None: this is the result.
-    Report(Progress),
+    Report(DisruptionProgress),
 }
 
 /// The state of a release on trial, apart from its slot.
 #[derive(Debug, Clone, Copy)]
 struct TrialState {
-    readiness: Readiness,
+    readiness: TrialReadiness,
     /// It was restarted after it had been ready. A start after a crash does not count.
     has_started_twice: bool,
 }
 
 /// Decides the next action. `status`: the slots, as they are now.
-fn next(order: &UpgradeOrder, status: &Status, trial: TrialState) -> Action {
+fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action {
     let is_target = |digest: Option<Digest>| (digest == Some(order.release)) != order.is_rollback;
     if is_target(status.digest) {
         let BootPhase::OnTrial { attempts_left } = status.phase else {
-            return Action::Report(Progress::Done);
+            return Action::Report(DisruptionProgress::Done);
         };
-        let is_deferred = trial.readiness == Readiness::OtherNodeWaits;
+        let is_deferred = trial.readiness == TrialReadiness::OtherNodeWaits;
         // To wait for another node would let the trial expire, and that is a restart too.
         let starts_again =
             order.starts_twice && !trial.has_started_twice && !is_deferred && attempts_left > 0;
         return match &order.verdict {
-            TrialVerdict::Rejected(_) if is_deferred => Action::Report(Progress::Working),
+            TrialVerdict::Rejected(_) if is_deferred => Action::Report(DisruptionProgress::Working),
             TrialVerdict::Rejected(reason) => Action::Reject(reason.clone()),
-            _ if starts_again && trial.readiness == Readiness::Ready => Action::StartAgain,
-            _ if starts_again => Action::Report(Progress::Working),
+            _ if starts_again && trial.readiness == TrialReadiness::Ready => Action::StartAgain,
+            _ if starts_again => Action::Report(DisruptionProgress::Working),
             TrialVerdict::Accepted => Action::Confirm,
-            TrialVerdict::Open => Action::Report(Progress::Done),
+            TrialVerdict::Open => Action::Report(DisruptionProgress::Done),
         };
     }
     if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
@@ -137,7 +139,7 @@ fn next(order: &UpgradeOrder, status: &Status, trial: TrialState) -> Action {
     let failed =
         status.fallback.as_ref().filter(|fallback| is_target(Some(fallback.release.digest)));
     match failed.filter(|_| !order.is_new) {
-        Some(fallback) => Action::Report(Progress::Failed(format!(
+        Some(fallback) => Action::Report(DisruptionProgress::Failed(format!(
             "it returned to {}: {}",
             status.version, fallback.reason
         ))),
@@ -145,28 +147,36 @@ fn next(order: &UpgradeOrder, status: &Status, trial: TrialState) -> Action {
     }
 }
 
-impl Upgrades {
-    pub fn new(paths: Arc<NodePaths>, releases: Releases, restart: watch::Sender<bool>) -> Self {
+impl NodeUpgrader {
+    pub fn new(
+        paths: Arc<NodePaths>,
+        releases: NodeReleases,
+        restart: watch::Sender<bool>,
+    ) -> Self {
         Self { paths, releases, restart, job: Arc::default() }
     }
 
     /// Carries out an order as far as it is not yet, without waiting for long.
-    pub async fn proceed(&self, order: UpgradeOrder, readiness: Readiness) -> Progress {
+    pub async fn proceed(
+        &self,
+        order: UpgradeOrder,
+        readiness: TrialReadiness,
+    ) -> DisruptionProgress {
         if *self.restart.borrow() {
-            return Progress::Working;
+            return DisruptionProgress::Working;
         }
         let (this, copy) = (self.clone(), order.clone());
         let looked = spawn_blocking(move || this.decide_and_record(&copy, readiness));
         match looked.await {
             Ok(Ok(Action::Report(progress))) => progress,
-            Ok(Ok(Action::Confirm)) => Progress::Done,
+            Ok(Ok(Action::Confirm)) => DisruptionProgress::Done,
             Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) => {
                 self.restart.send_replace(true);
-                Progress::Working
+                DisruptionProgress::Working
             }
             Ok(Ok(Action::Install)) => self.install(order),
-            Ok(Err(why)) => Progress::Failed(why),
-            Err(_) => Progress::Working,
+            Ok(Err(why)) => DisruptionProgress::Failed(why),
+            Err(_) => DisruptionProgress::Working,
         }
     }
 
@@ -174,7 +184,7 @@ impl Upgrades {
     fn decide_and_record(
         &self,
         order: &UpgradeOrder,
-        readiness: Readiness,
+        readiness: TrialReadiness,
     ) -> Result<Action, String> {
         let slots = self.slots()?;
         let status = slots.status().map_err(|error| chain(&error))?;
@@ -206,7 +216,7 @@ impl Upgrades {
     }
 
     /// Returns the state of the slots; `None` if there are none, or they cannot be read.
-    pub async fn status(&self) -> Option<Status> {
+    pub async fn status(&self) -> Option<BootStatus> {
         let this = self.clone();
         spawn_blocking(move || this.slots().ok()?.status().ok()).await.ok().flatten()
     }
@@ -217,7 +227,7 @@ impl Upgrades {
     }
 
     /// Begins the installation, unless it has begun. Returns the failure of the last one.
-    fn install(&self, order: UpgradeOrder) -> Progress {
+    fn install(&self, order: UpgradeOrder) -> DisruptionProgress {
         let this = self.clone();
         self.job.poll(order.attempt, async move {
             let switched = if order.is_rollback {
@@ -229,11 +239,11 @@ impl Upgrades {
                 Ok(version) => {
                     info!(version, "the release is installed; musterd restarts with it");
                     this.restart.send_replace(true);
-                    Progress::Working
+                    DisruptionProgress::Working
                 }
                 Err(why) => {
                     warn!(why, "cannot switch to the release");
-                    Progress::Failed(why)
+                    DisruptionProgress::Failed(why)
                 }
             }
         })
@@ -318,7 +328,7 @@ impl Upgrades {
     async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
         let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
         let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
-        let locate = || etcd::locate(Tool::Etcd, program.or(self.paths.etcd.as_deref()));
+        let locate = || etcd::locate(EtcdProgram::Etcd, program.or(self.paths.etcd.as_deref()));
         let found = match locate().await {
             Err(error) if error.is_transient() => locate().await,
             found => found,
@@ -349,7 +359,7 @@ impl Upgrades {
             let Some(component) = stored.signed().manifest().component(name) else { continue };
             let path =
                 self.releases.program(&order.release, name).await.map_err(|error| chain(&error))?;
-            programs.push(Program { name: name.to_owned(), path, digest: component.digest });
+            programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
         let this = self.clone();
         let switched = spawn_blocking(move || {
@@ -375,7 +385,7 @@ fn encode_second_start((rollout, granted): Attempt) -> String {
     format!("{rollout} {granted}\n")
 }
 
-fn previous(status: Status) -> Result<(BootSlot, InstalledRelease), &'static str> {
+fn previous(status: BootStatus) -> Result<(BootSlot, InstalledRelease), &'static str> {
     status.previous.ok_or("it no longer has the release before; use `musterctl upgrade --release`")
 }
 

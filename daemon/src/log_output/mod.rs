@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, ThreadId};
 use std::time::{Duration, Instant};
 
-use muster_init::logs::Log;
+use muster_init::logs::ProcessLog;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tracing_subscriber::fmt::MakeWriter;
@@ -69,7 +69,7 @@ impl LogOutput {
     }
 
     /// Starts the output to a log. Lines that were queued before are written too.
-    pub fn start_log(&self, log: &Log) -> io::Result<()> {
+    pub fn start_log(&self, log: &ProcessLog) -> io::Result<()> {
         let mut writer = log.writer()?;
         self.start("log", move |line| writer.write(line).is_ok())
     }

@@ -102,7 +102,7 @@ fn a_log_in_the_state_directory_begins_with_the_lines_before_it_was_open() {
     with_default(log(&output), || tracing::info!("starting"));
     output.flush();
     let path = directory.path().join("musterd.log");
-    output.start_log(&Log::new(muster_init::logs::LogConfig::new(path.clone()))).unwrap();
+    output.start_log(&ProcessLog::new(muster_init::logs::LogConfig::new(path.clone()))).unwrap();
     output.print("musterd: the last error");
     output.flush();
     let text = std::fs::read_to_string(path).unwrap();

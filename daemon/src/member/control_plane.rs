@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use muster_gossip::Gossip;
 use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::{self, Binary, EtcdUnit, policy};
-use muster_pki::identity::Identity;
+use muster_init::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
+use muster_pki::identity::IdentityKey;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -18,16 +18,16 @@ use crate::controllers::config::{source, trial};
 use crate::controllers::etcd::snapshots::SnapshotController;
 use crate::controllers::etcd::unit::EtcdUnitController;
 use crate::controllers::etcd::{membership, peers};
-use crate::controllers::neighbours::Neighbours;
+use crate::controllers::neighbours::NeighbourGreeter;
 use crate::controllers::{
     audit_file, checkpoint, cluster_time, directory, feature_level, founding, report, rollout,
     voters,
 };
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::operator_reset;
-use crate::prepare::Prepared;
-use crate::raft::{self, Group, StartError};
-use crate::restore::Restore;
+use crate::prepare::PreparedNode;
+use crate::raft::{self, RaftGroup, StartError};
+use crate::restore::EtcdRestoreSource;
 use crate::rollout_observer::RolloutObserver;
 use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
@@ -44,14 +44,15 @@ impl MemberRuntime {
         joined_as: JoinedAs,
         cluster: ClusterId,
         gossip: &Gossip,
-    ) -> Result<(), Fatal> {
-        let Prepared { identity, state, etcd: binary, restore_etcd, config, .. } = self.prepared;
+    ) -> Result<(), FatalError> {
+        let PreparedNode { identity, state, etcd: binary, restore_etcd, config, .. } =
+            self.prepared;
         let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
         let (founding, founders) = match joined_as {
             JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
             JoinedAs::Joiner => (None, None),
         };
-        let start = raft::StartOptions {
+        let start = raft::RaftStartOptions {
             dir: state.raft(),
             me: identity.node_id(),
             cluster,
@@ -89,7 +90,7 @@ impl MemberRuntime {
         let (liveness, trust_store) = (gossip.liveness(), self.trust_store.clone());
         let run = directory::run(group.clone(), liveness, trust_store, stop.clone());
         tasks.spawn("directory", run);
-        let binary = binary.ok_or(Fatal::TaskExited("etcd"))?;
+        let binary = binary.ok_or(FatalError::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
@@ -97,7 +98,7 @@ impl MemberRuntime {
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
-        let neighbours = Neighbours {
+        let neighbours = NeighbourGreeter {
             endpoint: self.endpoint.clone(),
             hello: self.hello,
             hints: self.sources.hints(),
@@ -117,14 +118,14 @@ impl MemberRuntime {
 }
 
 /// Starts the tasks that read the configuration in the state, and end its trials.
-fn follow_config(member_tasks: &mut MemberTasks, group: &Group) {
+fn follow_config(member_tasks: &mut MemberTasks, group: &RaftGroup) {
     let MemberTasks { tasks, stop, config, .. } = member_tasks;
     tasks.spawn("config", source::run(group.clone(), config.clone(), stop.clone()));
     tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
 }
 
 /// Starts the tasks that compare this node's version and its replicated state with the others'.
-fn compare_with_others(member_tasks: &mut MemberTasks, group: &Group, state: &Arc<StateDir>) {
+fn compare_with_others(member_tasks: &mut MemberTasks, group: &RaftGroup, state: &Arc<StateDir>) {
     let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
     let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
     tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
@@ -137,13 +138,13 @@ fn compare_with_others(member_tasks: &mut MemberTasks, group: &Group, state: &Ar
 /// Files by which the people at this machine and the node work together.
 struct MachineFiles {
     state: Arc<StateDir>,
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     /// The file of the audit log.
     audit: Option<PathBuf>,
 }
 
 impl MachineFiles {
-    fn start(self, member_tasks: &mut MemberTasks, group: &Group, status: &StatusWriter) {
+    fn start(self, member_tasks: &mut MemberTasks, group: &RaftGroup, status: &StatusWriter) {
         let MemberTasks { tasks, stop, .. } = member_tasks;
         let state_dir = self.state.path().to_owned();
         let resets = operator_reset::answer(state_dir, self.identity, group.clone(), stop.clone());
@@ -158,9 +159,9 @@ impl MachineFiles {
 
 /// Inputs of this node's etcd.
 struct EtcdParts {
-    binary: Binary,
+    binary: InstalledEtcdProgram,
     etcd_dir: EtcdDir,
-    restore: Option<Restore>,
+    restore: Option<EtcdRestoreSource>,
 }
 
 impl EtcdParts {
@@ -168,14 +169,14 @@ impl EtcdParts {
     fn start(
         self,
         member_tasks: &mut MemberTasks,
-        group: &Group,
+        group: &RaftGroup,
         status: &StatusWriter,
         node_calls: &NodeCalls,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let Self { binary, etcd_dir, restore } = self;
         let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
         let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy())
-            .map_err(|error| Fatal::start("open a port for etcd's connections", error))?;
+            .map_err(|error| FatalError::start("open a port for etcd's connections", error))?;
         node_calls.add_log(etcd::NAME, handle.log());
         let (run, last_handle) = (owner.run(stop_etcd.clone()), handle.clone());
         tasks.spawn("etcd", async move {
@@ -207,31 +208,35 @@ impl EtcdParts {
 
 /// Converts a start error of Raft. A rejected directory and data of a newer version are machine
 /// errors; others are store errors.
-pub(super) fn raft_start_error(error: &StartError) -> Fatal {
+pub(super) fn raft_start_error(error: &StartError) -> FatalError {
     match error {
         StartError::Open(
             OpenError::Directory(_)
             | OpenError::Store(StoreError::Newer { .. } | StoreError::SnapshotTooLarge { .. }),
-        ) => Fatal::Machine(chain(error)),
+        ) => FatalError::Machine(chain(error)),
         StartError::Open(OpenError::Store(_))
         | StartError::Config(_)
         | StartError::Core(_)
-        | StartError::Panicked => Fatal::Store(chain(error)),
+        | StartError::Panicked => FatalError::Store(chain(error)),
     }
 }
 
 /// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
 /// other data than its leader, must not serve. If the cause is a feature level that this build does not
 /// support, the task `feature-level` does it.
-async fn watch_raft(group: Group, fatal_sender: mpsc::Sender<Fatal>, stop: CancellationToken) {
+async fn watch_raft(
+    group: RaftGroup,
+    fatal_sender: mpsc::Sender<FatalError>,
+    stop: CancellationToken,
+) {
     let mut metrics = group.metrics();
     let fatal = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        why = group.wait_for_rollback() => Some(Fatal::Machine(why)),
+        why = group.wait_for_rollback() => Some(FatalError::Machine(why)),
         failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
-            why.map(|why| Fatal::Store(why.to_string()))
+            why.map(|why| FatalError::Store(why.to_string()))
         }
     };
     let is_supported = group.state().feature_level() <= SUPPORTED;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use muster_gossip::{self, Gossip, NodeMeta};
 use muster_sources::remembered::MAX_PEERS;
-use muster_sources::{RememberedPeer, Sources};
-use muster_transport::endpoint::Trust;
+use muster_sources::{DiscoverySources, RememberedPeer};
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::{ConfigVersion, Role, UnixMillis, VERSION};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -62,8 +62,8 @@ impl MemberRuntime {
 
 /// Saves the peers' addresses for the next start.
 async fn remember(
-    sources: Sources,
-    mut trust: watch::Receiver<Arc<Trust>>,
+    sources: DiscoverySources,
+    mut trust: watch::Receiver<Arc<ClusterTrust>>,
     stop: CancellationToken,
 ) {
     loop {
@@ -80,7 +80,7 @@ async fn remember(
 }
 
 /// Returns as many members as are remembered, the control plane first.
-fn remembered_peers(trust: &Trust) -> Vec<RememberedPeer> {
+fn remembered_peers(trust: &ClusterTrust) -> Vec<RememberedPeer> {
     let of = |role: Role| trust.directory.iter().filter(move |(_, peer)| peer.role == role);
     let members = of(Role::ControlPlane).chain(of(Role::Worker)).take(MAX_PEERS);
     let peers = members.map(|(id, peer)| RememberedPeer {

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_formation::planner::without_address_count;
-use muster_formation::{self, Formed};
-use muster_kubernetes::host::Host;
+use muster_formation::{self, FormationOutcome};
+use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
-use muster_sources::Sources;
+use muster_sources::DiscoverySources;
 use muster_transport::endpoint::Endpoint;
 use muster_types::{ClusterId, NodeId, Role};
 use tokio::sync::mpsc;
@@ -27,27 +27,27 @@ use crate::api::hello::HelloService;
 use crate::api::node_calls::NodeCalls;
 use crate::controllers::config::settings::SettingsController;
 use crate::controllers::config::source::CurrentConfig;
-use crate::controllers::founding::Founding;
+use crate::controllers::founding::FoundingInputs;
 use crate::controllers::kubernetes::KubernetesController;
 use crate::controllers::membership_check::MembershipCheck;
 use crate::controllers::releases::ReleaseController;
 use crate::controllers::{events, instance};
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::fleet_lock::FleetLock;
-use crate::membership::Membership;
+use crate::membership::NodeMembership;
 use crate::ports::OperatorPort;
-use crate::prepare::Prepared;
+use crate::prepare::PreparedNode;
 use crate::raft;
 use crate::state_dir::StateDir;
-use crate::status::{KubernetesPart, Stage, StatusReader, StatusWriter};
-use crate::tasks::Tasks;
+use crate::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter};
+use crate::tasks::CriticalTasks;
 use crate::trust_store::TrustStore;
 
 /// Inputs of the member runtime.
 #[derive(Debug)]
 pub struct MemberRuntime {
     /// The checked node.
-    pub prepared: Prepared,
+    pub prepared: PreparedNode,
     /// QUIC endpoint.
     pub endpoint: Endpoint,
     /// TCP port for operators.
@@ -55,7 +55,7 @@ pub struct MemberRuntime {
     /// Handle to the trust store.
     pub trust_store: TrustStore,
     /// Discovery sources.
-    pub sources: Sources,
+    pub sources: DiscoverySources,
     /// Handle to formation. `None` on a node that joined in an earlier run.
     pub formation: Option<muster_formation::Formation>,
     /// Publishes the status of this node.
@@ -80,13 +80,13 @@ enum JoinedAs {
 
 /// Data that only a founder has: the initial commands and the first voters.
 struct Founder {
-    founding: Founding,
+    founding: FoundingInputs,
     voters: BTreeSet<NodeId>,
 }
 
 impl MemberRuntime {
     /// Waits until this node is a member, then runs the member's tasks until `stop`.
-    pub async fn run(self, fatal_sender: mpsc::Sender<Fatal>, stop: CancellationToken) {
+    pub async fn run(self, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
         match stop.run_until_cancelled(self.wait_for_membership()).await {
             None => {}
             Some(Err(fatal)) => {
@@ -100,10 +100,10 @@ impl MemberRuntime {
     }
 
     /// Waits until this node belongs to a cluster. Returns how it got in, and its membership.
-    async fn wait_for_membership(&self) -> Result<(JoinedAs, Membership), Fatal> {
+    async fn wait_for_membership(&self) -> Result<(JoinedAs, NodeMembership), FatalError> {
         let Some(formation) = &self.formation else {
             let membership = self.prepared.membership.clone();
-            let membership = membership.ok_or(Fatal::TaskExited("formation"))?;
+            let membership = membership.ok_or(FatalError::TaskExited("formation"))?;
             return Ok((JoinedAs::Joiner, membership));
         };
         let formed = tokio::select! {
@@ -113,26 +113,27 @@ impl MemberRuntime {
         };
         let prepared = &self.prepared;
         match formed {
-            None => Err(Fatal::TaskExited("formation")),
-            Some(Formed::Born(certificate)) => {
+            None => Err(FatalError::TaskExited("formation")),
+            Some(FormationOutcome::Born(certificate)) => {
                 let founders = certificate.founders().iter();
                 let voters = founders.map(muster_formation::birth::Founder::id).collect();
-                let founding = Founding::new(
+                let founding = FoundingInputs::new(
                     &certificate,
                     &prepared.config,
                     &prepared.token.token,
                     prepared.digest,
                 );
-                let born = || Membership::from_birth(&certificate, &prepared.config.cluster.name);
+                let born =
+                    || NodeMembership::from_birth(&certificate, &prepared.config.cluster.name);
                 let known = prepared.membership.clone();
                 let membership = known
                     .filter(|known| known.cluster_id == certificate.cluster_id())
                     .unwrap_or_else(born);
                 Ok((JoinedAs::Founder(Box::new(Founder { founding, voters })), membership))
             }
-            Some(Formed::Joined(answer)) => {
-                let mut membership = Membership::from_admission(&answer, prepared.config.role)
-                    .map_err(|error| Fatal::start("accept the admission", error))?;
+            Some(FormationOutcome::Joined(answer)) => {
+                let mut membership = NodeMembership::from_admission(&answer, prepared.config.role)
+                    .map_err(|error| FatalError::start("accept the admission", error))?;
                 membership.token_id = Some(prepared.token.id.clone());
                 Ok((JoinedAs::Joiner, membership))
             }
@@ -141,7 +142,10 @@ impl MemberRuntime {
 
     /// Waits for the end of formation and publishes what it waits for. Meanwhile, closes operators'
     /// connections: only the hello protocol is served yet.
-    async fn wait_until_formed(&self, formation: &muster_formation::Formation) -> Option<Formed> {
+    async fn wait_until_formed(
+        &self,
+        formation: &muster_formation::Formation,
+    ) -> Option<FormationOutcome> {
         let mut candidate = formation.candidate();
         let (formed, closing) = (formation.formed(), self.close_operators());
         tokio::pin!(formed, closing);
@@ -169,10 +173,11 @@ impl MemberRuntime {
 
     /// Uses the time of the search for the slowest check of the machine. Never returns.
     async fn read_kubernetes_versions(&self) -> Infallible {
-        let Prepared { config, state, .. } = &self.prepared;
+        let PreparedNode { config, state, .. } = &self.prepared;
         if let Some(file) = &config.kubernetes {
-            let host = Host::inspect(&file.binaries, &StateDir::kubernetes_in(state.path()))
-                .with_cri_socket(file.cri_socket.clone());
+            let host =
+                KubernetesHost::inspect(&file.binaries, &StateDir::kubernetes_in(state.path()))
+                    .with_cri_socket(file.cri_socket.clone());
             preflight::read_versions(&host, config.role, &file.network).await;
         }
         std::future::pending().await
@@ -203,8 +208,8 @@ impl MemberRuntime {
     async fn run_member(
         self,
         joined_as: JoinedAs,
-        membership: Membership,
-        fatal_sender: mpsc::Sender<Fatal>,
+        membership: NodeMembership,
+        fatal_sender: mpsc::Sender<FatalError>,
         stop: CancellationToken,
     ) {
         let cluster = membership.cluster_id;
@@ -224,14 +229,17 @@ impl MemberRuntime {
         let mut trust = self.trust_store.trust();
         stop.run_until_cancelled(trust.wait_for(|trust| !trust.directory.is_empty())).await;
         if self.prepared.config.kubernetes.is_some() {
-            self.status.set_kubernetes_waiting(KubernetesPart::Start, Some("Kubernetes to start"));
+            self.status.set_kubernetes_waiting(
+                BuiltinKubernetesService::Start,
+                Some("Kubernetes to start"),
+            );
         }
         self.status.set_member();
 
         let stop_tasks = stop.child_token();
         let (status, state_dir) = (self.status.reader(), self.prepared.state.path().to_owned());
         let mut member_tasks = MemberTasks {
-            tasks: Tasks::default(),
+            tasks: CriticalTasks::default(),
             stop_etcd: stop_tasks.clone(),
             stop: stop_tasks,
             fatal_sender: fatal_sender.clone(),
@@ -269,8 +277,8 @@ impl MemberRuntime {
             member_tasks.stop.cancel();
         }
         member_tasks.run().await;
-        if status.get(|node| node.stage == Stage::Removed) {
-            fatal_sender.send(Fatal::Removed(state_dir)).await.ok();
+        if status.get(|node| node.stage == NodeLifecycleStage::Removed) {
+            fatal_sender.send(FatalError::Removed(state_dir)).await.ok();
         }
         stop.cancelled().await;
     }
@@ -344,7 +352,7 @@ impl MemberRuntime {
 
     /// Creates Raft's store before the membership is on disk, so a membership without a store means
     /// that the store was lost. A voter with an empty store could vote twice in one term.
-    async fn claim_store(&self, cluster: ClusterId) -> Result<(), Fatal> {
+    async fn claim_store(&self, cluster: ClusterId) -> Result<(), FatalError> {
         if self.prepared.config.role == Role::Worker {
             return Ok(());
         }
@@ -390,12 +398,12 @@ impl MemberRuntime {
 /// Tasks that must stop when the node is removed.
 #[derive(Debug)]
 struct MemberTasks {
-    tasks: Tasks,
+    tasks: CriticalTasks,
     stop: CancellationToken,
     /// Follows `stop` once the API server, which needs etcd for its last requests, has ended.
     stop_etcd: CancellationToken,
     /// Receives errors that stop the whole node.
-    fatal_sender: mpsc::Sender<Fatal>,
+    fatal_sender: mpsc::Sender<FatalError>,
     status: StatusReader,
     /// The configuration in force, for this machine's settings.
     config: CurrentConfig,
@@ -414,9 +422,9 @@ impl MemberTasks {
         {
             error!(name, panicked, "task exited");
             let fatal = match self.store_error().await {
-                Some(why) => Fatal::Store(why),
-                None if panicked => Fatal::TaskPanicked(name),
-                None => Fatal::TaskExited(name),
+                Some(why) => FatalError::Store(why),
+                None if panicked => FatalError::TaskPanicked(name),
+                None => FatalError::TaskExited(name),
             };
             self.fatal_sender.send(fatal).await.ok();
             self.stop.cancel();

@@ -6,7 +6,7 @@ use super::{MemberRuntime, MemberTasks};
 use crate::api::relay;
 use crate::controllers::audit_file::{self, AuditSource};
 use crate::controllers::cluster_view::ClusterViewWatcher;
-use crate::controllers::config::source::WorkerSource;
+use crate::controllers::config::source::WorkerConfigSource;
 use crate::controllers::report;
 
 impl MemberRuntime {
@@ -16,7 +16,7 @@ impl MemberRuntime {
         let trust = self.trust_store.trust();
         let me = self.me();
         let own = self.status.reader();
-        let source = WorkerSource {
+        let source = WorkerConfigSource {
             endpoint: self.endpoint.clone(),
             trust: trust.clone(),
             status: self.status.reader(),

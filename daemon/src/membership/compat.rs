@@ -7,14 +7,14 @@ use muster_types::PublicKey;
 
 use super::*;
 
-fn membership() -> Membership {
-    let peer = Peer {
+fn membership() -> NodeMembership {
+    let peer = DirectoryEntry {
         public_key: PublicKey::from_bytes([1; 32]),
         name: "cp-1".parse().unwrap(),
         role: Role::ControlPlane,
         addresses: vec!["192.0.2.1:50000".parse().unwrap(), "[2001:db8::1]:50000".parse().unwrap()],
     };
-    Membership {
+    NodeMembership {
         format: FORMAT,
         timeline: Timeline::default(),
         cluster_id: ClusterId::from_bytes([7; 32]),
@@ -37,7 +37,7 @@ fn a_membership_is_read_as_it_was_written() {
     assert_ne!(extended, sample);
     for file in [sample, extended] {
         fs::write(&path, file).unwrap();
-        assert_eq!(Membership::load(&path).unwrap(), Some(membership()));
+        assert_eq!(NodeMembership::load(&path).unwrap(), Some(membership()));
     }
 }
 
@@ -45,11 +45,11 @@ fn a_membership_is_read_as_it_was_written() {
 fn the_timeline_is_read_as_it_was_written() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("membership.json");
-    let recovered = Membership { timeline: Timeline(2), ..membership() };
+    let recovered = NodeMembership { timeline: Timeline(2), ..membership() };
     recovered.save(&path).unwrap();
     fs::write(&path, check("daemon/membership-with-timeline.json", &fs::read(&path).unwrap()))
         .unwrap();
-    assert_eq!(Membership::load(&path).unwrap(), Some(recovered));
+    assert_eq!(NodeMembership::load(&path).unwrap(), Some(recovered));
 }
 
 /// Advice to re-initialise the node would cost it its membership for nothing.
@@ -58,7 +58,7 @@ fn a_membership_of_a_newer_format_is_not_damage() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("membership.json");
     fs::write(&path, seal(br#"{"format":2,"everythingElse":"differs"}"#)).unwrap();
-    let error = Membership::load(&path).unwrap_err();
+    let error = NodeMembership::load(&path).unwrap_err();
     assert!(matches!(error, MembershipError::Newer { .. }), "{error}");
     assert!(!error.to_string().contains("re-initialised"), "{error}");
 }

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::hello::{Admitted, Credentials, Peer};
 use muster_types::{ClusterId, Role};
 use prost::Message as _;
 
-use super::{Membership, seal};
+use super::{NodeMembership, seal};
 use crate::convert;
 
 /// Memory bound. serde reserves 1 MiB for a declared length, once for each level of nesting.
@@ -40,13 +40,13 @@ fn admitted() {
             Ok(answer) => answer,
             Err(error) => return refused(error),
         };
-        match Membership::from_admission(&answer, Role::Worker) {
+        match NodeMembership::from_admission(&answer, Role::Worker) {
             Ok(membership) => {
                 let text = serde_json::to_vec(&membership).expect("plain data with text keys");
-                let again: Membership = serde_json::from_slice(&text).expect("just written");
+                let again: NodeMembership = serde_json::from_slice(&text).expect("just written");
                 assert_eq!(again, membership);
                 assert_eq!(membership.cluster_id.to_vec(), answer.cluster_id);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }
@@ -57,7 +57,7 @@ fn admitted() {
 fn membership_file() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("membership.json");
-    let mut membership = Membership::from_admission(
+    let mut membership = NodeMembership::from_admission(
         &Admitted {
             timeline: 1,
             cluster_id: ClusterId::from_bytes([9; 32]).to_vec(),
@@ -82,15 +82,15 @@ fn membership_file() {
             bytes.to_vec()
         };
         fs::write(&path, file).expect("a small file can be written");
-        match Membership::load(&path) {
+        match NodeMembership::load(&path) {
             Err(error) => refused(muster_types::error::chain(&error)),
             Ok(None) => panic!("the file is there"),
             Ok(Some(membership)) => {
                 membership.directory();
                 membership.certificate();
                 membership.save(&path).expect("a small file can be written");
-                assert_eq!(Membership::load(&path).expect("just written"), Some(membership));
-                Verdict::Accepted
+                assert_eq!(NodeMembership::load(&path).expect("just written"), Some(membership));
+                FuzzVerdict::Accepted
             }
         }
     });

@@ -18,7 +18,7 @@ use muster_formation::birth;
 use muster_messages::hello::Admitted;
 use muster_pki::token::TokenId;
 use muster_pki::{CertificateDer, identity};
-use muster_transport::endpoint::{Directory, Peer};
+use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::{ClusterId, NodeId, NodeName, Role, Timeline};
 use ring::digest::{Context, Digest, SHA256, digest};
@@ -40,7 +40,7 @@ const FORMAT: u32 = 1;
 /// A node's membership in its cluster, as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Membership {
+pub struct NodeMembership {
     format: u32,
     pub cluster_id: ClusterId,
     pub cluster_name: String,
@@ -56,7 +56,7 @@ pub struct Membership {
     chain: Vec<Base64>,
     authorities: Vec<Base64>,
     #[serde(with = "peers")]
-    peers: Directory,
+    peers: MemberDirectory,
 }
 
 /// A node certificate and the authorities that other nodes are checked against.
@@ -103,10 +103,10 @@ pub enum MembershipError {
     Reply(String),
 }
 
-impl Membership {
+impl NodeMembership {
     /// Creates a founder's membership: peers from the birth certificate, no credentials yet.
-    pub fn from_birth(certificate: &birth::Certificate, cluster_name: &str) -> Self {
-        let founders = certificate.founders().iter().map(|founder| Peer {
+    pub fn from_birth(certificate: &birth::BirthCertificate, cluster_name: &str) -> Self {
+        let founders = certificate.founders().iter().map(|founder| DirectoryEntry {
             public_key: founder.public_key,
             name: founder.name.clone(),
             role: Role::ControlPlane,
@@ -170,7 +170,7 @@ impl Membership {
     }
 
     /// Returns the members that this node knows.
-    pub fn directory(&self) -> Directory {
+    pub fn directory(&self) -> MemberDirectory {
         self.peers.clone()
     }
 
@@ -180,7 +180,7 @@ impl Membership {
     }
 
     /// Replaces the known members. Keeps an equal directory, because the published trust shares it.
-    pub fn set_peers(&mut self, directory: &Directory) {
+    pub fn set_peers(&mut self, directory: &MemberDirectory) {
         if self.peers != *directory {
             self.peers.clone_from(directory);
         }
@@ -296,7 +296,7 @@ mod tests {
     fn a_torn_or_flipped_file_is_an_error_and_never_another_membership() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("membership.json");
-        let membership = Membership {
+        let membership = NodeMembership {
             format: FORMAT,
             timeline: Timeline::default(),
             cluster_id: ClusterId::from_bytes([7; 32]),
@@ -305,10 +305,10 @@ mod tests {
             token_id: None,
             chain: vec![Base64(vec![1; 40])],
             authorities: vec![Base64(vec![2; 40])],
-            peers: Directory::new(),
+            peers: MemberDirectory::new(),
         };
         membership.save(&path).unwrap();
-        assert_eq!(Membership::load(&path).unwrap(), Some(membership));
+        assert_eq!(NodeMembership::load(&path).unwrap(), Some(membership));
         let whole = fs::read(&path).unwrap();
         serde_json::from_slice::<serde_json::Value>(&whole).unwrap();
         for at in 0..whole.len() {
@@ -316,7 +316,7 @@ mod tests {
             flipped[at] ^= 0x01;
             for damaged in [&flipped, &whole[..at]] {
                 fs::write(&path, damaged).unwrap();
-                let error = Membership::load(&path).unwrap_err().to_string();
+                let error = NodeMembership::load(&path).unwrap_err().to_string();
                 assert!(error.contains("membership.json is corrupt"), "byte {at}: {error}");
             }
         }

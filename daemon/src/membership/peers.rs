@@ -4,12 +4,12 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_transport::endpoint::{Directory, Peer};
+use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
 use muster_types::{NodeId, NodeName, PublicKey, Role};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A [`Peer`] in the file.
+/// A [`DirectoryEntry`] in the file.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredPeer {
@@ -20,18 +20,18 @@ struct StoredPeer {
 }
 
 pub(super) fn serialize<S: Serializer>(
-    directory: &Directory,
+    directory: &MemberDirectory,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     serializer.collect_map(directory.iter().map(|(id, peer)| {
-        let Peer { public_key, name, role, addresses } = Peer::clone(peer);
+        let DirectoryEntry { public_key, name, role, addresses } = DirectoryEntry::clone(peer);
         (id, StoredPeer { public_key, name, role, addresses })
     }))
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<Directory, D::Error> {
+) -> Result<MemberDirectory, D::Error> {
     deserializer.deserialize_map(DirectoryVisitor)
 }
 
@@ -39,19 +39,19 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
 struct DirectoryVisitor;
 
 impl<'de> Visitor<'de> for DirectoryVisitor {
-    type Value = Directory;
+    type Value = MemberDirectory;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Directory, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<MemberDirectory, A::Error> {
         let mut entries = Vec::new();
         while let Some((id, stored)) = map.next_entry::<NodeId, StoredPeer>()? {
             let StoredPeer { public_key, name, role, addresses } = stored;
             // The parser leaves room for four addresses.
             let addresses = Vec::from(addresses.as_slice());
-            entries.push((id, Arc::new(Peer { public_key, name, role, addresses })));
+            entries.push((id, Arc::new(DirectoryEntry { public_key, name, role, addresses })));
         }
         Ok(entries.into_iter().collect())
     }

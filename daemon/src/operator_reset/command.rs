@@ -15,8 +15,8 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 
 use super::{ResetOutcome, ResetRequest, read, request_file};
-use crate::fatal::Fatal;
-use crate::membership::Membership;
+use crate::fatal::FatalError;
+use crate::membership::NodeMembership;
 use crate::state_dir::StateDir;
 
 /// Time limit for the node to answer: longer than an election.
@@ -38,24 +38,24 @@ pub struct Reset {
 }
 
 /// Gives this machine's consent. Returns the answer for the person at the console.
-pub fn run(reset: &Reset, state_dir: &Path) -> Result<String, Fatal> {
+pub fn run(reset: &Reset, state_dir: &Path) -> Result<String, FatalError> {
     let membership = check(state_dir)?;
     let Reset { key, operator, out } = reset;
     let request = ResetRequest { public_key: *key, name: operator.clone() };
     let failed = |error: io::Error| {
-        Fatal::Machine(format!("cannot ask the musterd of this machine: {error}"))
+        FatalError::Machine(format!("cannot ask the musterd of this machine: {error}"))
     };
     let (message, outcome) = ask(state_dir, &request).map_err(failed)?.ok_or_else(|| {
-        Fatal::Missing(format!(
+        FatalError::Missing(format!(
             "the musterd of this machine did not answer within {} s; its log says why",
             ANSWER_TIMEOUT.as_secs()
         ))
     })?;
     match (outcome, out) {
-        (ResetOutcome::Refused, _) => Err(Fatal::Machine(message)),
+        (ResetOutcome::Refused, _) => Err(FatalError::Machine(message)),
         (ResetOutcome::Done, Some(directory)) => {
             write_context(directory, operator, &membership).map_err(|error| {
-                Fatal::Machine(format!(
+                FatalError::Machine(format!(
                     "{message}, but cannot write {}: {error}",
                     directory.display()
                 ))
@@ -71,9 +71,11 @@ pub fn run(reset: &Reset, state_dir: &Path) -> Result<String, Fatal> {
 }
 
 /// Returns the membership of this machine, if a control-plane node runs on it.
-fn check(state_dir: &Path) -> Result<Membership, Fatal> {
-    let membership = Membership::load(&StateDir::membership_in(state_dir))
-        .map_err(|error| Fatal::state(state_dir, muster_types::error::chain(&error), &error))?;
+fn check(state_dir: &Path) -> Result<NodeMembership, FatalError> {
+    let membership =
+        NodeMembership::load(&StateDir::membership_in(state_dir)).map_err(|error| {
+            FatalError::state(state_dir, muster_types::error::chain(&error), &error)
+        })?;
     let problem = match &membership {
         None => "this machine is not a member of a cluster",
         Some(known) if known.role == Role::Worker => {
@@ -86,7 +88,7 @@ fn check(state_dir: &Path) -> Result<Membership, Fatal> {
     };
     match membership {
         Some(membership) if problem.is_empty() => Ok(membership),
-        _ => Err(Fatal::Machine(format!("{problem} ({})", state_dir.display()))),
+        _ => Err(FatalError::Machine(format!("{problem} ({})", state_dir.display()))),
     }
 }
 
@@ -126,7 +128,7 @@ struct Context<'a> {
     cluster_id: ClusterId,
 }
 
-fn write_context(directory: &Path, operator: &str, membership: &Membership) -> io::Result<()> {
+fn write_context(directory: &Path, operator: &str, membership: &NodeMembership) -> io::Result<()> {
     let certificate = membership.certificate();
     let authorities = certificate.map(|certificate| certificate.authorities).unwrap_or_default();
     let members = membership.directory();

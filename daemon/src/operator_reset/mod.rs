@@ -3,7 +3,7 @@
 //! directory, which only root and the user of `musterd` can open.
 //!
 //! The command keeps the file locked while it waits. A request without its command is removed, so one that
-//! was left behind never counts. [`muster_state::Consent`] has the rules of the cluster.
+//! was left behind never counts. [`muster_state::ResetConsent`] has the rules of the cluster.
 
 mod command;
 mod task;
@@ -70,7 +70,7 @@ fn parse(text: &str) -> Option<(ResetRequest, Option<ResetAnswer>)> {
 
 #[cfg(test)]
 mod tests {
-    use muster_fuzz::{Verdict, refused, target};
+    use muster_fuzz::{FuzzVerdict, refused, target};
 
     use super::*;
 
@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(parse(&text.concat()), Some((request, Some(answer))));
         target("reset_file").seed(text.concat().into_bytes()).memory(1 << 20, 64).run(|bytes| {
             match std::str::from_utf8(bytes).ok().and_then(parse) {
-                Some(_) => Verdict::Accepted,
+                Some(_) => FuzzVerdict::Accepted,
                 None => refused("no request"),
             }
         });

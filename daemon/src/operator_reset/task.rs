@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_state::command::ConsentToReset;
-use muster_state::{ClusterState, Command, Consent, PendingReset, RESET_WINDOW};
+use muster_state::{ClusterState, Command, PendingOperatorReset, RESET_WINDOW, ResetConsent};
 use muster_types::OperatorRole;
 use rustix::fs::{FlockOperation, flock};
 use tokio::time::sleep;
@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 
 use super::{ResetAnswer, ResetOutcome, ResetRequest, read, request_file};
 use crate::clock::cluster_now;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Interval at which the file is looked for.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Answers requests until `stop`.
 pub async fn run(
     state_dir: PathBuf,
-    identity: Arc<Identity>,
-    group: Group,
+    identity: Arc<IdentityKey>,
+    group: RaftGroup,
     stop: CancellationToken,
 ) {
     let path = request_file(&state_dir);
@@ -71,18 +71,18 @@ fn write_answer(file: &mut File, answer: &ResetAnswer) -> io::Result<()> {
 }
 
 /// Proposes this node's consent.
-async fn consent(request: ResetRequest, identity: &Identity, group: &Group) -> ResetAnswer {
+async fn consent(request: ResetRequest, identity: &IdentityKey, group: &RaftGroup) -> ResetAnswer {
     let refused = |message: String| ResetAnswer { message, outcome: ResetOutcome::Refused };
     let state = group.state();
     let Some(birth) = state.birth() else {
         return refused("there is no cluster yet".to_owned());
     };
     let ResetRequest { public_key, name } = request;
-    let consent = Consent { public_key, name, given_at: cluster_now(&state) };
+    let consent = ResetConsent { public_key, name, given_at: cluster_now(&state) };
     let signature = identity.sign(&consent.signed_bytes(&birth.cluster_id)).to_vec();
     let command = ConsentToReset { node: group.me(), consent: consent.clone(), signature };
     let proposed = group.propose(Command::ConsentToReset(command)).await;
-    match proposed.map(muster_state::Outcome::into_result) {
+    match proposed.map(muster_state::CommandOutcome::into_result) {
         Ok(Ok(_)) => describe(&group.state(), &consent),
         Ok(Err(refusal)) => refused(refusal.message),
         Err(error) => refused(format!(
@@ -93,8 +93,8 @@ async fn consent(request: ResetRequest, identity: &Identity, group: &Group) -> R
 }
 
 /// Describes the reset after a consent to it.
-fn describe(state: &ClusterState, consent: &Consent) -> ResetAnswer {
-    let Consent { name, public_key, .. } = consent;
+fn describe(state: &ClusterState, consent: &ResetConsent) -> ResetAnswer {
+    let ResetConsent { name, public_key, .. } = consent;
     let operator = state.operator(public_key);
     if operator.is_some_and(|operator| operator.role == OperatorRole::Admin) {
         let message = format!("{name} is an admin of the cluster now");
@@ -103,7 +103,7 @@ fn describe(state: &ClusterState, consent: &Consent) -> ResetAnswer {
     let pending = state.pending_resets(cluster_now(state));
     let pending = pending.iter().find(|reset| reset.public_key == *public_key);
     let (given, needed) =
-        pending.map_or((1, 2), |PendingReset { nodes, needed, .. }| (nodes.len(), *needed));
+        pending.map_or((1, 2), |PendingOperatorReset { nodes, needed, .. }| (nodes.len(), *needed));
     ResetAnswer {
         message: format!(
             "{given} of {needed} machines have consented to the admin {name}; run the same command on \

@@ -3,15 +3,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use muster_config::Config;
-use muster_init::facts::{self, AddressScope, InterfaceAddress, Routes};
+use muster_config::NodeConfig;
+use muster_init::facts::{self, AddressScope, InterfaceAddress, RouteSourceAddresses};
 use muster_types::NodeId;
 use muster_types::Subnet;
 use muster_types::limits::MAX_ADDRESSES;
 
-use super::wait::NotReady;
-use crate::fatal::Fatal;
-use crate::membership::Membership;
+use super::wait::StartupBlocker;
+use crate::fatal::FatalError;
+use crate::membership::NodeMembership;
 use crate::status::OwnAddresses;
 
 /// Maximum number of members' addresses whose routes are looked up at the start.
@@ -19,7 +19,7 @@ const MAX_PEERS: usize = 64;
 
 /// Address to bind, and the rule for the addresses that other nodes use.
 #[derive(Debug, Clone)]
-pub struct Addresses {
+pub struct AddressSelection {
     /// Address to bind, for UDP and TCP.
     pub bind: SocketAddr,
     /// The addresses at the start.
@@ -42,7 +42,7 @@ impl Rule {
         &self,
         found: &[InterfaceAddress],
         kept: Option<IpAddr>,
-        routes: &Routes,
+        routes: &RouteSourceAddresses,
     ) -> Option<IpAddr> {
         let is_here = |ip: &&IpAddr| found.iter().any(|own| own.address == **ip);
         if let Some(configured) = self.configured.iter().find(is_here) {
@@ -76,13 +76,13 @@ impl Rule {
     }
 }
 
-impl Addresses {
+impl AddressSelection {
     /// Returns the addresses after a change of the machine's, or of the routes. `None` if they stay as
     /// they are: `--address` is the only one, or the machine has none now.
     pub fn after_change(
         &self,
         found: &[InterfaceAddress],
-        routes: &Routes,
+        routes: &RouteSourceAddresses,
         before: &OwnAddresses,
         is_member: bool,
     ) -> Option<OwnAddresses> {
@@ -124,14 +124,14 @@ impl Addresses {
 /// Chooses the addresses. `given` is the only one to use, if there is one. A member keeps its own.
 pub(super) fn choose(
     given: Option<IpAddr>,
-    config: &Config,
-    member: Option<(NodeId, &Membership)>,
-) -> Result<Addresses, NotReady> {
+    config: &NodeConfig,
+    member: Option<(NodeId, &NodeMembership)>,
+) -> Result<AddressSelection, StartupBlocker> {
     let network = &config.network;
     let configured = given.map_or_else(|| network.addresses.clone(), |address| vec![address]);
     let rule = Rule { configured, subnets: network.subnets.clone(), port: network.port };
-    let found =
-        facts::addresses().map_err(|error| Fatal::Missing(muster_types::error::chain(&error)))?;
+    let found = facts::addresses()
+        .map_err(|error| FatalError::Missing(muster_types::error::chain(&error)))?;
     let directory = member.map(|(me, membership)| (me, membership.directory()));
     let own = directory.as_ref().and_then(|(me, directory)| directory.get(me));
     let kept = own.and_then(|own| own.addresses.first()).map(SocketAddr::ip);
@@ -147,10 +147,10 @@ pub(super) fn choose(
     let peers = peers.filter(|peer| !found.iter().any(|own| own.address == peer.ip()));
     let local = match given {
         Some(address) => Some(address),
-        None => rule.local(&found, kept, &Routes::toward(peers)),
+        None => rule.local(&found, kept, &RouteSourceAddresses::toward(peers)),
     };
     let local = local.ok_or_else(|| {
-        NotReady::Awaited(
+        StartupBlocker::Awaited(
             "an address that other nodes can reach: this machine has only loopback and link-local \
              ones and those of containers, or none in machine.network.subnets; configure one, or \
              give --address"
@@ -165,7 +165,7 @@ pub(super) fn choose(
     let mut announced = rule.announced(local, &found, &[]);
     announced.retain(|address| address.is_ipv6() == bind.is_ipv6());
     let first = OwnAddresses { local, announced };
-    Ok(Addresses { bind: SocketAddr::new(bind, network.port), first, rule })
+    Ok(AddressSelection { bind: SocketAddr::new(bind, network.port), first, rule })
 }
 
 #[cfg(test)]
@@ -183,12 +183,12 @@ mod tests {
         addresses.iter().map(own).collect()
     }
 
-    fn addresses(configured: &[&str], found: &[InterfaceAddress]) -> Addresses {
+    fn addresses(configured: &[&str], found: &[InterfaceAddress]) -> AddressSelection {
         let configured = configured.iter().map(|ip| ip.parse().unwrap()).collect();
         let rule = Rule { configured, subnets: Vec::new(), port: 50_000 };
-        let local = rule.local(found, None, &Routes::default()).unwrap();
+        let local = rule.local(found, None, &RouteSourceAddresses::default()).unwrap();
         let announced = rule.announced(local, found, &[]);
-        Addresses {
+        AddressSelection {
             bind: "0.0.0.0:50000".parse().unwrap(),
             first: OwnAddresses { local, announced },
             rule,
@@ -207,14 +207,20 @@ mod tests {
         assert_eq!(first.announced, [socket("10.0.0.9:50000")]);
         let more = machine(&["10.0.0.9", "10.0.0.5"]);
         let after = |is_member| {
-            addresses.after_change(&more, &Routes::default(), first, is_member).unwrap()
+            addresses
+                .after_change(&more, &RouteSourceAddresses::default(), first, is_member)
+                .unwrap()
         };
         assert_eq!(after(true), *first);
         assert_eq!(after(false).announced, [socket("10.0.0.5:50000"), socket("10.0.0.9:50000")]);
         let moved = machine(&["10.0.0.5"]);
-        let moved = addresses.after_change(&moved, &Routes::default(), first, true).unwrap();
+        let moved =
+            addresses.after_change(&moved, &RouteSourceAddresses::default(), first, true).unwrap();
         assert_eq!(moved.announced, [socket("10.0.0.5:50000")]);
-        assert_eq!(addresses.after_change(&[], &Routes::default(), first, true), None);
+        assert_eq!(
+            addresses.after_change(&[], &RouteSourceAddresses::default(), first, true),
+            None
+        );
     }
 
     /// A router translates the configured address. The start failed with "does another etcd run?".
@@ -228,7 +234,8 @@ mod tests {
         assert!(addresses.is_for_mdns("eth0", first.local));
         // The machine may get the address later.
         let late = machine(&["10.0.0.9", "203.0.113.7"]);
-        let late = addresses.after_change(&late, &Routes::default(), first, true).unwrap();
+        let late =
+            addresses.after_change(&late, &RouteSourceAddresses::default(), first, true).unwrap();
         assert_eq!(late.local, "203.0.113.7".parse::<IpAddr>().unwrap());
     }
 }

@@ -9,14 +9,14 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_config::{Config, ConfigError, Document, MAX_BYTES};
+use muster_config::{ConfigDocument, ConfigError, MAX_BYTES, NodeConfig};
 use muster_pki::token::{Token, TokenError};
 use muster_types::NodeName;
 use ring::digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::name::NameSources;
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 
 /// Time limit for a program that passes the configuration through a FIFO.
 const FIFO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ pub(super) struct ConfigFile {
 /// The configuration of a node, as far as the document alone decides.
 #[derive(Debug)]
 pub(super) struct Configured {
-    pub(super) config: Config,
+    pub(super) config: NodeConfig,
     /// The token, or the problems that make it unusable. A member does not need it.
     pub(super) token: Result<Token, ConfigError>,
     /// The part of the document that decides the role.
@@ -39,14 +39,14 @@ pub(super) struct Configured {
 }
 
 impl ConfigFile {
-    pub(super) fn read(path: &Path) -> Result<Self, Fatal> {
+    pub(super) fn read(path: &Path) -> Result<Self, FatalError> {
         Ok(Self { path: path.to_owned(), text: read(path)? })
     }
 
     /// Returns the name that the document gives to this node.
-    pub(super) fn hostname(&self) -> Result<Option<NodeName>, Fatal> {
+    pub(super) fn hostname(&self) -> Result<Option<NodeName>, FatalError> {
         // Parsed as strictly as it must be for every node.
-        match Document::parse_without_token(&self.text) {
+        match ConfigDocument::parse_without_token(&self.text) {
             Ok(document) => Ok(document.hostname()),
             Err(error) => Err(self.invalid(self.strict().err().unwrap_or(error))),
         }
@@ -54,7 +54,7 @@ impl ConfigFile {
 
     /// Returns the state directory that the document gives to a node of this name. The name may not
     /// be known yet: then the document's, without the patches for other names.
-    pub(super) fn state_dir(&self, sources: &NameSources) -> Result<PathBuf, Fatal> {
+    pub(super) fn state_dir(&self, sources: &NameSources) -> Result<PathBuf, FatalError> {
         let name = match sources.provisional() {
             Some(name) => name,
             None => "localhost".parse().expect("a node name"),
@@ -63,7 +63,7 @@ impl ConfigFile {
     }
 
     /// Returns the configuration of the node with that name.
-    pub(super) fn effective(&self, name: &NodeName) -> Result<Configured, Fatal> {
+    pub(super) fn effective(&self, name: &NodeName) -> Result<Configured, FatalError> {
         let strict = self
             .strict()
             .and_then(|document| Ok((document.effective(name)?, document.role_origin(name))));
@@ -71,13 +71,13 @@ impl ConfigFile {
             Ok((config, role_origin)) => {
                 let token = parse_token(config.token.expose()).map_err(|error| {
                     // The document was checked with the same parser.
-                    Fatal::Machine(format!("machine.token: {error}"))
+                    FatalError::Machine(format!("machine.token: {error}"))
                 })?;
                 return Ok(Configured { config, token: Ok(token), role_origin });
             }
             Err(problems) => problems,
         };
-        let without = Document::parse_without_token(&self.text)
+        let without = ConfigDocument::parse_without_token(&self.text)
             .and_then(|document| Ok((document.effective(name)?, document.role_origin(name))))
             .ok()
             .filter(|_| problems.concerns_only_tokens());
@@ -90,8 +90,8 @@ impl ConfigFile {
     }
 
     /// The error for a node that cannot start with this file.
-    pub(super) fn invalid(&self, source: ConfigError) -> Fatal {
-        Fatal::Config { path: self.path.clone(), source }
+    pub(super) fn invalid(&self, source: ConfigError) -> FatalError {
+        FatalError::Config { path: self.path.clone(), source }
     }
 
     pub(super) fn digest(&self) -> [u8; 32] {
@@ -104,8 +104,8 @@ impl ConfigFile {
         problems.in_file(&self.path.display().to_string())
     }
 
-    fn strict(&self) -> Result<Document, ConfigError> {
-        Document::parse(&self.text, &|token| {
+    fn strict(&self) -> Result<ConfigDocument, ConfigError> {
+        ConfigDocument::parse(&self.text, &|token| {
             parse_token(token).map(drop).map_err(|error| error.to_string())
         })
     }
@@ -117,8 +117,8 @@ fn parse_token(text: &str) -> Result<Token, TokenError> {
 }
 
 /// Returns the text of the configuration file.
-fn read(path: &Path) -> Result<String, Fatal> {
-    let read = |source| Fatal::ReadConfig { path: path.to_owned(), source };
+fn read(path: &Path) -> Result<String, FatalError> {
+    let read = |source| FatalError::ReadConfig { path: path.to_owned(), source };
     // Opening a FIFO without a writer would block.
     let mut options = fs::OpenOptions::new();
     let nonblocking = i32::try_from(rustix::fs::OFlags::NONBLOCK.bits()).unwrap_or_default();
@@ -130,7 +130,7 @@ fn read(path: &Path) -> Result<String, Fatal> {
     }
     let mode = meta.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(Fatal::Machine(format!(
+        return Err(FatalError::Machine(format!(
             "the configuration {} has mode {mode:04o}, so other users can read the token in it; if \
              none has, run `chmod 0600` on it",
             path.display()
@@ -138,7 +138,7 @@ fn read(path: &Path) -> Result<String, Fatal> {
     }
     let me = rustix::process::geteuid().as_raw();
     if ![0, me].contains(&meta.uid()) {
-        return Err(Fatal::Machine(format!(
+        return Err(FatalError::Machine(format!(
             "the configuration {} belongs to user {}, who can read the token in it and change it; \
              run `chown {me}` on it",
             path.display(),

@@ -5,15 +5,15 @@ use std::io;
 use std::path::Path;
 
 use muster_formation::birth::{BirthRecord, BirthStore};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::error::chain;
 
-use crate::fatal::{Fatal, REINITIALISE};
+use crate::fatal::{FatalError, REINITIALISE};
 use crate::state_dir::StateDir;
 
 /// Promises that this node made at births.
 #[derive(Debug)]
-pub struct Promises {
+pub struct BirthPromises {
     /// File that holds the promises.
     pub store: BirthStore,
     /// `BirthRecord` as it was when the node started.
@@ -22,8 +22,11 @@ pub struct Promises {
 
 /// Reads the node's key and its promises, and changes nothing. `None` before the first start. A
 /// member without its key is an error: with a new one it would be another node.
-pub fn load(dir: &Path, is_member: bool) -> Result<Option<(Identity, Promises)>, Fatal> {
-    let problem = |problem: String| Fatal::StateDir { path: dir.to_owned(), problem };
+pub fn load(
+    dir: &Path,
+    is_member: bool,
+) -> Result<Option<(IdentityKey, BirthPromises)>, FatalError> {
+    let problem = |problem: String| FatalError::StateDir { path: dir.to_owned(), problem };
     let bytes = match fs::read(StateDir::identity_in(dir)) {
         Ok(bytes) => muster_pki::Zeroizing::new(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !is_member => return Ok(None),
@@ -31,35 +34,40 @@ pub fn load(dir: &Path, is_member: bool) -> Result<Option<(Identity, Promises)>,
             return Err(problem(format!("identity.key is missing; {REINITIALISE}")));
         }
         Err(error) => {
-            return Err(Fatal::state(dir, format!("cannot read identity.key: {error}"), &error));
+            return Err(FatalError::state(
+                dir,
+                format!("cannot read identity.key: {error}"),
+                &error,
+            ));
         }
     };
-    let identity = Identity::from_pkcs8(&bytes).map_err(|error| {
+    let identity = IdentityKey::from_pkcs8(&bytes).map_err(|error| {
         problem(format!("identity.key contains no valid key ({error}); {REINITIALISE}"))
     })?;
     let (store, record) = BirthStore::open(dir, identity.node_id()).map_err(|error| {
         if error.is_permanent() {
             problem(format!("{}; {REINITIALISE}", chain(&error)))
         } else {
-            Fatal::state(dir, chain(&error), &error)
+            FatalError::state(dir, chain(&error), &error)
         }
     })?;
-    Ok(Some((identity, Promises { store, record })))
+    Ok(Some((identity, BirthPromises { store, record })))
 }
 
 /// Reads the node's key and its promises. The first start creates both, the promises first, so a
 /// key without promises means that they were lost.
-pub fn open(state: &StateDir, is_member: bool) -> Result<(Identity, Promises), Fatal> {
+pub fn open(state: &StateDir, is_member: bool) -> Result<(IdentityKey, BirthPromises), FatalError> {
     if let Some(found) = load(state.path(), is_member)? {
         return Ok(found);
     }
-    let broken =
-        |error: &(dyn std::error::Error + 'static)| Fatal::state(state.path(), chain(error), error);
-    let identity = Identity::generate();
+    let broken = |error: &(dyn std::error::Error + 'static)| {
+        FatalError::state(state.path(), chain(error), error)
+    };
+    let identity = IdentityKey::generate();
     let store = BirthStore::create(state.path(), identity.node_id()).map_err(|e| broken(&e))?;
     muster_files::replace(&state.identity(), &identity.to_pkcs8(), muster_files::PRIVATE_MODE)
         .map_err(|e| broken(&e))?;
-    Ok((identity, Promises { store, record: BirthRecord::NEW }))
+    Ok((identity, BirthPromises { store, record: BirthRecord::NEW }))
 }
 
 #[cfg(test)]

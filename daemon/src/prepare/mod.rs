@@ -13,38 +13,38 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_config::{Config, KubernetesConfig};
+use muster_config::{KubernetesConfig, NodeConfig};
 use muster_init::facts;
 use muster_init::units::etcd;
 use muster_init::units::etcd::dir::EtcdDir;
-use muster_kubernetes::host::Host;
+use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::Role;
 use tracing::warn;
 
-pub use addresses::Addresses;
-pub use identity::Promises;
+pub use addresses::AddressSelection;
+pub use identity::BirthPromises;
 pub use token::NodeToken;
-pub use wait::{NotReady, wait};
+pub use wait::{StartupBlocker, wait};
 
 use self::config_file::{ConfigFile, Configured};
 use self::name::{NameChoice, NameSources};
 use crate::args::Args;
 use crate::clock;
 use crate::disruptions::upgrade::etcd_of_releases;
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::imported_authorities;
-use crate::membership::Membership;
+use crate::membership::NodeMembership;
 use crate::node_paths::{NodePaths, config_dir};
-use crate::restore::{self, Restore};
+use crate::restore::{self, EtcdRestoreSource};
 use crate::state_dir::StateDir;
 
 /// A node that passed all checks and can be started.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedNode {
     /// Effective configuration of this node.
-    pub config: Config,
+    pub config: NodeConfig,
     /// SHA-256 of the configuration document.
     pub digest: [u8; 32],
     /// Token of the configuration.
@@ -52,30 +52,30 @@ pub struct Prepared {
     /// The part of the configuration that decides the role.
     pub role_origin: String,
     /// This node's key.
-    pub identity: Arc<Identity>,
+    pub identity: Arc<IdentityKey>,
     /// Promises that this node made at births.
-    pub promises: Promises,
+    pub promises: BirthPromises,
     /// State directory, locked.
     pub state: Arc<StateDir>,
     /// Membership on disk. `None` until this node belongs to a cluster.
-    pub membership: Option<Membership>,
+    pub membership: Option<NodeMembership>,
     /// Addresses to bind and to announce.
-    pub addresses: Addresses,
+    pub addresses: AddressSelection,
     /// etcd binary. `None` on workers.
-    pub etcd: Option<etcd::Binary>,
+    pub etcd: Option<etcd::InstalledEtcdProgram>,
     /// Snapshot that etcd must still be started from.
-    pub restore_etcd: Option<Restore>,
+    pub restore_etcd: Option<EtcdRestoreSource>,
     pub paths: NodePaths,
 }
 
-impl Prepared {
+impl PreparedNode {
     /// Returns the fields that must be equal on every founder: the configuration's birth fields,
     /// and the snapshot that etcd is restored from.
     pub fn birth_fields(&self) -> BTreeMap<String, String> {
         let mut fields = self.config.birth_fields();
         fields.insert("machine.token".to_owned(), self.token.id.to_string());
         fields.extend(imported_authorities::birth_fields(&self.config));
-        if let Some(Restore { digest, .. }) = &self.restore_etcd {
+        if let Some(EtcdRestoreSource { digest, .. }) = &self.restore_etcd {
             fields.insert("--restore-etcd (SHA-256)".to_owned(), digest.to_string());
         }
         fields
@@ -84,16 +84,16 @@ impl Prepared {
 
 /// A checked start. The state directory has not been changed yet.
 #[derive(Debug)]
-pub struct Checked {
-    config: Config,
+pub struct CheckedStartup {
+    config: NodeConfig,
     digest: [u8; 32],
     token: NodeToken,
     role_origin: String,
-    addresses: Addresses,
-    etcd: Option<etcd::Binary>,
+    addresses: AddressSelection,
+    etcd: Option<etcd::InstalledEtcdProgram>,
     state_dir: PathBuf,
-    membership: Option<Membership>,
-    restore_etcd: Option<Restore>,
+    membership: Option<NodeMembership>,
+    restore_etcd: Option<EtcdRestoreSource>,
     /// The host name or given name, if a member keeps another one.
     ignored_name: Option<String>,
     /// Reason why etcd cannot start yet.
@@ -102,7 +102,7 @@ pub struct Checked {
 }
 
 /// Returns the state directory of the node that runs on this machine.
-pub fn state_dir(args: &Args) -> Result<PathBuf, Fatal> {
+pub fn state_dir(args: &Args) -> Result<PathBuf, FatalError> {
     if let Some(given) = &args.state_dir {
         return Ok(given.clone());
     }
@@ -112,8 +112,8 @@ pub fn state_dir(args: &Args) -> Result<PathBuf, Fatal> {
 }
 
 /// Checks everything and changes nothing. Waits for nothing: see the module `wait`. With `--check`, leaves the ports
-/// and etcd to [`Checked::check_machine`].
-pub fn check(args: Args) -> Result<Checked, NotReady> {
+/// and etcd to [`CheckedStartup::check_machine`].
+pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
     let file = ConfigFile::read(&args.config)?;
     let sources = NameSources { given: args.name.or(file.hostname()?), host: facts::hostname() };
     let state_dir = match args.state_dir {
@@ -124,7 +124,7 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     let mut membership = load_membership(&state_dir)?;
     // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
     if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
-        return Err(NotReady::Awaited(
+        return Err(StartupBlocker::Awaited(
             "the right time: this machine's clock shows a date before this version was built, so no \
              certificate would be valid; set it with `date` or NTP"
                 .to_owned(),
@@ -136,13 +136,13 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     let (name, ignored_name) = match sources.choose(registered)? {
         NameChoice::Use(name) => (name, None),
         NameChoice::Keep(name, ignored) => (name, Some(ignored)),
-        NameChoice::Wait(condition) => return Err(NotReady::Awaited(condition)),
+        NameChoice::Wait(condition) => return Err(StartupBlocker::Awaited(condition)),
     };
     let Configured { config, token, role_origin } = file.effective(&name)?;
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
     } else {
-        imported_authorities::check(&config, clock::now_millis()).map_err(Fatal::Machine)?;
+        imported_authorities::check(&config, clock::now_millis()).map_err(FatalError::Machine)?;
     }
     let token = match token {
         Ok(token) => NodeToken::usable(token, membership.as_mut()),
@@ -165,7 +165,7 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
     let digest = file.digest();
     let given = args.restore_etcd.filter(|_| has_etcd);
     let restore_etcd = restore::check(&state_dir, given.as_deref(), membership.is_some())?;
-    Ok(Checked {
+    Ok(CheckedStartup {
         config,
         digest,
         token,
@@ -183,17 +183,17 @@ pub fn check(args: Args) -> Result<Checked, NotReady> {
 
 /// Checks the ports of a node that starts. Returns the problem that keeps only etcd from starting.
 fn check_ports(
-    addresses: &Addresses,
-    config: &Config,
+    addresses: &AddressSelection,
+    config: &NodeConfig,
     state_dir: &Path,
     is_member: bool,
-) -> Result<Option<String>, NotReady> {
+) -> Result<Option<String>, StartupBlocker> {
     StateDir::check_not_in_use(state_dir)?;
     let refuse = |problem: &ports::PortProblem| {
         if problem.may_pass() {
-            NotReady::Awaited(problem.to_string())
+            StartupBlocker::Awaited(problem.to_string())
         } else {
-            NotReady::Fatal(cannot_listen(problem))
+            StartupBlocker::Fatal(cannot_listen(problem))
         }
     };
     // A node that starts waits for its own busy ports later: see `crate::ports`.
@@ -212,11 +212,11 @@ fn check_ports(
     }
 }
 
-fn cannot_listen(problem: &ports::PortProblem) -> Fatal {
-    Fatal::Machine(format!("cannot listen on {problem}"))
+fn cannot_listen(problem: &ports::PortProblem) -> FatalError {
+    FatalError::Machine(format!("cannot listen on {problem}"))
 }
 
-impl Checked {
+impl CheckedStartup {
     /// Logs what does not keep this node from starting, but needs an operator.
     pub fn log_warnings(&self) {
         if StateDir::is_volatile(&self.state_dir) {
@@ -243,12 +243,12 @@ impl Checked {
     }
 
     /// Checks the ports, etcd and the needs of Kubernetes, for `--check`. The error has all problems.
-    pub fn check_machine(&self) -> Result<(), Fatal> {
+    pub fn check_machine(&self) -> Result<(), FatalError> {
         let mut problems = self.port_problems();
         if self.config.role == Role::ControlPlane {
             problems.extend(
                 match find_etcd(&self.config, &self.state_dir, self.membership.is_some()) {
-                    Ok(found) => version_problem(&found, &self.state_dir).map(Fatal::Machine),
+                    Ok(found) => version_problem(&found, &self.state_dir).map(FatalError::Machine),
                     Err(refusal) => Some(refusal.into_fatal()),
                 },
             );
@@ -259,15 +259,15 @@ impl Checked {
             self.log_swap();
         }
         if problems.len() > 1 {
-            let lines: Vec<_> = problems.iter().map(Fatal::operator_message).collect();
-            return Err(Fatal::Machine(lines.join("\n")));
+            let lines: Vec<_> = problems.iter().map(FatalError::operator_message).collect();
+            return Err(FatalError::Machine(lines.join("\n")));
         }
         // A single problem keeps its exit code.
         problems.pop().map_or(Ok(()), Err)
     }
 
     /// Returns the ports of this node and of its etcd that cannot be bound.
-    fn port_problems(&self) -> Vec<Fatal> {
+    fn port_problems(&self) -> Vec<FatalError> {
         // The ports of a running node are in use by itself.
         if StateDir::check_not_in_use(&self.state_dir).is_err() {
             return Vec::new();
@@ -283,17 +283,17 @@ impl Checked {
 
     /// Checks the machine for Kubernetes, for `--check`. A node that starts waits instead: the cluster needs it
     /// without Kubernetes too.
-    fn check_kubernetes(&self) -> Result<(), Fatal> {
+    fn check_kubernetes(&self) -> Result<(), FatalError> {
         let Some(KubernetesConfig { binaries, network, cri_socket, .. }) = &self.config.kubernetes
         else {
             return Ok(());
         };
-        let host = Host::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir))
+        let host = KubernetesHost::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir))
             .with_cri_socket(cri_socket.clone());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(Fatal::Runtime)?;
+            .map_err(FatalError::Runtime)?;
         let mut problems = runtime.block_on(preflight::problems(
             &host,
             self.config.role,
@@ -309,14 +309,14 @@ impl Checked {
         if problems.is_empty() {
             return Ok(());
         }
-        Err(Fatal::Machine(format!(
+        Err(FatalError::Machine(format!(
             "this machine cannot run Kubernetes:\n  {}",
             problems.join("\n  ")
         )))
     }
 
     /// Opens the state directory. The first start creates it and the node's identity.
-    pub fn open(self) -> Result<Prepared, Fatal> {
+    pub fn open(self) -> Result<PreparedNode, FatalError> {
         let Self {
             config,
             digest,
@@ -343,7 +343,7 @@ impl Checked {
             etcd: config.etcd.binary.clone(),
             kubernetes: config.kubernetes.as_ref().map(|kubernetes| kubernetes.binaries.clone()),
         };
-        Ok(Prepared {
+        Ok(PreparedNode {
             config,
             digest,
             token,
@@ -362,7 +362,7 @@ impl Checked {
 
 /// Returns the reason why this etcd must not run on the data of this node. The unit checks it again
 /// before each start.
-fn version_problem(etcd: &etcd::Binary, state_dir: &Path) -> Option<String> {
+fn version_problem(etcd: &etcd::InstalledEtcdProgram, state_dir: &Path) -> Option<String> {
     let dir = EtcdDir::new(StateDir::etcd_in(state_dir));
     // The unit reports a damaged record.
     let last = dir.newest_record().ok().flatten()?;
@@ -371,10 +371,14 @@ fn version_problem(etcd: &etcd::Binary, state_dir: &Path) -> Option<String> {
 }
 
 /// Finds etcd and runs it to get its version. A member's etcd may just be replaced by a newer one.
-fn find_etcd(config: &Config, state_dir: &Path, is_member: bool) -> Result<etcd::Binary, NotReady> {
+fn find_etcd(
+    config: &NodeConfig,
+    state_dir: &Path,
+    is_member: bool,
+) -> Result<etcd::InstalledEtcdProgram, StartupBlocker> {
     let (running, others) = etcd_of_releases(state_dir);
-    let locate = |path: Option<&Path>| etcd::locate_blocking(etcd::Tool::Etcd, path);
-    let fits = |found: &etcd::Binary| version_problem(found, state_dir).is_none();
+    let locate = |path: Option<&Path>| etcd::locate_blocking(etcd::EtcdProgram::Etcd, path);
+    let fits = |found: &etcd::InstalledEtcdProgram| version_problem(found, state_dir).is_none();
     let found = locate(running.or_else(|| config.etcd.binary.clone()).as_deref());
     // `musterd` can fall back after all members have agreed on the newer etcd. etcd cannot.
     if found.as_ref().is_ok_and(|found| !fits(found))
@@ -385,29 +389,29 @@ fn find_etcd(config: &Config, state_dir: &Path, is_member: bool) -> Result<etcd:
     found.map_err(|error| {
         let why = muster_types::error::chain(&error);
         if error.is_transient() || (is_member && error.is_absent()) {
-            NotReady::Awaited(format!("etcd: {why}"))
+            StartupBlocker::Awaited(format!("etcd: {why}"))
         } else if error.is_absent() {
-            NotReady::Fatal(Fatal::Missing(why))
+            StartupBlocker::Fatal(FatalError::Missing(why))
         } else {
-            NotReady::Fatal(Fatal::Machine(why))
+            StartupBlocker::Fatal(FatalError::Machine(why))
         }
     })
 }
 
 /// Loads the membership from the state directory.
-fn load_membership(dir: &Path) -> Result<Option<Membership>, Fatal> {
-    Membership::load(&StateDir::membership_in(dir))
-        .map_err(|error| Fatal::state(dir, muster_types::error::chain(&error), &error))
+fn load_membership(dir: &Path) -> Result<Option<NodeMembership>, FatalError> {
+    NodeMembership::load(&StateDir::membership_in(dir))
+        .map_err(|error| FatalError::state(dir, muster_types::error::chain(&error), &error))
 }
 
 /// Checks the membership against the configuration.
 fn check_membership(
-    membership: &Membership,
+    membership: &NodeMembership,
     dir: &Path,
-    config: &Config,
+    config: &NodeConfig,
     role_origin: &str,
-) -> Result<(), Fatal> {
-    let problem = |problem: String| Fatal::StateDir { path: dir.to_owned(), problem };
+) -> Result<(), FatalError> {
+    let problem = |problem: String| FatalError::StateDir { path: dir.to_owned(), problem };
     if membership.cluster_name != config.cluster.name {
         return Err(problem(format!(
             "it belongs to the cluster {:?} ({}), but the configuration names {:?}; use the right \

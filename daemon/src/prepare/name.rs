@@ -2,7 +2,7 @@
 
 use muster_types::NodeName;
 
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 
 /// Host names of a machine that has no name of its own yet: empty, the kernel's default, and the one
 /// of images and of machines that wait for DHCP.
@@ -34,7 +34,7 @@ impl NameSources {
     }
 
     /// Chooses the name. `registered` is the name of a member in its cluster.
-    pub(super) fn choose(&self, registered: Option<NodeName>) -> Result<NameChoice, Fatal> {
+    pub(super) fn choose(&self, registered: Option<NodeName>) -> Result<NameChoice, FatalError> {
         if let Some(registered) = registered {
             let other = self.given.as_ref().map_or(self.host.as_str(), NodeName::as_str);
             return Ok(if other == registered.as_str() {
@@ -54,7 +54,9 @@ impl NameSources {
             )));
         }
         self.host.parse().map(NameChoice::Use).map_err(|error| {
-            Fatal::Machine(format!("cannot use the host name as node name: {error}; give --name"))
+            FatalError::Machine(format!(
+                "cannot use the host name as node name: {error}; give --name"
+            ))
         })
     }
 }
@@ -67,7 +69,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn choose(given: &str, host: &str, registered: &str) -> Result<NameChoice, Fatal> {
+    fn choose(given: &str, host: &str, registered: &str) -> Result<NameChoice, FatalError> {
         let parse = |text: &str| text.parse().ok();
         NameSources { given: parse(given), host: host.to_owned() }.choose(parse(registered))
     }

@@ -4,7 +4,7 @@ use muster_pki::token::{Token, TokenId};
 use muster_types::error::chain;
 use tracing::warn;
 
-use crate::membership::Membership;
+use crate::membership::NodeMembership;
 use crate::state_dir::StateDir;
 
 /// Token that this node proves to others, and the id under which it announces itself.
@@ -20,7 +20,7 @@ pub struct NodeToken {
 
 impl NodeToken {
     /// Uses the token of the configuration, and notes its id for a later start without it.
-    pub(super) fn usable(token: Token, membership: Option<&mut Membership>) -> Self {
+    pub(super) fn usable(token: Token, membership: Option<&mut NodeMembership>) -> Self {
         let id = token.id().clone();
         if let Some(membership) = membership {
             membership.token_id = Some(id.clone());
@@ -29,16 +29,16 @@ impl NodeToken {
     }
 
     /// Starts a member without its token.
-    pub(super) fn unusable(membership: &Membership, problems: String) -> Self {
+    pub(super) fn unusable(membership: &NodeMembership, problems: String) -> Self {
         let token = Token::generate();
         let id = membership.token_id.clone().unwrap_or_else(|| token.id().clone());
         Self { token, id, problems: Some(problems) }
     }
 
     /// Stores the id with the membership, if it differs.
-    pub(super) fn store_id(membership: &Membership, state: &StateDir) {
+    pub(super) fn store_id(membership: &NodeMembership, state: &StateDir) {
         let path = state.membership();
-        let is_stored = Membership::load(&path).is_ok_and(|stored| {
+        let is_stored = NodeMembership::load(&path).is_ok_and(|stored| {
             stored.is_some_and(|stored| stored.token_id == membership.token_id)
         });
         if !is_stored && let Err(error) = membership.save(&path) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Checked, check};
+use super::{CheckedStartup, check};
 use crate::args::Args;
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::ports::LogIntervals;
 
 /// Interval of the attempts. One runs `etcd --version` at most.
@@ -16,32 +16,35 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reason why a node cannot start now.
 #[derive(Debug)]
-pub enum NotReady {
-    Fatal(Fatal),
+pub enum StartupBlocker {
+    Fatal(FatalError),
     /// A condition that time can resolve. Reads well after "waiting for".
     Awaited(String),
 }
 
-impl From<Fatal> for NotReady {
-    fn from(fatal: Fatal) -> Self {
+impl From<FatalError> for StartupBlocker {
+    fn from(fatal: FatalError) -> Self {
         Self::Fatal(fatal)
     }
 }
 
-impl NotReady {
+impl StartupBlocker {
     /// The error of a node that must not wait.
-    pub fn into_fatal(self) -> Fatal {
+    pub fn into_fatal(self) -> FatalError {
         match self {
             Self::Fatal(fatal) => fatal,
             Self::Awaited(condition) => {
-                Fatal::Machine(format!("this node would wait for {condition}"))
+                FatalError::Machine(format!("this node would wait for {condition}"))
             }
         }
     }
 }
 
 /// Waits until this node can start. `attempt` is the result of the first check. Cancel-safe.
-pub async fn wait(args: &Args, mut attempt: Result<Checked, NotReady>) -> Result<Checked, Fatal> {
+pub async fn wait(
+    args: &Args,
+    mut attempt: Result<CheckedStartup, StartupBlocker>,
+) -> Result<CheckedStartup, FatalError> {
     let mut log = WaitLog::default();
     loop {
         match attempt {
@@ -50,14 +53,14 @@ pub async fn wait(args: &Args, mut attempt: Result<Checked, NotReady>) -> Result
                 checked.log_warnings();
                 return Ok(checked);
             }
-            Err(NotReady::Fatal(fatal)) => return Err(fatal),
-            Err(NotReady::Awaited(condition)) => log.on_awaited(&condition),
+            Err(StartupBlocker::Fatal(fatal)) => return Err(fatal),
+            Err(StartupBlocker::Awaited(condition)) => log.on_awaited(&condition),
         }
         sleep(RETRY_INTERVAL).await;
         let args = args.clone();
         attempt = match tokio::task::spawn_blocking(move || check(args)).await {
             Ok(attempt) => attempt,
-            Err(_) => return Err(Fatal::TaskPanicked("start check")),
+            Err(_) => return Err(FatalError::TaskPanicked("start check")),
         };
     }
 }

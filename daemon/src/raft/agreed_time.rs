@@ -6,11 +6,11 @@ use tokio::time::{Instant, timeout};
 
 use super::acknowledgements::Acknowledgements;
 use super::error::LocalRaftError;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::retry::ATTEMPT_TIMEOUT;
 use crate::clock;
 
-impl Group {
+impl RaftGroup {
     /// On the leader: returns the time that the voters agree on. In a new term it waits for the first
     /// heartbeats' replies, which bring their clocks.
     pub(super) async fn agreed_time(&self) -> Result<UnixMillis, LocalRaftError> {

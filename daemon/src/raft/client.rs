@@ -8,7 +8,9 @@ use muster_messages::node::{
     ProposeReply, ProposeRequest, ReadIndexRequest, propose_reply, read_index_reply,
 };
 use muster_services::node::node_client::NodeClient;
-use muster_state::{ClusterState, Command, Outcome, Refusal, RefusalKind, TimestampedCommand};
+use muster_state::{
+    ClusterState, Command, CommandOutcome, CommandRefusal, RefusalKind, TimestampedCommand,
+};
 use muster_transport::endpoint::NodeChannel;
 use muster_types::NodeId;
 use muster_types::text::sanitize;
@@ -19,7 +21,7 @@ use tonic::Code;
 
 use super::codec::{decode, encode};
 use super::error::{GroupError, LocalRaftError};
-use super::group::Group;
+use super::group::RaftGroup;
 use super::retry::{LEADER_POLL_INTERVAL, LeaderRetry};
 
 /// Timeout of a proposal or a read, including an election.
@@ -39,21 +41,21 @@ const MAX_COMMAND: usize = 256 << 10;
 /// The result of a command that this node applied as the leader.
 #[derive(Debug)]
 pub struct AppliedCommand {
-    pub outcome: Outcome,
+    pub outcome: CommandOutcome,
     /// Index of its log entry; 0 if it was refused before it was appended.
     pub index: u64,
 }
 
 impl AppliedCommand {
-    fn refused(refusal: Refusal) -> Self {
-        Self { outcome: Outcome::Refused(refusal), index: 0 }
+    fn refused(refusal: CommandRefusal) -> Self {
+        Self { outcome: CommandOutcome::Refused(refusal), index: 0 }
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Proposes a command to the leader and returns its outcome. Afterwards [`Self::state`] holds
     /// the change too, unless this node lags too far behind to apply it in time.
-    pub async fn propose(&self, command: Command) -> Result<Outcome, GroupError> {
+    pub async fn propose(&self, command: Command) -> Result<CommandOutcome, GroupError> {
         self.propose_within(command, CALL_TIMEOUT).await
     }
 
@@ -62,10 +64,10 @@ impl Group {
         &self,
         command: Command,
         limit: Duration,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<CommandOutcome, GroupError> {
         let encoded = encode(&command);
         if let Err(refusal) = self.check_command(&command, encoded.len()) {
-            return Ok(Outcome::Refused(refusal));
+            return Ok(CommandOutcome::Refused(refusal));
         }
         let mut retry = LeaderRetry::new(self, limit);
         loop {
@@ -128,10 +130,10 @@ impl Group {
 
     /// Refuses a command that a log could not hold, or that a member could not read. The proposer
     /// and the leader check this: an older leader could not even decode the command.
-    fn check_command(&self, command: &Command, length: usize) -> Result<(), Refusal> {
+    fn check_command(&self, command: &Command, length: usize) -> Result<(), CommandRefusal> {
         if length > MAX_COMMAND {
             let message = format!("a command of {length} bytes is larger than {MAX_COMMAND}");
-            return Err(Refusal::new(RefusalKind::Invalid, message));
+            return Err(CommandRefusal::new(RefusalKind::Invalid, message));
         }
         self.state().check_feature_level(command.feature_level())
     }

@@ -13,11 +13,11 @@ use tonic::Status;
 use tracing::info;
 
 use super::codec::{decode, encode};
-use super::group::Group;
+use super::group::RaftGroup;
 use super::pre_vote::ElectionState;
 use super::timing::{ELECTION_MAX, ELECTION_MIN};
 
-impl Group {
+impl RaftGroup {
     /// Starts an election whenever one is due and can be won. Returns when Raft has stopped.
     pub(super) async fn run_elections(&self) {
         let draw = || rand::random_range(ELECTION_MIN..ELECTION_MAX);

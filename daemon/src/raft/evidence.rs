@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::acknowledgements::Acknowledgements;
 use super::client::CALL_TIMEOUT;
 use super::error::{GroupError, LocalRaftError};
-use super::group::Group;
+use super::group::RaftGroup;
 use super::retry::LeaderRetry;
 
 /// Time limit for nodes to acknowledge the leader: several heartbeats.
@@ -25,7 +25,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum age of an acknowledgement where nothing waits for a newer one.
 const RECENT: Duration = Duration::from_secs(1);
 
-impl Group {
+impl RaftGroup {
     /// Returns the nodes that acknowledge the leader now, wherever it is.
     pub async fn quorum_evidence(&self) -> Result<QuorumEvidence, GroupError> {
         self.quorum_evidence_within(CALL_TIMEOUT).await

@@ -4,9 +4,9 @@ use muster_state::feature_level::SUPPORTED;
 use muster_types::{FeatureLevel, VERSION};
 use tonic::Status;
 
-use super::group::Group;
+use super::group::RaftGroup;
 
-impl Group {
+impl RaftGroup {
     /// Refuses a message of a newer member that this build cannot read, and records the level that
     /// it needs.
     pub(crate) fn check_feature_level(&self, needed: FeatureLevel) -> Result<(), Status> {

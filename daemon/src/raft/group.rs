@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 use super::error::LocalRaftError;
 use super::quorum_watch::WatchChannels;
 use super::read_batch::ReadBatch;
-use super::types::{Metrics, Raft};
+use super::types::{LocalRaftMetrics, Raft};
 
 /// Handle to the Raft group. Cheap to clone.
 #[derive(Clone)]
-pub struct Group {
+pub struct RaftGroup {
     pub(super) me: NodeId,
     pub(super) raft: Raft,
     pub(super) endpoint: Endpoint,
@@ -45,13 +45,13 @@ pub struct Group {
     index_at_start: LogIndex,
 }
 
-impl std::fmt::Debug for Group {
+impl std::fmt::Debug for RaftGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Group").field("me", &self.me).finish_non_exhaustive()
+        f.debug_struct("RaftGroup").field("me", &self.me).finish_non_exhaustive()
     }
 }
 
-impl Group {
+impl RaftGroup {
     pub(super) fn new(
         me: NodeId,
         raft: Raft,
@@ -111,7 +111,7 @@ impl Group {
         sleep(pause).await;
     }
 
-    pub fn metrics(&self) -> watch::Receiver<Metrics> {
+    pub fn metrics(&self) -> watch::Receiver<LocalRaftMetrics> {
         self.raft.metrics()
     }
 }

@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::codec::encode;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::retry::ATTEMPT_TIMEOUT;
 use super::timing::ELECTION_MAX;
-use super::types::Metrics;
+use super::types::LocalRaftMetrics;
 
-impl Group {
+impl RaftGroup {
     /// Hands the leadership over to another node, if one is elected in time.
     pub async fn hand_over(&self) {
         info!("handing over leadership before this node is stopped or removed");
@@ -42,7 +42,7 @@ impl Group {
         // One more entry would make this node's log longer than the candidate's, and it would refuse its vote.
         drop(self.appends.write().await);
         let (applied, mut metrics) = (self.state().index().0, self.raft.metrics());
-        let is_current = |metrics: &Metrics| metrics.last_log_index >= Some(applied);
+        let is_current = |metrics: &LocalRaftMetrics| metrics.last_log_index >= Some(applied);
         let metrics =
             metrics.wait_for(|metrics| is_current(metrics) && candidates(metrics).is_some());
         let metrics = metrics.await.ok()?.clone();
@@ -62,7 +62,7 @@ impl Group {
 }
 
 /// Returns the followers to ask, by their ids. `None` while a command is under way, or too few have the whole log.
-fn candidates(metrics: &Metrics) -> Option<Vec<NodeId>> {
+fn candidates(metrics: &LocalRaftMetrics) -> Option<Vec<NodeId>> {
     let last = metrics.last_applied.filter(|last| Some(last.index) == metrics.last_log_index)?;
     let voters: Vec<_> = metrics.membership_config.membership().voter_ids().collect();
     let is_ready =
@@ -75,10 +75,10 @@ fn candidates(metrics: &Metrics) -> Option<Vec<NodeId>> {
 
 /// Guard of a handover. Until it is dropped, this leader sends no heartbeats (see
 /// [`super::quorum_watch`]) and accepts no commands, so that the others elect a leader.
-struct LeadershipHandover<'a>(&'a Group);
+struct LeadershipHandover<'a>(&'a RaftGroup);
 
 impl<'a> LeadershipHandover<'a> {
-    fn begin(group: &'a Group) -> Self {
+    fn begin(group: &'a RaftGroup) -> Self {
         group.channels.stepping_down.send_replace(true);
         Self(group)
     }

@@ -7,14 +7,14 @@ use muster_types::NodeId;
 use tokio::time::Instant;
 
 use super::error::GroupError;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::quorum::STUCK_AFTER;
 
 /// A leader that has been silent for this long is unreachable: several heartbeats, and allowance
 /// for a busy disk.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Group {
+impl RaftGroup {
     /// The leader, as far as this node knows; `None` while it is silent, or this node leads in name only.
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.raft.metrics().borrow().current_leader;

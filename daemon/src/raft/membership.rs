@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_state::{ClusterState, Command, Refusal, RemovalStep, decide_removal};
+use muster_state::{ClusterState, Command, CommandRefusal, RemovalStep, decide_removal};
 use muster_types::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::LocalRaftError;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::retry::ATTEMPT_TIMEOUT;
 use super::types::Raft;
 use super::voters::{MembershipChange, RaftMembership};
@@ -81,7 +81,7 @@ impl MembershipLock {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// The current voters, as far as this node knows: those of both sets while a change is half
     /// done.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
@@ -132,7 +132,7 @@ impl Group {
     pub(super) async fn prepare_membership(
         &self,
         command: &Command,
-    ) -> Result<Result<Option<MembershipLock>, Refusal>, LocalRaftError> {
+    ) -> Result<Result<Option<MembershipLock>, CommandRefusal>, LocalRaftError> {
         let Command::Remove(remove) = command else { return Ok(Ok(None)) };
         let (lock, state) = self.lock_membership().await?;
         let is_allowed = |evidence: &_| decide_removal(&state, evidence, remove).is_ok();

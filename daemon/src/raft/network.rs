@@ -30,8 +30,8 @@ use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::codec::{SnapshotHeader, decode, encode};
 use super::quorum_watch::Leadership;
 use super::rollback::EntryContent;
-use super::types::{LogReader, LogStore, Snapshot, TypeConfig};
-use muster_storage::{DurableWatch, SnapshotBody};
+use super::types::{LogReader, LogStore, RaftSnapshot, TypeConfig};
+use muster_storage::{DurableIndexWatch, SnapshotBody};
 
 /// Size of a snapshot chunk on the wire, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -54,7 +54,7 @@ pub(super) struct Network {
 #[derive(Debug, Clone)]
 struct LogWatch {
     reader: LogReader,
-    flushed: DurableWatch,
+    flushed: DurableIndexWatch,
     voted: watch::Receiver<Option<Vote<NodeId>>>,
 }
 
@@ -271,7 +271,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote<NodeId>,
-        snapshot: Snapshot,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
@@ -311,9 +311,9 @@ impl RaftNetwork<TypeConfig> for PeerClient {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use muster_pki::identity::Identity;
+    use muster_pki::identity::IdentityKey;
     use muster_storage::{SLED, StoreIdentity};
-    use muster_transport::endpoint::Bind;
+    use muster_transport::endpoint::EndpointOptions;
     use muster_types::ClusterId;
     use openraft::storage::RaftLogStorage as _;
     use openraft::{CommittedLeaderId, Entry};
@@ -347,9 +347,9 @@ mod tests {
     /// A deposed leader sends nothing: the append fails before the peer is dialled.
     #[tokio::test]
     async fn a_stale_append_is_not_sent() {
-        let identity = Arc::new(Identity::generate());
+        let identity = Arc::new(IdentityKey::generate());
         let (_trust, trust) = watch::channel(Arc::default());
-        let bind = Bind { address: (Ipv4Addr::LOCALHOST, 0).into(), identity, trust };
+        let bind = EndpointOptions { address: (Ipv4Addr::LOCALHOST, 0).into(), identity, trust };
         let (endpoint, _listener) = Endpoint::bind(bind).unwrap();
         let [me, peer] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
         let (voted, vote) = watch::channel(Some(Vote::new_committed(5, me)));
@@ -358,7 +358,7 @@ mod tests {
         let store = muster_storage::open(&dir.path().join("raft"), &identity, SLED).unwrap();
         let RaftStorage { mut log, .. } = store;
         let reader = log.get_log_reader().await;
-        let log_watch = LogWatch { reader, flushed: DurableWatch::unlimited(), voted: vote };
+        let log_watch = LogWatch { reader, flushed: DurableIndexWatch::unlimited(), voted: vote };
         let mut network = Network {
             endpoint,
             log_watch,

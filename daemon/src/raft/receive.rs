@@ -10,11 +10,11 @@ use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use tonic::Status;
 
 use super::codec::{SnapshotHeader, decode, encode};
-use super::group::Group;
+use super::group::RaftGroup;
 use super::rollback::EntryContent;
-use super::types::{Snapshot, TypeConfig};
+use super::types::{RaftSnapshot, TypeConfig};
 
-impl Group {
+impl RaftGroup {
     /// Receives an append, or a heartbeat.
     pub(crate) async fn receive_append(&self, message: &RaftMessage) -> Result<Vec<u8>, Status> {
         self.check_feature_level(message.feature_level.into())?;
@@ -58,7 +58,7 @@ impl Group {
     pub(crate) async fn receive_snapshot(&self, header: SnapshotHeader, body: Bytes) -> Vec<u8> {
         let SnapshotHeader { vote, meta, feature_level } = header;
         let body = SnapshotBody { feature_level, state: body };
-        let snapshot = Snapshot { meta, snapshot: Box::new(body) };
+        let snapshot = RaftSnapshot { meta, snapshot: Box::new(body) };
         encode(&self.raft.install_full_snapshot(vote, snapshot).await)
     }
 }

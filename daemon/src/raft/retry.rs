@@ -8,9 +8,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::error::{GroupError, LocalRaftError};
-use super::group::Group;
+use super::group::RaftGroup;
 use super::quorum::STUCK_AFTER;
-use super::types::Metrics;
+use super::types::LocalRaftMetrics;
 
 /// Timeout of one attempt at one leader.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,8 +24,8 @@ pub(super) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One call to the leader, with its attempts.
 pub(super) struct LeaderRetry {
-    group: Group,
-    metrics: watch::Receiver<Metrics>,
+    group: RaftGroup,
+    metrics: watch::Receiver<LocalRaftMetrics>,
     start: Instant,
     pub(super) deadline: Instant,
     has_failed: bool,
@@ -34,7 +34,7 @@ pub(super) struct LeaderRetry {
 }
 
 impl LeaderRetry {
-    pub(super) fn new(group: &Group, limit: Duration) -> Self {
+    pub(super) fn new(group: &RaftGroup, limit: Duration) -> Self {
         let start = Instant::now();
         let metrics = group.raft.metrics();
         let (deadline, rejection) = (start + limit, None);

@@ -12,7 +12,7 @@ use openraft::{Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
 use tonic::Status;
 
 use super::acknowledgements::Acknowledgements;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::types::TypeConfig;
 
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
@@ -100,7 +100,7 @@ fn described(
     previous.into_iter().chain(entries).collect()
 }
 
-impl Group {
+impl RaftGroup {
     /// Rejects an append of a leader whose log conflicts with an applied entry. See
     /// [`Self::wait_for_rollback`].
     pub(super) async fn check_append(

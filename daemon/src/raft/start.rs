@@ -11,7 +11,7 @@ use openraft::storage::RaftLogStorage as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::network::Network;
 use super::quorum_watch::{Leadership, WatchChannels, watch_quorum};
 use super::timing;
@@ -20,7 +20,7 @@ use muster_storage::{self, DiskStall, OpenError, SLED, StoreIdentity};
 
 /// Parameters of this node's Raft.
 #[derive(Debug)]
-pub struct StartOptions {
+pub struct RaftStartOptions {
     pub dir: PathBuf,
     pub me: NodeId,
     pub cluster: ClusterId,
@@ -46,7 +46,7 @@ pub enum StartError {
 /// The started Raft of this node; [`Self::run`] is its task.
 #[derive(Debug)]
 pub struct RaftTask {
-    pub group: Group,
+    pub group: RaftGroup,
     leadership: watch::Sender<Leadership>,
     stall: DiskStall,
     stepping_down: watch::Receiver<bool>,
@@ -87,8 +87,8 @@ pub(crate) async fn prepare_store(
 }
 
 /// Starts this node's Raft.
-pub async fn start(start: StartOptions, endpoint: Endpoint) -> Result<RaftTask, StartError> {
-    let StartOptions { dir, me, cluster, founders, snapshot_every } = start;
+pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTask, StartError> {
+    let RaftStartOptions { dir, me, cluster, founders, snapshot_every } = start;
     let config = timing::config(&cluster, snapshot_every)
         .validate()
         .map_err(|error| StartError::Config(Box::new(error)))?;
@@ -128,6 +128,7 @@ pub async fn start(start: StartOptions, endpoint: Endpoint) -> Result<RaftTask, 
         log: log_reader,
         stepping_down: stepping_down_writer,
     };
-    let group = Group::new(me, raft, endpoint, state, channels).with_index_at_start(index_at_start);
+    let group =
+        RaftGroup::new(me, raft, endpoint, state, channels).with_index_at_start(index_at_start);
     Ok(RaftTask { group, leadership, stall, stepping_down })
 }

@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_state::command::Recover;
-use muster_state::{ClusterState, Command, LogEnd, Refusal, TimestampedCommand};
+use muster_state::command::RecoverCluster;
+use muster_state::{ClusterState, Command, CommandRefusal, LogEnd, TimestampedCommand};
 use muster_types::{LogIndex, NodeId};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Entry, EntryPayload, LogId, Membership, RaftLogReader as _, Vote};
 use tracing::warn;
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::types::TypeConfig;
 use crate::clock;
 
@@ -24,7 +24,7 @@ pub enum TakeoverError {
     #[error("a leader has returned, so nothing was changed; run `musterctl recover` again")]
     LeaderReturned,
     #[error("{}", .0.message)]
-    Refused(Refusal),
+    Refused(CommandRefusal),
     #[error("this node's Raft has stopped: {0}")]
     Stopped(String),
 }
@@ -33,7 +33,7 @@ fn stopped(error: impl std::error::Error) -> TakeoverError {
     TakeoverError::Stopped(muster_types::error::chain(&error))
 }
 
-impl Group {
+impl RaftGroup {
     /// The last entry of this node's log.
     pub(crate) fn log_end(&self) -> LogEnd {
         self.last_log_id().as_ref().map(log_end).unwrap_or_default()
@@ -70,7 +70,7 @@ impl Group {
     /// and commits its whole log. The other survivors follow as learners.
     pub(crate) async fn take_over(
         &self,
-        recover: Recover,
+        recover: RecoverCluster,
         expected: LogEnd,
     ) -> Result<(), TakeoverError> {
         let _lock = self.membership_lock.lock().await;

@@ -17,7 +17,7 @@ pub type RaftStorage = muster_storage::RaftStorage<TypeConfig, ClusterState>;
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
 
 /// Metrics that openraft publishes.
-pub type Metrics = openraft::RaftMetrics<NodeId, openraft::EmptyNode>;
+pub type LocalRaftMetrics = openraft::RaftMetrics<NodeId, openraft::EmptyNode>;
 
 /// A snapshot between openraft and the network.
-pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
+pub(crate) type RaftSnapshot = openraft::Snapshot<TypeConfig>;

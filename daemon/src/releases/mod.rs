@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Handle to this node's releases.
 #[derive(Debug, Clone)]
-pub struct Releases {
+pub struct NodeReleases {
     store: ReleaseStore,
     /// `None` while the configuration has no keys, or is not known yet.
     trusted: Arc<watch::Sender<Option<TrustedKeys>>>,
@@ -46,7 +46,7 @@ pub enum ReleaseProgramError {
 pub const NO_KEYS: &str = "this cluster trusts no release key; add the public key to \
     cluster.releases.keys with `musterctl config edit`";
 
-impl Releases {
+impl NodeReleases {
     /// Creates the handle for a state directory. Reads nothing yet.
     pub fn new(state_dir: &Path) -> Self {
         Self {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_config::RequiredDevices;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::CommandLineFlags;
 use muster_types::{ConfigVersion, UnixMillis};
 
 /// State of the settings.
@@ -14,7 +14,7 @@ pub struct ConfigStatus {
     /// Digest of this node's settings in it.
     pub digest: String,
     /// The flags that it has for each unit.
-    pub flags: BTreeMap<&'static str, Flags>,
+    pub flags: BTreeMap<&'static str, CommandLineFlags>,
     /// The devices that it requires.
     pub devices: RequiredDevices,
     /// Reason by the path of each setting that has no effect here.

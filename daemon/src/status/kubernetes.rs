@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
-use muster_init::units::Version;
-use muster_kubernetes::runtime::Runtime;
+use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::CommandLineFlags;
 use muster_types::{NodeId, NodeName, UnixMillis};
 use tracing::info;
 
@@ -15,7 +15,7 @@ use super::StatusWriter;
 
 /// A part of Kubernetes that `musterd` itself runs. An earlier one may be the cause of a later one's problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum KubernetesPart {
+pub enum BuiltinKubernetesService {
     Start,
     Certificates,
     PodNetwork,
@@ -25,7 +25,7 @@ pub enum KubernetesPart {
 }
 
 /// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.
-pub type Drains = BTreeMap<(NodeId, UnixMillis), Option<String>>;
+pub type DrainBlockers = BTreeMap<(NodeId, UnixMillis), Option<String>>;
 
 /// Empty on a node without Kubernetes.
 #[derive(Debug, Clone, Default)]
@@ -33,15 +33,15 @@ pub struct KubernetesStatus {
     /// `None` until the units are started.
     pub specs: Option<SpecReceiver>,
     /// `None` until the units are started.
-    pub runtime: Option<Arc<Runtime>>,
+    pub runtime: Option<Arc<ContainerRuntime>>,
     /// The condition that each part waits for. Reads well after "waits for …".
-    pub waiting_for: BTreeMap<KubernetesPart, String>,
+    pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
-    pub started_flags: BTreeMap<UnitName, Flags>,
+    pub started_flags: BTreeMap<UnitName, CommandLineFlags>,
     /// The version that each unit was started with; `None` before its first start.
-    pub versions: BTreeMap<UnitName, Option<Version>>,
+    pub versions: BTreeMap<UnitName, Option<ProgramVersion>>,
     /// On a control-plane node: the holders of the disruption slot that must be drained.
-    pub drains: Drains,
+    pub drains: DrainBlockers,
     /// On a control-plane node: the Nodes that take no new pods.
     pub cordoned: BTreeSet<NodeName>,
     /// On a control-plane node: the reason by the setting of each manifest that is not applied.
@@ -53,12 +53,12 @@ impl StatusWriter {
         self.node.send_modify(|node| node.kubernetes.specs = Some(specs));
     }
 
-    pub fn set_container_runtime(&self, runtime: Arc<Runtime>) {
+    pub fn set_container_runtime(&self, runtime: Arc<ContainerRuntime>) {
         self.node.send_modify(|node| node.kubernetes.runtime = Some(runtime));
     }
 
     /// Sets the condition that a part waits for, and logs a new one.
-    pub fn set_kubernetes_waiting(&self, part: KubernetesPart, condition: Option<&str>) {
+    pub fn set_kubernetes_waiting(&self, part: BuiltinKubernetesService, condition: Option<&str>) {
         let has_changed = self.node.send_if_modified(|node| {
             let all = &mut node.kubernetes.waiting_for;
             let before = all.remove(&part);
@@ -70,16 +70,16 @@ impl StatusWriter {
         }
     }
 
-    pub fn set_started_flags(&self, unit: UnitName, flags: Option<Flags>) {
+    pub fn set_started_flags(&self, unit: UnitName, flags: Option<CommandLineFlags>) {
         let Some(flags) = flags else { return };
         self.set(|node| node.kubernetes.started_flags.entry(unit).or_default(), flags);
     }
 
-    pub fn set_started_version(&self, unit: UnitName, version: Option<Version>) {
+    pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {
         self.set(|node| node.kubernetes.versions.entry(unit).or_default(), version);
     }
 
-    pub fn set_drains(&self, drains: Drains) {
+    pub fn set_drains(&self, drains: DrainBlockers) {
         self.set(|node| &mut node.kubernetes.drains, drains);
     }
 

@@ -25,25 +25,25 @@ use tokio::sync::watch::error::RecvError;
 use tokio::time::Instant;
 
 pub use config::ConfigStatus;
-pub use kubernetes::{Drains, KubernetesPart, KubernetesStatus};
+pub use kubernetes::{BuiltinKubernetesService, DrainBlockers, KubernetesStatus};
 pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use snapshots::SnapshotStatus;
-pub use units::{PublishedUnit, UnitLeaf, UnitWriter};
+pub use units::{PublishedUnit, UnitCertificate, UnitStatusWriter};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Status of this node.
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
-    pub stage: Stage,
+    pub stage: NodeLifecycleStage,
     /// The cluster that this node belongs to. Known before the member's tasks start.
     pub cluster: Option<ClusterId>,
     /// On a worker: true while a control-plane node answers. A control-plane node's connectivity is
     /// its group's.
     pub connected: bool,
     /// Handle to the Raft group. `None` on a worker, and before Raft has started.
-    pub group: Option<Group>,
+    pub group: Option<RaftGroup>,
     /// On a worker: the last cluster view that it received, without the members. The directory has them.
     pub cluster_view: Option<Arc<ClusterView>>,
     /// Units that this node runs.
@@ -95,7 +95,7 @@ pub struct OwnAddresses {
 
 /// Stage of this node's life in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stage {
+pub enum NodeLifecycleStage {
     /// Its tasks as a member have not started. Holds the condition that it waits for, if known.
     Forming {
         waiting_for: Option<String>,
@@ -116,7 +116,9 @@ impl StatusWriter {
     /// Creates the status of a node that starts. `cluster` is the one of its membership on disk.
     pub fn new(cluster: Option<ClusterId>, addresses: Vec<SocketAddr>) -> Self {
         let node = NodeStatus {
-            stage: Stage::Forming { waiting_for: Some("its tasks to start".to_owned()) },
+            stage: NodeLifecycleStage::Forming {
+                waiting_for: Some("its tasks to start".to_owned()),
+            },
             cluster,
             connected: false,
             group: None,
@@ -144,7 +146,7 @@ impl StatusWriter {
 
     /// Sets the condition that formation waits for.
     pub fn set_waiting_for(&self, waiting_for: Option<String>) {
-        self.set(|node| &mut node.stage, Stage::Forming { waiting_for });
+        self.set(|node| &mut node.stage, NodeLifecycleStage::Forming { waiting_for });
     }
 
     pub fn set_cluster(&self, cluster: ClusterId) {
@@ -153,18 +155,18 @@ impl StatusWriter {
 
     /// Ends the formation: the member's tasks start.
     pub fn set_member(&self) {
-        self.set(|node| &mut node.stage, Stage::Member);
+        self.set(|node| &mut node.stage, NodeLifecycleStage::Member);
     }
 
     pub fn set_removed(&self) {
-        self.set(|node| &mut node.stage, Stage::Removed);
+        self.set(|node| &mut node.stage, NodeLifecycleStage::Removed);
     }
 
     pub fn set_connected(&self, connected: bool) {
         self.set(|node| &mut node.connected, connected);
     }
 
-    pub fn set_group(&self, group: Option<Group>) {
+    pub fn set_group(&self, group: Option<RaftGroup>) {
         self.node.send_modify(|node| node.group = group);
     }
 
@@ -237,8 +239,8 @@ impl StatusWriter {
     }
 
     /// Registers a unit. From now on the node is ready only if the unit is, and operators see it.
-    pub fn register_unit(&self, name: UnitName) -> UnitWriter {
-        let writer = UnitWriter { name, node: self.node.clone() };
+    pub fn register_unit(&self, name: UnitName) -> UnitStatusWriter {
+        let writer = UnitStatusWriter { name, node: self.node.clone() };
         writer.publish(PublishedUnit::STOPPED);
         writer
     }
@@ -274,7 +276,7 @@ impl StatusReader {
         read(&self.node.borrow_and_update())
     }
 
-    pub fn group(&self) -> Option<Group> {
+    pub fn group(&self) -> Option<RaftGroup> {
         self.get(|node| node.group.clone())
     }
 
@@ -294,11 +296,11 @@ impl StatusReader {
 
     /// Waits until this node is known to be removed. Returns false if its status has ended.
     pub async fn wait_for_removal(&mut self) -> bool {
-        self.node.wait_for(|node| node.stage == Stage::Removed).await.is_ok()
+        self.node.wait_for(|node| node.stage == NodeLifecycleStage::Removed).await.is_ok()
     }
 
     /// Waits for Raft to start. `None` if the status has ended.
-    pub async fn wait_for_group(&mut self) -> Option<Group> {
+    pub async fn wait_for_group(&mut self) -> Option<RaftGroup> {
         let node = self.node.wait_for(|node| node.group.is_some()).await.ok()?;
         node.group.clone()
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use muster_init::units::{UnitHealth, UnitName, UnitPhase, UnitStatus};
 use muster_types::Role;
 
-use super::{KubernetesPart, NodeStatus, PublishedUnit, Stage};
-use crate::raft::Group;
+use super::{BuiltinKubernetesService, NodeLifecycleStage, NodeStatus, PublishedUnit};
+use crate::raft::RaftGroup;
 
 /// State of this node's Raft, as far as readiness depends on it.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct RaftReadiness {
 }
 
 impl RaftReadiness {
-    pub fn of(group: &Group) -> Self {
+    pub fn of(group: &RaftGroup) -> Self {
         let state = group.state();
         Self {
             stuck_for: group.stuck_for(),
@@ -49,7 +49,7 @@ pub struct ReadinessInputs {
 /// for …". Names the first missing thing, not what follows from it.
 pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     let ReadinessInputs { role, node, has_certificate, raft } = inputs;
-    if node.stage == Stage::Removed {
+    if node.stage == NodeLifecycleStage::Removed {
         return Some(
             "nothing: it was removed from the cluster; to let this machine join as a new node, \
              stop musterd, move its state directory away and start it again"
@@ -59,7 +59,7 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     if let Some(problem) = &node.port_problem {
         return Some(problem.clone());
     }
-    if let Stage::Forming { waiting_for: Some(condition) } = &node.stage {
+    if let NodeLifecycleStage::Forming { waiting_for: Some(condition) } = &node.stage {
         return Some(condition.clone());
     }
     if let Some(since) = raft.as_ref().and_then(|raft| raft.stuck_for) {
@@ -89,7 +89,7 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     let of_unit = node.units.iter().find_map(|(name, unit)| unit_reason(*name, unit));
     let first = node.kubernetes.waiting_for.first_key_value();
     let of_kubernetes = || first.map(|(_, condition)| condition.clone());
-    let needs_units = first.is_some_and(|(part, _)| *part == KubernetesPart::DnsZone);
+    let needs_units = first.is_some_and(|(part, _)| *part == BuiltinKubernetesService::DnsZone);
     // Kubernetes starts after etcd. Once it runs, its units depend on its other parts.
     of_kubernetes()
         .filter(|_| node.kubernetes.specs.is_some() && !needs_units)

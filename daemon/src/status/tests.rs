@@ -60,11 +60,11 @@ fn the_first_missing_thing_is_named_not_what_follows_from_it() {
         votes: false,
     });
     assert!(waiting_for(&inputs).unwrap().starts_with("its disk"));
-    inputs.node.stage = Stage::Forming { waiting_for: Some("2 more".to_owned()) };
+    inputs.node.stage = NodeLifecycleStage::Forming { waiting_for: Some("2 more".to_owned()) };
     assert_eq!(waiting_for(&inputs).unwrap(), "2 more");
     inputs.node.port_problem = Some("TCP port".to_owned());
     assert_eq!(waiting_for(&inputs).unwrap(), "TCP port");
-    inputs.node.stage = Stage::Removed;
+    inputs.node.stage = NodeLifecycleStage::Removed;
     assert!(waiting_for(&inputs).unwrap().contains("was removed from the cluster"));
 }
 
@@ -106,7 +106,7 @@ fn a_registered_unit_is_waited_for_without_another_line() {
 fn dns_without_the_services_is_waited_for_but_hides_no_unit() {
     let status = member();
     status.set_kubernetes_specs(watch::channel(Arc::new(NodeSpec::example())).1);
-    status.set_kubernetes_waiting(KubernetesPart::DnsZone, Some("DNS"));
+    status.set_kubernetes_waiting(BuiltinKubernetesService::DnsZone, Some("DNS"));
     let server = status.register_unit(UnitName::new("kube-apiserver"));
     let condition = || waiting_for(&inputs(Role::ControlPlane, &status)).unwrap();
     assert_eq!(condition(), "kube-apiserver to start");

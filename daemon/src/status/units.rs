@@ -15,7 +15,7 @@ pub struct PublishedUnit {
     /// `None` if the status alone says how it is.
     pub blocked: Option<String>,
     /// Certificates that it presents.
-    pub leaves: Vec<UnitLeaf>,
+    pub leaves: Vec<UnitCertificate>,
 }
 
 impl PublishedUnit {
@@ -26,7 +26,7 @@ impl PublishedUnit {
 
 /// A certificate that a unit presents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnitLeaf {
+pub struct UnitCertificate {
     pub name: &'static str,
     /// The authority that issued it.
     pub authority: AuthorityKind,
@@ -35,12 +35,12 @@ pub struct UnitLeaf {
 
 /// Publishes one unit of this node.
 #[derive(Debug)]
-pub struct UnitWriter {
+pub struct UnitStatusWriter {
     pub(super) name: UnitName,
     pub(super) node: watch::Sender<NodeStatus>,
 }
 
-impl UnitWriter {
+impl UnitStatusWriter {
     /// Replaces the unit's entry, and notifies readers if it differs.
     pub fn publish(&self, unit: PublishedUnit) {
         self.node.send_if_modified(|node| {

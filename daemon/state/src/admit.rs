@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use muster_types::{ConfigVersion, FeatureLevel, NodeId, Role, UnixMillis};
 
-use super::command::Admit;
+use super::command::AdmitMember;
 use super::members::{check_addresses, check_version};
-use super::{ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
+use super::{
+    ApplyContext, ClusterState, CommandOutcome, CommandRefusal, Member, RefusalKind, limits,
+};
 
 /// Effect of an admission that is not refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +24,11 @@ pub enum AdmissionEffect {
 impl ClusterState {
     /// Checks whether this admission would succeed at `now`, and its effect. Called before anything is
     /// written, so that neither unknown nodes nor members can fill the log.
-    pub fn check_admit(&self, admit: &Admit, now: UnixMillis) -> Result<AdmissionEffect, Refusal> {
+    pub fn check_admit(
+        &self,
+        admit: &AdmitMember,
+        now: UnixMillis,
+    ) -> Result<AdmissionEffect, CommandRefusal> {
         if self.birth.is_none() {
             return Err(super::not_founded());
         }
@@ -40,7 +46,11 @@ impl ClusterState {
         })
     }
 
-    pub(super) fn admit(&mut self, at: ApplyContext, admit: &Admit) -> Result<Outcome, Refusal> {
+    pub(super) fn admit(
+        &mut self,
+        at: ApplyContext,
+        admit: &AdmitMember,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let (node, already_member) = self.check_admission(admit, at.now)?;
         let feature_level = reported_level(admit);
         if already_member {
@@ -50,7 +60,7 @@ impl ClusterState {
                 member.version.clone_from(&admit.version);
                 member.feature_level = feature_level;
             }
-            return Ok(Outcome::Admitted { node, already_member });
+            return Ok(CommandOutcome::Admitted { node, already_member });
         }
         self.tokens.count_use(&admit.token);
         let member = Member {
@@ -73,14 +83,18 @@ impl ClusterState {
             self.etcd.add_node(at, &member);
         }
         self.members.insert(member);
-        Ok(Outcome::Admitted { node, already_member })
+        Ok(CommandOutcome::Admitted { node, already_member })
     }
 
     /// Returns the node's id, and whether it is a member already.
-    fn check_admission(&self, admit: &Admit, now: UnixMillis) -> Result<(NodeId, bool), Refusal> {
+    fn check_admission(
+        &self,
+        admit: &AdmitMember,
+        now: UnixMillis,
+    ) -> Result<(NodeId, bool), CommandRefusal> {
         let node = super::node_id(&admit.public_key);
         if let Some(tombstone) = self.members.tombstone(&node) {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Removed,
                 format!(
                     "this machine's identity {} was removed from the cluster (as {}) and cannot \
@@ -102,7 +116,7 @@ impl ClusterState {
         }
         self.check_token(admit, now)?;
         if !self.members.has_capacity() {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Full,
                 format!(
                     "the cluster is full ({} members, {} identities ever); remove members that \
@@ -117,16 +131,16 @@ impl ClusterState {
 }
 
 /// The feature level that the registry keeps: only that of a control-plane node matters.
-fn reported_level(admit: &Admit) -> Option<FeatureLevel> {
+fn reported_level(admit: &AdmitMember) -> Option<FeatureLevel> {
     (admit.role == Role::ControlPlane).then_some(admit.feature_level)
 }
 
 /// Refuses a member that joins again under another name or role.
-fn same_node(member: &Member, admit: &Admit) -> Result<(), Refusal> {
+fn same_node(member: &Member, admit: &AdmitMember) -> Result<(), CommandRefusal> {
     if member.name == admit.name && member.role == admit.role {
         return Ok(());
     }
-    Err(Refusal::new(
+    Err(CommandRefusal::new(
         RefusalKind::Invalid,
         format!(
             "this machine is a member as {} {} and cannot become {} {}; start it with `--name {}` \
@@ -136,8 +150,8 @@ fn same_node(member: &Member, admit: &Admit) -> Result<(), Refusal> {
     ))
 }
 
-fn name_taken(holder: &Member) -> Refusal {
-    Refusal::new(
+fn name_taken(holder: &Member) -> CommandRefusal {
+    CommandRefusal::new(
         RefusalKind::NameTaken,
         format!(
             "the name {0} is taken by node {1}; give this machine another name, or, if that one is \

@@ -18,8 +18,8 @@ use super::command::{ConsentToReset, PutOperator, RecordAudit};
 use super::etcd::EtcdChange;
 use super::permissions::AuthorizationError;
 use super::{
-    Actor, ApplyContext, ClusterState, Command, Consent, OperatorOrigin, Outcome, Refusal,
-    RefusalKind, limits, releases,
+    ApplyContext, AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal,
+    OperatorOrigin, RefusalKind, ResetConsent, limits, releases,
 };
 pub use entries::AuditEntry;
 pub use export::AuditExport;
@@ -63,17 +63,17 @@ enum AuditPart {
 }
 
 impl AuditPart {
-    const fn of(actor: &Actor) -> Self {
+    const fn of(actor: &AuditActor) -> Self {
         match actor {
-            Actor::Operator(_) | Actor::RemoteOperator(_) => Self::Operators,
-            Actor::Node(_) | Actor::Cluster => Self::Nodes,
+            AuditActor::Operator(_) | AuditActor::RemoteOperator(_) => Self::Operators,
+            AuditActor::Node(_) | AuditActor::Cluster => Self::Nodes,
         }
     }
 }
 
 /// An audit entry whose outcome is not known yet.
 pub(super) struct AuditDraft {
-    actor: Actor,
+    actor: AuditActor,
     actor_name: String,
     action: AuditAction,
     subject: String,
@@ -153,24 +153,23 @@ impl ClusterState {
 
     /// Drafts the entry for this command, before the command changes the names in it.
     pub(super) fn draft_audit_entry(&self, command: &Command) -> Option<AuditDraft> {
-        let node = |id| self.actor_name(&Actor::Node(id));
+        let node = |id| self.actor_name(&AuditActor::Node(id));
         let (actor, action, subject, record_refusals) = match command {
             Command::FoundCluster(found) => {
                 let subject = format!("cluster {}", found.cluster_name);
-                (Actor::Cluster, AuditAction::FoundCluster, subject, true)
+                (AuditActor::Cluster, AuditAction::FoundCluster, subject, true)
             }
-            Command::InstallAuthorities(install) => (
-                Actor::Node(install.by),
-                AuditAction::InstallAuthorities,
-                "cluster".to_owned(),
-                false,
-            ),
+            Command::InstallAuthorities(install) => {
+                let subject = "cluster".to_owned();
+                (AuditActor::Node(install.by), AuditAction::InstallAuthorities, subject, false)
+            }
             Command::EnableKubernetes(enable) => {
-                (Actor::Node(enable.by), AuditAction::EnableKubernetes, "cluster".to_owned(), false)
+                let subject = "cluster".to_owned();
+                (AuditActor::Node(enable.by), AuditAction::EnableKubernetes, subject, false)
             }
             Command::Admit(admit) => {
                 let subject = format!("node {}", admit.name);
-                (Actor::Node(admit.verified_by), AuditAction::Admit, subject, true)
+                (AuditActor::Node(admit.verified_by), AuditAction::Admit, subject, true)
             }
             Command::CreateToken(create) => {
                 (create.by, AuditAction::CreateToken, format!("token {}", create.token), true)
@@ -187,10 +186,10 @@ impl ClusterState {
             }
             Command::ConsentToReset(consent) => {
                 let (action, subject) = self.describe_consent(consent);
-                (Actor::Node(consent.node), action, subject, true)
+                (AuditActor::Node(consent.node), action, subject, true)
             }
             Command::RemoveOperator(remove) => {
-                let subject = self.actor_name(&Actor::Operator(remove.public_key));
+                let subject = self.actor_name(&AuditActor::Operator(remove.public_key));
                 (remove.by, AuditAction::RemoveOperator, format!("operator {subject}"), true)
             }
             #[cfg(feature = "next")]
@@ -198,7 +197,7 @@ impl ClusterState {
                 (delete.by, AuditAction::RevokeToken, format!("token {}", delete.token), true)
             }
             Command::Etcd(change) => {
-                (Actor::Cluster, etcd_action(change), node(change.node()), false)
+                (AuditActor::Cluster, etcd_action(change), node(change.node()), false)
             }
             Command::RaiseFeatureLevel(_)
             | Command::ApplyConfig(_)
@@ -225,7 +224,10 @@ impl ClusterState {
     }
 
     /// Describes a change of the feature level, the configuration, the releases or the images, a removal or a recovery.
-    fn describe_change(&self, command: &Command) -> Option<(Actor, AuditAction, String, bool)> {
+    fn describe_change(
+        &self,
+        command: &Command,
+    ) -> Option<(AuditActor, AuditAction, String, bool)> {
         let config = |version| format!("config version {version}");
         let (actor, action, subject) = match command {
             Command::RaiseFeatureLevel(raise) => {
@@ -250,7 +252,7 @@ impl ClusterState {
                         ),
                         None => config(end.version),
                     };
-                (Actor::Cluster, AuditAction::RevertConfig, subject)
+                (AuditActor::Cluster, AuditAction::RevertConfig, subject)
             }
             Command::AddRelease(add) => {
                 (add.by, AuditAction::ImportRelease, releases::describe(&add.release))
@@ -266,9 +268,11 @@ impl ClusterState {
                 let subject = format!("archive {}", remove.digest.short());
                 (remove.by, AuditAction::RemoveImageArchive, subject)
             }
-            Command::Remove(remove) => {
-                (remove.by, AuditAction::RemoveNode, self.actor_name(&Actor::Node(remove.node)))
-            }
+            Command::Remove(remove) => (
+                remove.by,
+                AuditAction::RemoveNode,
+                self.actor_name(&AuditActor::Node(remove.node)),
+            ),
             Command::Recover(recover) => {
                 (recover.by, AuditAction::Recover, self.describe_recovery(recover))
             }
@@ -283,7 +287,7 @@ impl ClusterState {
         } else {
             AuditAction::ConsentToReset
         };
-        let Consent { name, public_key, .. } = &consent.consent;
+        let ResetConsent { name, public_key, .. } = &consent.consent;
         (action, format!("admin {name} with {public_key}"))
     }
 
@@ -291,21 +295,23 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         draft: Option<AuditDraft>,
-        outcome: &Outcome,
+        outcome: &CommandOutcome,
     ) {
         let Some(draft) = draft else { return };
         let AuditDraft { actor, actor_name, action, subject, record_refusals } = draft;
         let part = match outcome {
-            Outcome::Refused(_) if action == AuditAction::Admit => AuditPart::Rejections,
+            CommandOutcome::Refused(_) if action == AuditAction::Admit => AuditPart::Rejections,
             _ => AuditPart::of(&actor),
         };
         let outcome = match outcome {
-            Outcome::Unchanged | Outcome::Admitted { already_member: true, .. } => return,
-            Outcome::Refused(_) if !record_refusals => return,
-            Outcome::Refused(refusal) => refusal.message.clone(),
-            Outcome::Done | Outcome::Admitted { .. } | Outcome::Removed { .. } => {
-                AuditEntry::OK.to_owned()
+            CommandOutcome::Unchanged | CommandOutcome::Admitted { already_member: true, .. } => {
+                return;
             }
+            CommandOutcome::Refused(_) if !record_refusals => return,
+            CommandOutcome::Refused(refusal) => refusal.message.clone(),
+            CommandOutcome::Done
+            | CommandOutcome::Admitted { .. }
+            | CommandOutcome::Removed { .. } => AuditEntry::OK.to_owned(),
         };
         let (index, time, action) = (at.index, at.now, action.to_string());
         let origin = actor.origin();
@@ -317,21 +323,26 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         record: &RecordAudit,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.require_control_plane(&record.by)?;
         if record.action.is_empty() {
-            return Err(Refusal::new(RefusalKind::Invalid, "an audit entry names an action"));
+            return Err(CommandRefusal::new(
+                RefusalKind::Invalid,
+                "an audit entry names an action",
+            ));
         }
         let actor = match (record.operator, record.address) {
-            (None, _) => Actor::Node(record.by),
-            (Some(key), None) => Actor::Operator(key),
-            (Some(key), Some(address)) => Actor::RemoteOperator(OperatorOrigin { key, address }),
+            (None, _) => AuditActor::Node(record.by),
+            (Some(key), None) => AuditActor::Operator(key),
+            (Some(key), Some(address)) => {
+                AuditActor::RemoteOperator(OperatorOrigin { key, address })
+            }
         };
         let part = match &actor {
-            Actor::Node(_) | Actor::Cluster => AuditPart::Rejections,
+            AuditActor::Node(_) | AuditActor::Cluster => AuditPart::Rejections,
             _ if record.is_denial => AuditPart::Denials,
-            Actor::Operator(_) => AuditPart::Operators,
-            Actor::RemoteOperator(OperatorOrigin { key, .. }) => {
+            AuditActor::Operator(_) => AuditPart::Operators,
+            AuditActor::RemoteOperator(OperatorOrigin { key, .. }) => {
                 // The node that allowed the action may not have known of the operator's removal yet.
                 let operator = self.operator(key).filter(|operator| !operator.is_expired(at.now));
                 operator.ok_or(AuthorizationError::UnknownOperator { key: *key })?;
@@ -348,6 +359,6 @@ impl ClusterState {
             origin: actor.origin(),
         };
         self.audit.push(part, entry);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }

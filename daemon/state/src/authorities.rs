@@ -4,11 +4,11 @@ use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Outcome, Refusal, RefusalKind};
+use super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
 
 /// Every authority of the cluster with its private key. Only control-plane nodes hold this.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authorities {
+pub struct ClusterAuthorities {
     /// Issues node certificates.
     pub machine: Authority,
     pub etcd: Authority,
@@ -17,7 +17,7 @@ pub struct Authorities {
     pub service_account: ServiceAccountKey,
 }
 
-impl Authorities {
+impl ClusterAuthorities {
     /// Every authority, in listing order.
     pub fn all(&self) -> [&Authority; 4] {
         [&self.machine, &self.etcd, &self.kubernetes, &self.front_proxy]
@@ -42,10 +42,10 @@ impl Authorities {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn check(&self) -> Result<(), CommandRefusal> {
         for (authority, expected) in self.all().into_iter().zip(AuthorityKind::ALL) {
             if authority.kind() != expected {
-                return Err(Refusal::new(
+                return Err(CommandRefusal::new(
                     RefusalKind::Invalid,
                     format!(
                         "expected the {expected} authority, found one of the kind {}; create the \
@@ -61,7 +61,7 @@ impl Authorities {
 
 impl ClusterState {
     /// The authorities; `None` until they are installed.
-    pub fn authorities(&self) -> Option<&Authorities> {
+    pub fn authorities(&self) -> Option<&ClusterAuthorities> {
         self.authorities.as_ref()
     }
 
@@ -76,17 +76,17 @@ impl ClusterState {
     pub(super) fn install_authorities(
         &mut self,
         by: &NodeId,
-        authorities: &Authorities,
-    ) -> Result<Outcome, Refusal> {
+        authorities: &ClusterAuthorities,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.require_control_plane(by)?;
         match &self.authorities {
             None => {
                 authorities.check()?;
                 self.authorities = Some(authorities.clone());
-                Ok(Outcome::Done)
+                Ok(CommandOutcome::Done)
             }
-            Some(held) if held == authorities => Ok(Outcome::Unchanged),
-            Some(_) => Err(Refusal::new(
+            Some(held) if held == authorities => Ok(CommandOutcome::Unchanged),
+            Some(_) => Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 "the cluster already has other authorities; discard these and use those",
             )),

@@ -11,15 +11,15 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::command::{Checkpoint, Report};
-use super::{ApplyContext, ClusterState, Outcome, audit, codec};
+use super::command::{MemberReport, StateCheckpoint};
+use super::{ApplyContext, ClusterState, CommandOutcome, audit, codec};
 
 /// The last checkpoint of this replica and of each control-plane member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Checkpoints {
-    pub(super) own: Option<Checkpoint>,
-    reported: BTreeMap<NodeId, Checkpoint>,
+    pub(super) own: Option<StateCheckpoint>,
+    reported: BTreeMap<NodeId, StateCheckpoint>,
     /// Members that a majority has contradicted, each with the index. They leave when a later
     /// checkpoint agrees.
     diverged: BTreeMap<NodeId, LogIndex>,
@@ -32,7 +32,7 @@ impl Checkpoints {
     }
 
     /// Records a member's checkpoint and compares it with the others of the same index.
-    fn record(&mut self, node: NodeId, checkpoint: Checkpoint, control_planes: usize) {
+    fn record(&mut self, node: NodeId, checkpoint: StateCheckpoint, control_planes: usize) {
         self.reported.insert(node, checkpoint);
         let same_index = || self.reported.iter().filter(|(_, c)| c.index == checkpoint.index);
         let with = |digest: u64| same_index().filter(|(_, c)| c.digest == digest).count();
@@ -68,7 +68,7 @@ impl ClusterState {
     }
 
     /// The last checkpoint of this replica.
-    pub fn checkpoint(&self) -> Option<Checkpoint> {
+    pub fn checkpoint(&self) -> Option<StateCheckpoint> {
         self.checkpoints.own
     }
 
@@ -88,8 +88,9 @@ impl ClusterState {
     /// Members whose states differ at the same index while no majority agrees; otherwise empty.
     pub fn disagreeing(&self) -> BTreeSet<NodeId> {
         let reported = &self.checkpoints.reported;
-        let differs = |(node, one): (&NodeId, &Checkpoint)| {
-            let other = |other: &Checkpoint| other.index == one.index && other.digest != one.digest;
+        let differs = |(node, one): (&NodeId, &StateCheckpoint)| {
+            let other =
+                |other: &StateCheckpoint| other.index == one.index && other.digest != one.digest;
             reported.values().any(other).then_some(*node)
         };
         let all: BTreeSet<_> = reported.iter().filter_map(differs).collect();
@@ -112,19 +113,19 @@ impl ClusterState {
         (own.index == other.index).then_some(own.digest == other.digest)
     }
 
-    pub(super) fn take_checkpoint(&mut self, at: ApplyContext) -> Outcome {
-        self.checkpoints.own = Some(Checkpoint { index: at.index, digest: self.digest() });
-        Outcome::Done
+    pub(super) fn take_checkpoint(&mut self, at: ApplyContext) -> CommandOutcome {
+        self.checkpoints.own = Some(StateCheckpoint { index: at.index, digest: self.digest() });
+        CommandOutcome::Done
     }
 
     /// The checkpoint of a report, unless it is known or older than a known one.
-    pub(super) fn new_checkpoint(&self, report: &Report) -> Option<Checkpoint> {
+    pub(super) fn new_checkpoint(&self, report: &MemberReport) -> Option<StateCheckpoint> {
         let known = self.checkpoints.reported.get(&report.node);
-        let is_new = |new: &Checkpoint| known.is_none_or(|k| k.index <= new.index && k != new);
+        let is_new = |new: &StateCheckpoint| known.is_none_or(|k| k.index <= new.index && k != new);
         report.checkpoint.filter(is_new)
     }
 
-    pub(super) fn record_checkpoint(&mut self, node: NodeId, checkpoint: Checkpoint) {
+    pub(super) fn record_checkpoint(&mut self, node: NodeId, checkpoint: StateCheckpoint) {
         let control_planes = self.control_plane_ids().len();
         self.checkpoints.record(node, checkpoint, control_planes);
     }

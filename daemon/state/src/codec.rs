@@ -84,11 +84,11 @@ pub fn decode_prefix<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Outcome;
+    use crate::CommandOutcome;
 
     #[test]
     fn the_buffer_changes_no_byte() {
-        let state = crate::fixtures::Replica::founded(3).state;
+        let state = crate::fixtures::TestReplica::founded(3).state;
         assert_eq!(encode(&state), rmp_serde::to_vec_named(&state).unwrap());
     }
 
@@ -116,7 +116,7 @@ mod tests {
         decode::<Empty>(&nested(MAX_NESTING - 2), "value").unwrap();
         for levels in [MAX_NESTING, 1000, 100_000] {
             decode::<Empty>(&nested(levels), "value").unwrap_err();
-            decode::<Outcome>(&nested(levels), "value").unwrap_err();
+            decode::<CommandOutcome>(&nested(levels), "value").unwrap_err();
         }
     }
 }

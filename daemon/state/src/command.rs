@@ -17,12 +17,12 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
-use super::authorities::Authorities;
+use super::authorities::ClusterAuthorities;
 use super::codec::is_default;
 use super::etcd::{EtcdChange, EtcdReport};
-use super::event::Event;
+use super::event::ObservedEvent;
 use muster_pki::encryption_key::EncryptionKey;
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::token::{TokenId, TokenVerifier};
 use muster_release::{Architecture, Digest, Version};
 
 /// A command with the time at which the leader appended it to the log.
@@ -42,11 +42,11 @@ pub enum Command {
     /// Sets the authorities; the first ones win. A repetition is harmless.
     InstallAuthorities(Box<InstallAuthorities>),
     /// Makes a node a member. A node that is a member already is admitted without spending a use.
-    Admit(Admit),
+    Admit(AdmitMember),
     /// Ends a membership permanently.
-    Remove(Remove),
+    Remove(RemoveMember),
     /// A member's report about itself.
-    Report(Report),
+    Report(MemberReport),
     CreateToken(CreateToken),
     RevokeToken(RevokeToken),
     /// One transition of the etcd plan.
@@ -87,7 +87,7 @@ pub enum Command {
     /// Adds an observation to the events. A repetition is harmless.
     RecordEvent(RecordEvent),
     /// Continues the cluster without the nodes that it has lost. A repetition is harmless.
-    Recover(Recover),
+    Recover(RecoverCluster),
     /// Adds an archive of images to those that every node keeps. A repetition is harmless.
     AddImageArchive(AddImageArchive),
     /// Removes an archive of images. A repetition is harmless.
@@ -99,7 +99,7 @@ pub enum Command {
 
 /// The author of a command, as named in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Actor {
+pub enum AuditActor {
     /// An operator; key and role are checked again when the command is applied.
     Operator(OperatorKey),
     /// An operator with the address that it called from; checked in the same way.
@@ -118,7 +118,7 @@ pub struct OperatorOrigin {
     pub address: IpAddr,
 }
 
-impl Actor {
+impl AuditActor {
     /// The operator's key; `None` for other actors.
     pub const fn operator(&self) -> Option<&OperatorKey> {
         match self {
@@ -147,7 +147,7 @@ pub struct FoundCluster {
     pub founders: Vec<Founder>,
     pub operators: Vec<Operator>,
     pub token: TokenId,
-    pub verifier: Verifier,
+    pub verifier: TokenVerifier,
     /// SHA-256 of the configuration document: version 1.
     pub config_digest: [u8; 32],
 }
@@ -194,12 +194,12 @@ pub struct PutOperator {
     /// `changed_index` of the operator that is replaced; `None` for a new one. So two admins cannot undo
     /// each other's changes unknowingly.
     pub replaces: Option<LogIndex>,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 /// The consent of a node to a new admin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Consent {
+pub struct ResetConsent {
     pub public_key: OperatorKey,
     /// The name of the new admin.
     pub name: String,
@@ -211,26 +211,26 @@ pub struct Consent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsentToReset {
     pub node: NodeId,
-    pub consent: Consent,
-    /// Signature of the node over [`Consent::signed_bytes`], 64 bytes.
+    pub consent: ResetConsent,
+    /// Signature of the node over [`ResetConsent::signed_bytes`], 64 bytes.
     pub signature: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveOperator {
     pub public_key: OperatorKey,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallAuthorities {
-    pub authorities: Authorities,
+    pub authorities: ClusterAuthorities,
     /// The leader that created the authorities.
     pub by: NodeId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admit {
+pub struct AdmitMember {
     pub public_key: PublicKey,
     pub name: NodeName,
     pub role: Role,
@@ -248,18 +248,18 @@ pub struct Admit {
 /// A removal, which also stops the node's etcd. It is the last step of a
 /// [`RemovalPlan`](crate::RemovalPlan).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remove {
+pub struct RemoveMember {
     /// Resolved by the caller (`ClusterState::find`), so that a retry cannot hit a newer node of
     /// the same name.
     pub node: NodeId,
-    pub by: Actor,
+    pub by: AuditActor,
     /// Remove the node even if etcd may lose its quorum.
     pub force: bool,
 }
 
 /// The command of a [`RecoveryPlan`](crate::RecoveryPlan).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recover {
+pub struct RecoverCluster {
     /// The cluster's timeline afterwards.
     pub timeline: Timeline,
     /// The control-plane nodes that remain.
@@ -268,12 +268,12 @@ pub struct Recover {
     pub lost: BTreeSet<NodeId>,
     /// The survivor whose etcd continues as the only member; `None` if etcd has a majority.
     pub etcd_source: Option<NodeId>,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 /// A member's report about itself. Proposed only if `ClusterState::would_change` is true.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct MemberReport {
     pub node: NodeId,
     /// At least one, preferred first.
     pub addresses: Vec<SocketAddr>,
@@ -289,7 +289,7 @@ pub struct Report {
     pub etcd: Option<EtcdReport>,
     /// The last checkpoint of the member's replica; `None` on a worker.
     #[serde(default)]
-    pub checkpoint: Option<Checkpoint>,
+    pub checkpoint: Option<StateCheckpoint>,
     /// Releases of which the member has every byte.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub releases: BTreeSet<Digest>,
@@ -297,7 +297,7 @@ pub struct Report {
 
 /// The digest of a state at a log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Checkpoint {
+pub struct StateCheckpoint {
     pub index: LogIndex,
     /// The first eight bytes of a SHA-256.
     pub digest: u64,
@@ -306,14 +306,14 @@ pub struct Checkpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateToken {
     pub token: TokenId,
-    pub verifier: Verifier,
-    pub grant: Grant,
-    pub by: Actor,
+    pub verifier: TokenVerifier,
+    pub grant: TokenGrant,
+    pub by: AuditActor,
 }
 
 /// The permissions of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct TokenGrant {
     pub roles: BTreeSet<Role>,
     /// Counted from the stamp of the command; `None` for a token that does not expire.
     #[serde(rename = "ttl_ms")]
@@ -328,7 +328,7 @@ pub struct Grant {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeToken {
     pub token: TokenId,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -352,7 +352,7 @@ pub struct RecordAudit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseFeatureLevel {
     pub level: FeatureLevel,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -366,13 +366,13 @@ pub struct ApplyConfig {
     pub trial: Option<DurationMillis>,
     /// One line that the operator gives as the reason; may be empty.
     pub message: String,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmConfig {
     pub version: ConfigVersion,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -404,14 +404,14 @@ pub struct Release {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddRelease {
     pub release: Release,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveRelease {
     /// Resolved by the caller, so that a retry cannot hit a newer release of the same version.
     pub digest: Digest,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 /// An archive of images that every node keeps.
@@ -428,13 +428,13 @@ pub struct ImageArchive {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddImageArchive {
     pub archive: ImageArchive,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveImageArchive {
     pub digest: Digest,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -455,7 +455,7 @@ pub struct KubernetesParameters {
 pub struct RecordEvent {
     /// The member that it is about.
     pub node: NodeId,
-    pub event: Event,
+    pub event: ObservedEvent,
     /// A random number. A repetition with the same one changes nothing.
     pub nonce: u64,
 }

@@ -2,7 +2,7 @@
 
 use muster_compat::{check, sample, with_new_fields_msgpack};
 use muster_release::Version;
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::{
     ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeSelector, OperatorKey, OperatorRole,
@@ -13,21 +13,22 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{decode, encode};
 use crate::command::{
-    AddRelease, Admit, ApplyConfig, ConfirmConfig, ConsentToReset, ControlRollout, CreateToken,
-    EndTrial, FoundCluster, Founder, Grant, PutOperator, RaiseFeatureLevel, RecordAudit, Remove,
-    RemoveOperator, RemoveRelease, RevokeToken, RolloutAction, RolloutStep, StartRollout,
-    StepRollout,
+    AddRelease, AdmitMember, ApplyConfig, ConfirmConfig, ConsentToReset, ControlRollout,
+    CreateToken, EndTrial, FoundCluster, Founder, PutOperator, RaiseFeatureLevel, RecordAudit,
+    RemoveMember, RemoveOperator, RemoveRelease, RevokeToken, RolloutAction, RolloutStep,
+    StartRollout, StepRollout, TokenGrant,
 };
 use crate::etcd::{EtcdChange, EtcdReport};
 use crate::fixtures::{
-    ADMIN, Replica, START, address, admit, by, create, etcd_id, found, founding_token, grant, id,
-    key, name, operator_key, release, report, token_id, verifier,
+    ADMIN, START, TestReplica, address, admit, by, create, etcd_id, found, founding_token, grant,
+    id, key, name, operator_key, release, report, token_id, verifier,
 };
 use crate::rollout::samples::{newer_starts, reencryption, start_in_stages};
 use crate::tests::{events, image_archives};
 use crate::{
-    Actor, Checkpoint, ClusterState, Command, Consent, Operator, Outcome, PowerAction, Refusal,
-    RefusalKind, Release, Report, Rollout, TimestampedCommand, Tombstone,
+    AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, MemberReport, Operator,
+    PowerAction, RefusalKind, Release, ResetConsent, Rollout, StateCheckpoint, TimestampedCommand,
+    Tombstone,
 };
 
 /// Fields of the state whose keys are data.
@@ -58,16 +59,16 @@ fn guarded<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name: 
 fn etcd_report() -> EtcdReport {
     EtcdReport {
         generation: EtcdGeneration::FIRST,
-        data: DataState::Present,
+        data: EtcdDataState::Present,
         version: "3.4.23".into(),
     }
 }
 
-fn full_report(number: u8) -> Report {
-    Report {
+fn full_report(number: u8) -> MemberReport {
+    MemberReport {
         feature_level: Some(FeatureLevel::FIRST),
         etcd: Some(etcd_report()),
-        checkpoint: Some(Checkpoint { index: LogIndex(1), digest: u64::from(number / 2) }),
+        checkpoint: Some(StateCheckpoint { index: LogIndex(1), digest: u64::from(number / 2) }),
         ..report(number)
     }
 }
@@ -90,7 +91,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let raise = RaiseFeatureLevel { level: FeatureLevel(2), by: by(ADMIN) };
     let founders = vec![Founder { public_key: key(1), name: name(1), addresses: vec![address(1)] }];
     let operator = |n, role| Operator::of_founding(operator_key(n), format!("person-{n}"), role);
-    let grant = Grant {
+    let grant = TokenGrant {
         roles: [Role::ControlPlane, Role::Worker].into(),
         ttl: Some(DurationMillis::from_millis(3_600_000)),
         uses_allowed: Some(3),
@@ -100,8 +101,11 @@ fn commands() -> Vec<(&'static str, Command)> {
     let (token, verifier) = (token_id("abcdefgh27"), verifier(2));
     let create = CreateToken { token, verifier, grant, by: by(ADMIN) };
     let point = P256Point::from_sec1(&[&[3], &[7; 32][..]].concat()).unwrap();
-    let by_p256 = Actor::Operator(OperatorKey::P256(point));
+    let by_p256 = AuditActor::Operator(OperatorKey::P256(point));
     let by_p256 = RevokeToken { token: founding_token(), by: by_p256 };
+    let by_cluster = RevokeToken { token: founding_token(), by: AuditActor::Cluster };
+    let admission = AdmitMember { version: "0.1.0".into(), ..admit(7, Role::Worker) };
+    let removal = RemoveMember { node, by: AuditActor::Node(id(1)), force: true };
     let mut commands = vec![
         (
             "found-cluster",
@@ -115,15 +119,12 @@ fn commands() -> Vec<(&'static str, Command)> {
                 ..found(1)
             })),
         ),
-        ("admit", Command::Admit(Admit { version: "0.1.0".into(), ..admit(7, Role::Worker) })),
-        ("remove", Command::Remove(Remove { node, by: Actor::Node(id(1)), force: true })),
+        ("admit", Command::Admit(admission)),
+        ("remove", Command::Remove(removal)),
         ("report", Command::Report(full_report(1))),
         ("report-of-a-worker", Command::Report(report(7))),
         ("create-token", Command::CreateToken(create)),
-        (
-            "revoke-token",
-            Command::RevokeToken(RevokeToken { token: founding_token(), by: Actor::Cluster }),
-        ),
+        ("revoke-token", Command::RevokeToken(by_cluster)),
         ("revoke-token-by-p256", Command::RevokeToken(by_p256)),
         ("etcd-started", Command::Etcd(EtcdChange::Started { node, generation, member_id })),
         ("etcd-added", Command::Etcd(EtcdChange::Added { node, generation, member_id })),
@@ -162,9 +163,16 @@ fn add_release() -> Command {
     Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }))
 }
 
-fn report_with_release() -> Report {
+fn founder_of_level_two() -> TestReplica {
+    let mut replica = TestReplica::founded(1);
+    let report = MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) };
+    replica.done(Command::Report(report));
+    replica
+}
+
+fn report_with_release() -> MemberReport {
     let releases = [release(2).digest].into();
-    Report { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
+    MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
 fn commands_of_level_two() -> [(&'static str, Command); 10] {
@@ -178,7 +186,7 @@ fn commands_of_level_two() -> [(&'static str, Command); 10] {
         by: by(ADMIN),
     };
     let consent =
-        Consent { public_key: operator_key(210), name: "bob".to_owned(), given_at: START };
+        ResetConsent { public_key: operator_key(210), name: "bob".to_owned(), given_at: START };
     let consent = ConsentToReset { node: id(1), consent, signature: vec![7; 64] };
     let remove_operator = RemoveOperator { public_key: operator_key(210), by: by(ADMIN) };
     [
@@ -269,7 +277,7 @@ fn authorities_are_read_as_they_were_written() {
     assert_eq!(decode::<TimestampedCommand>(&extended, "sample").unwrap(), read);
     let Command::InstallAuthorities(install) = &read.command else { panic!("{read:?}") };
     assert_eq!(install.by, id(1));
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     replica.done(read.command.clone());
     let subjects = install.authorities.all().map(|authority| authority.kind().to_string());
     assert_eq!(subjects, ["machine", "etcd", "kubernetes", "front-proxy"]);
@@ -277,18 +285,19 @@ fn authorities_are_read_as_they_were_written() {
 
 #[test]
 fn outcomes_are_read_as_they_were_written() {
-    let refusal = Refusal::new(RefusalKind::QuorumAtRisk, "etcd would lose its quorum");
+    let refusal = CommandRefusal::new(RefusalKind::QuorumAtRisk, "etcd would lose its quorum");
     let outcomes = [
-        ("admitted", Outcome::Admitted { node: id(7), already_member: true }),
-        ("removed", Outcome::Removed { node: id(7), name: name(7) }),
-        ("refused", Outcome::Refused(refusal)),
+        ("admitted", CommandOutcome::Admitted { node: id(7), already_member: true }),
+        ("removed", CommandOutcome::Removed { node: id(7), name: name(7) }),
+        ("refused", CommandOutcome::Refused(refusal)),
     ];
     for (name, outcome) in outcomes {
         guarded(&format!("outcome-{name}"), &outcome);
     }
-    for (name, outcome) in [("done", Outcome::Done), ("unchanged", Outcome::Unchanged)] {
+    let plain = [("done", CommandOutcome::Done), ("unchanged", CommandOutcome::Unchanged)];
+    for (name, outcome) in plain {
         let bytes = check(&format!("state/outcome-{name}.hex"), &encode(&outcome));
-        assert_eq!(decode::<Outcome>(&bytes, "sample").unwrap(), outcome);
+        assert_eq!(decode::<CommandOutcome>(&bytes, "sample").unwrap(), outcome);
     }
     guarded("etcd-report", &etcd_report());
 }
@@ -351,17 +360,18 @@ fn refusals_keep_their_kinds() {
 /// A leader may refuse a command for a reason that the proposer does not know.
 #[test]
 fn a_refusal_of_an_unknown_kind_keeps_its_message() {
-    let refusal = Refusal::new(RefusalKind::Stale, "read on");
-    let mut bytes = encode(&Outcome::Refused(refusal.clone()));
+    let refusal = CommandRefusal::new(RefusalKind::Stale, "read on");
+    let mut bytes = encode(&CommandOutcome::Refused(refusal.clone()));
     let at = bytes.windows(5).position(|name| name == b"Stale").unwrap();
     bytes[at..at + 5].copy_from_slice(b"Newer");
-    let read: Outcome = decode(&bytes, "outcome").unwrap();
-    assert_eq!(read, Outcome::Refused(Refusal { kind: RefusalKind::Unknown, ..refusal }));
+    let read: CommandOutcome = decode(&bytes, "outcome").unwrap();
+    let unknown = CommandRefusal { kind: RefusalKind::Unknown, ..refusal };
+    assert_eq!(read, CommandOutcome::Refused(unknown));
 }
 
 /// A state with an entry in each of its collections, by commands.
 fn state() -> ClusterState {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     for number in 1..=3 {
         let change = EtcdChange::Started {
             node: id(number),
@@ -371,7 +381,8 @@ fn state() -> ClusterState {
         replica.done(Command::Report(full_report(number)));
         replica.done(Command::Etcd(change));
     }
-    replica.done(create("abcdefgh27", Grant { uses_allowed: Some(2), ..grant(&[Role::Worker]) }));
+    replica
+        .done(create("abcdefgh27", TokenGrant { uses_allowed: Some(2), ..grant(&[Role::Worker]) }));
     for (number, role) in [(4, Role::ControlPlane), (7, Role::Worker), (8, Role::Worker)] {
         replica.done(Command::Admit(admit(number, role)));
     }
@@ -383,8 +394,8 @@ fn state() -> ClusterState {
 
 /// The same with an operator that was added.
 fn state_with_operators() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    let report = Report { feature_level: Some(FeatureLevel(2)), ..full_report(1) };
+    let mut replica = TestReplica::founded(1);
+    let report = MemberReport { feature_level: Some(FeatureLevel(2)), ..full_report(1) };
     replica.done(Command::Report(report));
     let put = commands().into_iter().find_map(|(_, command)| match command {
         Command::PutOperator(put) => Some(PutOperator { replaces: None, ..put }),
@@ -417,41 +428,39 @@ fn optional_fields_are_read_as_they_were_written() {
     let rollout = Rollout::clone(state_with_rollout().rollout().unwrap());
     let stage = Some(UpgradeStage::Controllers);
     guarded("rollout-in-stages", &Rollout { stage, ..rollout.clone() });
-    guarded("pause-for-an-old-api-server", &crate::rollout::Pause::OldApiServer { node: id(1) });
+    let reason = crate::rollout::PauseReason::OldApiServer { node: id(1) };
+    guarded("pause-for-an-old-api-server", &reason);
     let mut removed = ClusterState::default();
     removed.audit.removed_releases.push((release(2).digest, release(2).version));
     guarded("cluster-state-with-removed-release", &removed);
     guarded("rollout-reencrypted", &Rollout { has_reencrypted: true, ..rollout });
 
-    let mut replica = Replica::with_etcd(3);
+    let mut replica = TestReplica::with_etcd(3);
     replica.done(Command::Recover(crate::recovery::tests::sample()));
     guarded("cluster-state-recovered", &replica.state);
 }
 
 /// A state with Kubernetes, a checkpoint and a pending reset of the operators.
 fn state_with_kubernetes() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let mut replica = founder_of_level_two();
     replica.done(crate::fixtures::enable_kubernetes("10.244.0.0/16", 1));
     replica.run(Command::Checkpoint);
     let consent =
-        Consent { public_key: operator_key(9), name: "alice".to_owned(), given_at: START };
+        ResetConsent { public_key: operator_key(9), name: "alice".to_owned(), given_at: START };
     replica.state.consents.0.insert(id(1), consent);
     replica.state
 }
 
 /// A state at feature level 2, with a configuration on trial.
 fn state_with_config() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let mut replica = founder_of_level_two();
     replica.done(Command::ApplyConfig(Box::new(apply_config())));
     replica.state
 }
 
 /// A state with a rollout that has a node in the slot, and one that has ended.
 fn state_with_rollout() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let mut replica = founder_of_level_two();
     let samples = crate::rollout::samples::commands();
     let start = |nonce| {
         samples.iter().find_map(|(_, command)| match command {
@@ -473,8 +482,7 @@ fn state_with_rollout() -> ClusterState {
 
 /// A state at feature level 2, with a release that a node holds.
 fn state_with_release() -> ClusterState {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let mut replica = founder_of_level_two();
     replica.done(add_release());
     replica.done(Command::Report(report_with_release()));
     replica.state

@@ -12,12 +12,12 @@ use muster_messages::OperatorMethod;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::command::{Actor, ApplyConfig, ConfirmConfig, EndTrial};
-use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, limits};
+use super::command::{ApplyConfig, AuditActor, ConfirmConfig, EndTrial};
+use super::{ApplyContext, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits};
 
 /// One version of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
+pub struct ConfigRevision {
     pub version: ConfigVersion,
     pub files: ConfigFiles,
     #[serde(rename = "created_ms")]
@@ -45,11 +45,11 @@ pub struct ConfigTrial {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ConfigHistory {
-    revisions: VecDeque<Arc<Revision>>,
+    revisions: VecDeque<Arc<ConfigRevision>>,
     trial: Option<ConfigTrial>,
 }
 
-impl Revision {
+impl ConfigRevision {
     /// Bytes of all texts.
     fn len(&self) -> usize {
         let files = self.files.iter().map(|(name, text)| name.len() + text.len());
@@ -81,12 +81,12 @@ impl ConfigHistory {
         }
     }
 
-    fn push(&mut self, revision: Revision) {
+    fn push(&mut self, revision: ConfigRevision) {
         self.revisions.push_back(Arc::new(revision));
         let mut bytes: usize = self.revisions.iter().map(|revision| revision.len()).sum();
         while self.revisions.len() > limits::MAX_REVISIONS || bytes > limits::MAX_REVISION_BYTES {
             let needed = self.trial.map(|trial| trial.previous);
-            let is_needed = |revision: &Revision| Some(revision.version) == needed;
+            let is_needed = |revision: &ConfigRevision| Some(revision.version) == needed;
             // The last one is current.
             let older = self.revisions.len().saturating_sub(1);
             let oldest = self.revisions.iter().take(older).position(|r| !is_needed(r));
@@ -109,15 +109,15 @@ impl ClusterState {
     }
 
     /// The versions that are kept, oldest first; the last one is current. Empty before the birth.
-    pub fn revisions(&self) -> impl DoubleEndedIterator<Item = Arc<Revision>> {
+    pub fn revisions(&self) -> impl DoubleEndedIterator<Item = Arc<ConfigRevision>> {
         let is_born_only = self.config.is_empty();
         let birth = self.birth.as_ref().filter(|_| is_born_only);
-        let first = birth.map(|birth| Arc::new(Revision::at_birth(birth.founded_at)));
+        let first = birth.map(|birth| Arc::new(ConfigRevision::at_birth(birth.founded_at)));
         first.into_iter().chain(self.config.revisions.iter().cloned())
     }
 
     /// The version in force; `None` before the birth.
-    pub fn current_revision(&self) -> Option<Arc<Revision>> {
+    pub fn current_revision(&self) -> Option<Arc<ConfigRevision>> {
         self.revisions().next_back()
     }
 
@@ -127,7 +127,11 @@ impl ClusterState {
     }
 
     /// Checks a new version as `apply` does. Returns false if it is the current one.
-    pub fn check_config(&self, apply: &ApplyConfig, now: UnixMillis) -> Result<bool, Refusal> {
+    pub fn check_config(
+        &self,
+        apply: &ApplyConfig,
+        now: UnixMillis,
+    ) -> Result<bool, CommandRefusal> {
         self.authorize_actor(&apply.by, OperatorMethod::ApplyConfig)?;
         check_bounds(apply)?;
         let current = self.current_revision().ok_or_else(super::not_founded)?;
@@ -135,7 +139,7 @@ impl ClusterState {
             return Ok(false);
         }
         if let Some(base) = apply.base.filter(|base| *base != current.version) {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Stale,
                 format!(
                     "version {} by {} is current, not version {base}; see `musterctl config diff {base}`",
@@ -145,7 +149,7 @@ impl ClusterState {
         }
         if let Some(trial) = self.config.trial.filter(|_| apply.base.is_none()) {
             let left = trial.ends_at.saturating_duration_since(now).as_secs();
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Stale,
                 format!(
                     "version {version} by {} is on trial for {left} more seconds; confirm it with \
@@ -162,9 +166,9 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         apply: &ApplyConfig,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         if !self.check_config(apply, at.now)? {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         let previous = self.config.trial.map_or(self.config_version(), |trial| trial.previous);
         self.config.trial = apply.trial.map(|length| ConfigTrial {
@@ -174,14 +178,17 @@ impl ClusterState {
         });
         let (message, created_by) = (apply.message.clone(), self.actor_name(&apply.by));
         self.push_revision(at, apply.files.clone(), message, created_by);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn confirm_config(&mut self, confirm: &ConfirmConfig) -> Result<Outcome, Refusal> {
+    pub(super) fn confirm_config(
+        &mut self,
+        confirm: &ConfirmConfig,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&confirm.by, OperatorMethod::ConfirmConfig)?;
         let current = self.config_version();
         if confirm.version != current {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Stale,
                 format!(
                     "version {current} is current, not version {}; see `musterctl config history`",
@@ -190,23 +197,25 @@ impl ClusterState {
             ));
         }
         match self.config.trial.take() {
-            Some(_) => Ok(Outcome::Done),
-            None => Ok(Outcome::Unchanged),
+            Some(_) => Ok(CommandOutcome::Done),
+            None => Ok(CommandOutcome::Unchanged),
         }
     }
 
     /// Makes the version before the trial current again, if the trial's time is over.
-    pub(super) fn end_trial(&mut self, at: ApplyContext, end: &EndTrial) -> Outcome {
+    pub(super) fn end_trial(&mut self, at: ApplyContext, end: &EndTrial) -> CommandOutcome {
         let is_over =
             |trial: &ConfigTrial| self.config_version() == end.version && trial.ends_at <= at.now;
-        let Some(trial) = self.config.trial.filter(is_over) else { return Outcome::Unchanged };
+        let Some(trial) = self.config.trial.filter(is_over) else {
+            return CommandOutcome::Unchanged;
+        };
         let previous = self.revisions().find(|revision| revision.version == trial.previous);
         let files = previous.map(|revision| revision.files.clone()).unwrap_or_default();
         self.config.trial = None;
         let message =
             format!("version {}: version {} was not confirmed", trial.previous, end.version);
-        self.push_revision(at, files, message, self.actor_name(&Actor::Cluster));
-        Outcome::Done
+        self.push_revision(at, files, message, self.actor_name(&AuditActor::Cluster));
+        CommandOutcome::Done
     }
 
     fn push_revision(
@@ -218,14 +227,20 @@ impl ClusterState {
     ) {
         if self.config.is_empty() {
             let founded_at = self.birth.as_ref().map_or(at.now, |birth| birth.founded_at);
-            self.config.push(Revision::at_birth(founded_at));
+            self.config.push(ConfigRevision::at_birth(founded_at));
         }
         let version = ConfigVersion(self.config_version().0 + 1);
-        self.config.push(Revision { version, files, created_at: at.now, created_by, message });
+        self.config.push(ConfigRevision {
+            version,
+            files,
+            created_at: at.now,
+            created_by,
+            message,
+        });
     }
 }
 
-fn check_bounds(apply: &ApplyConfig) -> Result<(), Refusal> {
+fn check_bounds(apply: &ApplyConfig) -> Result<(), CommandRefusal> {
     let bytes: usize = apply.files.iter().map(|(name, text)| name.len() + text.len()).sum();
     let is_wrong_time = |time: DurationMillis| {
         time.as_duration() < limits::MIN_TRIAL || time.as_duration() > limits::MAX_TRIAL
@@ -241,5 +256,5 @@ fn check_bounds(apply: &ApplyConfig) -> Result<(), Refusal> {
     } else {
         return Ok(());
     };
-    Err(Refusal::new(RefusalKind::Invalid, problem))
+    Err(CommandRefusal::new(RefusalKind::Invalid, problem))
 }

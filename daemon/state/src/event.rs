@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// An observation about one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
+pub enum ObservedEvent {
     /// The leader's gossip misses it.
     NodeDown,
     /// It answers again.
@@ -29,7 +29,7 @@ pub enum Event {
     },
 }
 
-impl Event {
+impl ObservedEvent {
     /// Returns true if a member may report it about itself. The others are the leader's.
     pub const fn is_self_reported(&self) -> bool {
         !matches!(self, Self::NodeDown | Self::NodeUp | Self::LeaderElected)

@@ -8,12 +8,13 @@ use muster_messages::OperatorMethod;
 use muster_types::FeatureLevel;
 
 use super::command::{
-    Admit, CreateToken, RaiseFeatureLevel, RecordAudit, Remove, Report, RevokeToken, RolloutStep,
-    StartRollout, StepRollout,
+    AdmitMember, CreateToken, MemberReport, RaiseFeatureLevel, RecordAudit, RemoveMember,
+    RevokeToken, RolloutStep, StartRollout, StepRollout,
 };
 use super::rollout::{Disruption, DrainPolicy, EXEC_CHECK};
 use super::{
-    Actor, ClusterState, Command, Member, OPERATOR_CHANGES, Outcome, Refusal, RefusalKind,
+    AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, Member, OPERATOR_CHANGES,
+    RefusalKind,
 };
 
 /// The highest level that this version supports.
@@ -40,14 +41,14 @@ impl Command {
     /// other code decides this. A command above the cluster's level is never appended to the log.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self::Remove(Remove { by: Actor::RemoteOperator(_), .. })
-            | Self::CreateToken(CreateToken { by: Actor::RemoteOperator(_), .. })
-            | Self::RevokeToken(RevokeToken { by: Actor::RemoteOperator(_), .. })
-            | Self::RaiseFeatureLevel(RaiseFeatureLevel { by: Actor::RemoteOperator(_), .. })
+            Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })
+            | Self::CreateToken(CreateToken { by: AuditActor::RemoteOperator(_), .. })
+            | Self::RevokeToken(RevokeToken { by: AuditActor::RemoteOperator(_), .. })
+            | Self::RaiseFeatureLevel(RaiseFeatureLevel { by: AuditActor::RemoteOperator(_), .. })
             | Self::RecordAudit(
                 RecordAudit { address: Some(_), .. } | RecordAudit { is_denial: true, .. },
             ) => OPERATOR_CHANGES,
-            Self::Report(Report { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
+            Self::Report(MemberReport { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
             Self::StartRollout(start) => rollout_level(start),
@@ -136,12 +137,12 @@ impl ClusterState {
     }
 
     /// Refuses a command that needs a higher level than the cluster uses. Proposers check this too.
-    pub fn check_feature_level(&self, needed: FeatureLevel) -> Result<(), Refusal> {
+    pub fn check_feature_level(&self, needed: FeatureLevel) -> Result<(), CommandRefusal> {
         let level = self.feature_level();
         if needed <= level {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::NotEnabled,
             format!(
                 "this needs feature level {needed} and the cluster uses {level}; once every \
@@ -151,12 +152,12 @@ impl ClusterState {
     }
 
     /// Refuses a control-plane node that could not read the log.
-    pub(super) fn check_supported_level(&self, admit: &Admit) -> Result<(), Refusal> {
+    pub(super) fn check_supported_level(&self, admit: &AdmitMember) -> Result<(), CommandRefusal> {
         let level = self.feature_level();
         if admit.role != muster_types::Role::ControlPlane || admit.feature_level >= level {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::Outdated,
             too_old(level, admit.feature_level, admit.version.as_str(), self.version_with(level)),
         ))
@@ -173,14 +174,14 @@ impl ClusterState {
     pub(super) fn raise_feature_level(
         &mut self,
         raise: &RaiseFeatureLevel,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&raise.by, OperatorMethod::FinishUpgrade)?;
         if raise.level <= self.feature_level() {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         let below = self.members_below(raise.level);
         if !below.is_empty() {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::NotEnabled,
                 format!(
                     "feature level {} needs a newer musterd on {}; upgrade these nodes first",
@@ -190,7 +191,7 @@ impl ClusterState {
             ));
         }
         self.feature_level = Some(raise.level);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::token::{TokenId, TokenVerifier};
 use muster_release::{Architecture, Digest, Version};
 use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer};
 use muster_types::{
@@ -17,12 +17,12 @@ use muster_types::{
 };
 
 use super::command::{
-    Admit, CreateToken, FoundCluster, Founder, Grant, InstallAuthorities, Remove,
+    AdmitMember, CreateToken, FoundCluster, Founder, InstallAuthorities, RemoveMember, TokenGrant,
 };
 use super::etcd::EtcdChange;
 use super::{
-    Actor, Authorities, ClusterState, Command, Operator, Outcome, Refusal, Release, Report,
-    TimestampedCommand,
+    AuditActor, ClusterAuthorities, ClusterState, Command, CommandOutcome, CommandRefusal,
+    MemberReport, Operator, Release, TimestampedCommand,
 };
 
 /// The time of the first command.
@@ -30,19 +30,19 @@ pub const START: UnixMillis = UnixMillis::from_millis(1_700_000_000_000);
 
 /// A state with its last index and clock; both increase with each command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replica {
+pub struct TestReplica {
     pub state: ClusterState,
     pub index: LogIndex,
     pub now: UnixMillis,
 }
 
-impl Default for Replica {
+impl Default for TestReplica {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Replica {
+impl TestReplica {
     pub fn new() -> Self {
         Self { state: ClusterState::default(), index: LogIndex(0), now: START }
     }
@@ -50,7 +50,10 @@ impl Replica {
     /// A cluster of the nodes 1 to `founders`.
     pub fn founded(founders: u8) -> Self {
         let mut replica = Self::new();
-        assert_eq!(replica.run(Command::FoundCluster(Box::new(found(founders)))), Outcome::Done);
+        assert_eq!(
+            replica.run(Command::FoundCluster(Box::new(found(founders)))),
+            CommandOutcome::Done
+        );
         replica
     }
 
@@ -64,12 +67,12 @@ impl Replica {
                 member_id: etcd_id(number.into()),
             }));
             let feature_level = Some(FeatureLevel(3));
-            replica.done(Command::Report(Report { feature_level, ..report(number) }));
+            replica.done(Command::Report(MemberReport { feature_level, ..report(number) }));
         }
         replica
     }
 
-    pub fn run(&mut self, command: Command) -> Outcome {
+    pub fn run(&mut self, command: Command) -> CommandOutcome {
         self.index.0 += 1;
         self.advance(1);
         self.state.apply(self.index, &TimestampedCommand { now: self.now, command })
@@ -80,9 +83,9 @@ impl Replica {
         self.now = self.now.saturating_add(Duration::from_millis(millis));
     }
 
-    pub fn refused(&mut self, command: Command) -> Refusal {
+    pub fn refused(&mut self, command: Command) -> CommandRefusal {
         match self.run(command) {
-            Outcome::Refused(refusal) => refusal,
+            CommandOutcome::Refused(refusal) => refusal,
             other => panic!("not refused: {other:?}"),
         }
     }
@@ -90,7 +93,7 @@ impl Replica {
     /// Runs a command that must succeed.
     pub fn done(&mut self, command: Command) {
         let outcome = self.run(command);
-        assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        assert!(!matches!(outcome, CommandOutcome::Refused(_)), "{outcome:?}");
     }
 
     /// The state as restored from a snapshot.
@@ -133,8 +136,8 @@ pub const ADMIN: u8 = 201;
 pub const OPERATOR: u8 = 202;
 pub const READER: u8 = 203;
 
-pub fn by(operator: u8) -> Actor {
-    Actor::Operator(operator_key(operator))
+pub fn by(operator: u8) -> AuditActor {
+    AuditActor::Operator(operator_key(operator))
 }
 
 pub fn token_id(text: &str) -> TokenId {
@@ -145,8 +148,8 @@ pub fn founding_token() -> TokenId {
     token_id("foundingaa")
 }
 
-pub fn verifier(number: u8) -> Verifier {
-    Verifier::from_bytes(&[number; 64]).unwrap()
+pub fn verifier(number: u8) -> TokenVerifier {
+    TokenVerifier::from_bytes(&[number; 64]).unwrap()
 }
 
 /// The release 0.`number`.0, without programs.
@@ -183,8 +186,8 @@ pub fn found(founders: u8) -> FoundCluster {
     }
 }
 
-pub fn admit(number: u8, role: Role) -> Admit {
-    Admit {
+pub fn admit(number: u8, role: Role) -> AdmitMember {
+    AdmitMember {
         public_key: key(number),
         name: name(number),
         role,
@@ -197,11 +200,11 @@ pub fn admit(number: u8, role: Role) -> Admit {
 }
 
 pub fn remove(number: u8) -> Command {
-    Command::Remove(Remove { node: id(number), by: by(ADMIN), force: false })
+    Command::Remove(RemoveMember { node: id(number), by: by(ADMIN), force: false })
 }
 
-pub fn report(number: u8) -> Report {
-    Report {
+pub fn report(number: u8) -> MemberReport {
+    MemberReport {
         node: id(number),
         addresses: vec![address(number)],
         version: "0.1.0".into(),
@@ -213,8 +216,8 @@ pub fn report(number: u8) -> Report {
     }
 }
 
-pub fn grant(roles: &[Role]) -> Grant {
-    Grant {
+pub fn grant(roles: &[Role]) -> TokenGrant {
+    TokenGrant {
         roles: roles.iter().copied().collect(),
         ttl: None,
         uses_allowed: None,
@@ -223,7 +226,7 @@ pub fn grant(roles: &[Role]) -> Grant {
     }
 }
 
-pub fn create(token: &str, grant: Grant) -> Command {
+pub fn create(token: &str, grant: TokenGrant) -> Command {
     Command::CreateToken(CreateToken {
         token: token_id(token),
         verifier: verifier(2),
@@ -232,11 +235,11 @@ pub fn create(token: &str, grant: Grant) -> Command {
     })
 }
 
-fn authorities() -> Authorities {
+fn authorities() -> ClusterAuthorities {
     let now = SystemTime::UNIX_EPOCH + Duration::from_millis(START.as_millis().unsigned_abs());
     let cluster = ClusterId::from_bytes([9; 32]);
     let create = |kind| Authority::create(kind, "demo", &cluster, now);
-    Authorities {
+    ClusterAuthorities {
         machine: create(AuthorityKind::Machine),
         etcd: create(AuthorityKind::Etcd),
         kubernetes: create(AuthorityKind::Kubernetes),
@@ -246,7 +249,8 @@ fn authorities() -> Authorities {
 }
 
 /// Two sets of authorities, as from two leaders. Created once because they are expensive.
-static AUTHORITIES: LazyLock<[Authorities; 2]> = LazyLock::new(|| [authorities(), authorities()]);
+static AUTHORITIES: LazyLock<[ClusterAuthorities; 2]> =
+    LazyLock::new(|| [authorities(), authorities()]);
 
 pub fn install(set: usize, leader: u8) -> Command {
     let authorities = AUTHORITIES[set % 2].clone();

@@ -7,12 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{FoundCluster, Founder};
 use super::members::check_addresses;
-use super::{ApplyContext, ClusterState, Member, Operator, Outcome, Refusal, RefusalKind, limits};
+use super::{
+    ApplyContext, ClusterState, CommandOutcome, CommandRefusal, Member, Operator, RefusalKind,
+    limits,
+};
 use muster_pki::token::TokenId;
 
 /// The founding record of the cluster; never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Birth {
+pub struct FoundingRecord {
     pub cluster_id: ClusterId,
     pub cluster_name: String,
     /// The encoded `muster.hello.v1.BirthCertificate`.
@@ -32,12 +35,12 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         found: &FoundCluster,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         if let Some(birth) = &self.birth {
             if birth.cluster_id == found.cluster_id {
-                return Ok(Outcome::Unchanged);
+                return Ok(CommandOutcome::Unchanged);
             }
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::AlreadyFounded,
                 format!(
                     "this group is already the cluster {}; a birth certificate of the cluster {} \
@@ -58,7 +61,7 @@ impl ClusterState {
             self.operators.insert(*public_key, operator);
         }
         self.tokens.install_founding(at, found.token.clone(), found.verifier.clone());
-        self.birth = Some(Birth {
+        self.birth = Some(FoundingRecord {
             cluster_id: found.cluster_id,
             cluster_name: found.cluster_name.clone(),
             certificate: found.certificate.clone(),
@@ -67,7 +70,7 @@ impl ClusterState {
             config_digest: found.config_digest,
             founded_at: at.now,
         });
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
@@ -90,7 +93,7 @@ fn founding_member(at: ApplyContext, found: &FoundCluster, founder: &Founder) ->
     }
 }
 
-fn check(found: &FoundCluster) -> Result<(), Refusal> {
+fn check(found: &FoundCluster) -> Result<(), CommandRefusal> {
     let founders = &found.founders;
     let mut problem = None;
     if founders.is_empty() || founders.len() > limits::MAX_FOUNDERS {
@@ -106,7 +109,7 @@ fn check(found: &FoundCluster) -> Result<(), Refusal> {
         problem = Some(format!("is not 1 to {} bytes long", limits::MAX_BIRTH_CERTIFICATE));
     }
     if let Some(problem) = problem {
-        return Err(Refusal::new(
+        return Err(CommandRefusal::new(
             RefusalKind::Invalid,
             format!("the birth certificate {problem}; correct the configuration and start again"),
         ));
@@ -115,7 +118,7 @@ fn check(found: &FoundCluster) -> Result<(), Refusal> {
     check_settings(found)
 }
 
-fn check_settings(found: &FoundCluster) -> Result<(), Refusal> {
+fn check_settings(found: &FoundCluster) -> Result<(), CommandRefusal> {
     let operators = &found.operators;
     let names = operators.iter().map(|o| o.name.as_str());
     let problem = if found.cluster_name.is_empty() || found.cluster_name.len() > limits::MAX_NAME {
@@ -131,7 +134,7 @@ fn check_settings(found: &FoundCluster) -> Result<(), Refusal> {
     } else {
         return Ok(());
     };
-    Err(Refusal::new(
+    Err(CommandRefusal::new(
         RefusalKind::Invalid,
         format!("{problem}; correct the configuration and start again"),
     ))

@@ -4,7 +4,7 @@
 use muster_messages::OperatorMethod;
 
 use super::command::{AddImageArchive, ImageArchive, RemoveImageArchive};
-use super::{ClusterState, Outcome, Refusal, RefusalKind, limits};
+use super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits};
 
 impl ClusterState {
     /// The archives of images, in the order of their import.
@@ -13,7 +13,10 @@ impl ClusterState {
     }
 
     /// Adds an archive as the newest one. Removes those whose images it all replaces.
-    pub(super) fn add_image_archive(&mut self, add: &AddImageArchive) -> Result<Outcome, Refusal> {
+    pub(super) fn add_image_archive(
+        &mut self,
+        add: &AddImageArchive,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&add.by, OperatorMethod::AddImageArchive)?;
         let new = &add.archive;
         let names: usize = new.images.iter().map(String::len).sum();
@@ -22,10 +25,10 @@ impl ClusterState {
                 "the names of an archive's images must have 1 to {} bytes in all",
                 limits::MAX_IMAGE_NAMES
             );
-            return Err(Refusal::new(RefusalKind::Invalid, problem));
+            return Err(CommandRefusal::new(RefusalKind::Invalid, problem));
         }
         if self.image_archives.last() == Some(new) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         let mut kept = self.image_archives.clone();
         kept.retain(|old| old.digest != new.digest && !old.images.is_subset(&new.images));
@@ -38,19 +41,23 @@ impl ClusterState {
                 limits::MAX_IMAGE_ARCHIVES,
                 limits::MAX_IMAGE_ARCHIVE_BYTES >> 30
             );
-            return Err(Refusal::new(RefusalKind::Full, problem));
+            return Err(CommandRefusal::new(RefusalKind::Full, problem));
         }
         self.image_archives = kept;
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     pub(super) fn remove_image_archive(
         &mut self,
         remove: &RemoveImageArchive,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveImageArchive)?;
         let before = self.image_archives.len();
         self.image_archives.retain(|archive| archive.digest != remove.digest);
-        Ok(if self.image_archives.len() < before { Outcome::Done } else { Outcome::Unchanged })
+        Ok(if self.image_archives.len() < before {
+            CommandOutcome::Done
+        } else {
+            CommandOutcome::Unchanged
+        })
     }
 }

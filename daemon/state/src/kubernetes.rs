@@ -1,7 +1,7 @@
 //! The parameters of Kubernetes: set once, by the first control-plane node that is configured for it.
 
 use super::command::{EnableKubernetes, KubernetesParameters};
-use super::{ClusterState, Outcome, Refusal, RefusalKind};
+use super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
 
 impl ClusterState {
     /// The parameters; `None` in a cluster without Kubernetes.
@@ -12,15 +12,15 @@ impl ClusterState {
     pub(super) fn enable_kubernetes(
         &mut self,
         enable: &EnableKubernetes,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.require_control_plane(&enable.by)?;
         match &self.kubernetes {
             None => {
                 self.kubernetes = Some(enable.parameters.clone());
-                Ok(Outcome::Done)
+                Ok(CommandOutcome::Done)
             }
-            Some(held) if *held == enable.parameters => Ok(Outcome::Unchanged),
-            Some(_) => Err(Refusal::new(
+            Some(held) if *held == enable.parameters => Ok(CommandOutcome::Unchanged),
+            Some(_) => Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 "Kubernetes is enabled already, with other networks or another encryption key",
             )),

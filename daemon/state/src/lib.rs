@@ -55,23 +55,23 @@ use serde::{Deserialize, Serialize};
 
 pub use admit::AdmissionEffect;
 pub use audit::{AuditAction, AuditEntry, AuditExport};
-pub use authorities::Authorities;
+pub use authorities::ClusterAuthorities;
 pub use command::{
-    Actor, Checkpoint, Command, Consent, Operator, OperatorOrigin, Release, Report,
-    TimestampedCommand,
+    AuditActor, Command, MemberReport, Operator, OperatorOrigin, Release, ResetConsent,
+    StateCheckpoint, TimestampedCommand,
 };
-pub use config::{ConfigTrial, Revision};
+pub use config::{ConfigRevision, ConfigTrial};
 pub use etcd::{EtcdChange, EtcdReport};
-pub use event::Event;
+pub use event::ObservedEvent;
 pub use evidence::QuorumEvidence;
 pub use failure_tolerance::failure_tolerance;
-pub use founding::Birth;
+pub use founding::FoundingRecord;
 pub use members::{Member, PowerAction, Tombstone};
 pub use operators::OPERATOR_CHANGES;
-pub use outcome::{Outcome, Refusal, RefusalKind};
-pub use recovery::{LogEnd, RecoveryPlan, Survivor, decide_recovery};
+pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
+pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
-pub use reset::{PendingReset, RESET_WINDOW};
+pub use reset::{PendingOperatorReset, RESET_WINDOW};
 pub use rollout::Rollout;
 pub use tokens::{TokenRecord, TokenStatus};
 
@@ -89,8 +89,8 @@ pub struct ClusterState {
     now: UnixMillis,
     /// The agreed feature level; `None` until every founder has reported.
     feature_level: Option<FeatureLevel>,
-    birth: Option<Birth>,
-    authorities: Option<Authorities>,
+    birth: Option<FoundingRecord>,
+    authorities: Option<ClusterAuthorities>,
     operators: BTreeMap<OperatorKey, Operator>,
     /// Consents to a new admin.
     #[serde(skip_serializing_if = "reset::Consents::is_empty")]
@@ -129,24 +129,28 @@ struct ApplyContext {
 
 impl ClusterState {
     /// Applies one committed command. Total and deterministic: the same state, index and command
-    /// give the same result on every node. Every error is an [`Outcome::Refused`].
+    /// give the same result on every node. Every error is an [`CommandOutcome::Refused`].
     ///
     /// Ignores an index that is not above the last one: that entry was applied before.
-    pub fn apply(&mut self, index: LogIndex, stamped: &TimestampedCommand) -> Outcome {
+    pub fn apply(&mut self, index: LogIndex, stamped: &TimestampedCommand) -> CommandOutcome {
         if self.applied_index.is_some_and(|last| index <= last) {
-            return Outcome::Unchanged;
+            return CommandOutcome::Unchanged;
         }
         self.applied_index = Some(index);
         self.set_time(stamped.now);
         let at = ApplyContext { index, now: self.now };
         let draft = self.draft_audit_entry(&stamped.command);
-        let outcome = self.dispatch(at, &stamped.command).unwrap_or_else(Outcome::Refused);
+        let outcome = self.dispatch(at, &stamped.command).unwrap_or_else(CommandOutcome::Refused);
         self.push_audit_entry(at, draft, &outcome);
         self.set_first_feature_level();
         outcome
     }
 
-    fn dispatch(&mut self, at: ApplyContext, command: &Command) -> Result<Outcome, Refusal> {
+    fn dispatch(
+        &mut self,
+        at: ApplyContext,
+        command: &Command,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         if self.birth.is_none() && !matches!(command, Command::FoundCluster(_)) {
             return Err(not_founded());
         }
@@ -163,7 +167,7 @@ impl ClusterState {
             Command::RevokeToken(revoke) => self.revoke_token(at, revoke),
             Command::Etcd(change) => self.change_etcd(at, change),
             Command::RecordAudit(record) => self.record_audit(at, record),
-            Command::Barrier => Ok(Outcome::Unchanged),
+            Command::Barrier => Ok(CommandOutcome::Unchanged),
             Command::RaiseFeatureLevel(raise) => self.raise_feature_level(raise),
             Command::Checkpoint => Ok(self.take_checkpoint(at)),
             Command::PutOperator(put) => self.put_operator(at, put),
@@ -198,14 +202,14 @@ impl ClusterState {
     }
 
     /// The founding record; `None` before the cluster is founded.
-    pub fn birth(&self) -> Option<&Birth> {
+    pub fn birth(&self) -> Option<&FoundingRecord> {
         self.birth.as_ref()
     }
 
     /// The control-plane member with this id; refuses any other node.
-    fn require_control_plane(&self, node: &NodeId) -> Result<&Member, Refusal> {
+    fn require_control_plane(&self, node: &NodeId) -> Result<&Member, CommandRefusal> {
         self.members.get(node).filter(|m| m.is_control_plane()).ok_or_else(|| {
-            Refusal::new(
+            CommandRefusal::new(
                 RefusalKind::NotNow,
                 format!(
                     "node {} is not (or no longer) a control-plane member; ask another one",
@@ -216,8 +220,8 @@ impl ClusterState {
     }
 }
 
-fn not_founded() -> Refusal {
-    Refusal::new(
+fn not_founded() -> CommandRefusal {
+    CommandRefusal::new(
         RefusalKind::NotFounded,
         "there is no cluster yet; `musterctl status` shows what each node waits for",
     )

@@ -12,7 +12,7 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 use super::etcd::report::EtcdReport;
-use super::{ApplyContext, ClusterState, Refusal, RefusalKind, limits};
+use super::{ApplyContext, ClusterState, CommandRefusal, RefusalKind, limits};
 use muster_pki::token::TokenId;
 use muster_release::Digest;
 
@@ -196,7 +196,7 @@ impl ClusterState {
 
     /// Returns the member with this name or node id; otherwise a refusal that suggests the nearest
     /// name.
-    pub fn find(&self, text: &str) -> Result<&Member, Refusal> {
+    pub fn find(&self, text: &str) -> Result<&Member, CommandRefusal> {
         let by_name = text.parse().ok().and_then(|name| self.members.by_name(&name));
         let by_id = || text.parse().ok().and_then(|id| self.members.get(&id));
         let by_short_id = || {
@@ -206,7 +206,7 @@ impl ClusterState {
         by_name.or_else(by_id).or_else(by_short_id).ok_or_else(|| self.unknown(text))
     }
 
-    fn unknown(&self, text: &str) -> Refusal {
+    fn unknown(&self, text: &str) -> CommandRefusal {
         let shown: String = text.chars().take(64).collect();
         let nearest = self
             .members()
@@ -217,7 +217,7 @@ impl ClusterState {
             Some((_, name)) => format!("did you mean {name}?"),
             None => "see `musterctl members`".to_owned(),
         };
-        Refusal::new(
+        CommandRefusal::new(
             RefusalKind::NotAMember,
             format!("no member has the name or node id {shown:?}; {advice}"),
         )
@@ -225,8 +225,8 @@ impl ClusterState {
 }
 
 /// Refuses addresses that cannot be dialled.
-pub(super) fn check_addresses(addresses: &[SocketAddr]) -> Result<(), Refusal> {
-    let invalid = |why: String| Err(Refusal::new(RefusalKind::Invalid, why));
+pub(super) fn check_addresses(addresses: &[SocketAddr]) -> Result<(), CommandRefusal> {
+    let invalid = |why: String| Err(CommandRefusal::new(RefusalKind::Invalid, why));
     if addresses.is_empty() || addresses.len() > limits::MAX_ADDRESSES {
         return invalid(format!(
             "a node has 1 to {} addresses, not {}; check machine.network in its configuration",
@@ -246,11 +246,11 @@ pub(super) fn check_addresses(addresses: &[SocketAddr]) -> Result<(), Refusal> {
 }
 
 /// Refuses a version text that is too long or not plain ASCII.
-pub(super) fn check_version(version: &VersionText) -> Result<(), Refusal> {
+pub(super) fn check_version(version: &VersionText) -> Result<(), CommandRefusal> {
     if version.is_valid() {
         return Ok(());
     }
-    Err(Refusal::new(
+    Err(CommandRefusal::new(
         RefusalKind::Invalid,
         format!("a version is at most {} printable ASCII characters", limits::MAX_VERSION),
     ))
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn members_are_limited() {
-        let replica = crate::fixtures::Replica::founded(1);
+        let replica = crate::fixtures::TestReplica::founded(1);
         let template = replica.state.members().next().unwrap();
         let mut registry = Registry::default();
         for number in 1..limits::MAX_MEMBERS {
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn names_are_found_after_a_removal_and_after_decoding() {
-        let replica = crate::fixtures::Replica::founded(3);
+        let replica = crate::fixtures::TestReplica::founded(3);
         let [gone, kept] = [0, 1].map(|at| replica.state.members().nth(at).unwrap());
         let mut registry = replica.state.members.clone();
         let at = ApplyContext { index: LogIndex(9), now: UnixMillis::default() };

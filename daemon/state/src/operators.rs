@@ -7,7 +7,10 @@ use muster_types::name::is_operator_name;
 use muster_types::{DurationMillis, FeatureLevel, LogIndex, OperatorKey, OperatorRole, UnixMillis};
 
 use super::command::{Operator, PutOperator, RemoveOperator};
-use super::{Actor, ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
+use super::{
+    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, Member, RefusalKind,
+    limits,
+};
 
 /// Feature level from which operators can change after the founding.
 pub const OPERATOR_CHANGES: FeatureLevel = FeatureLevel(2);
@@ -88,7 +91,7 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         put: &PutOperator,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let call = match put.replaces {
             None => OperatorMethod::AddOperator,
             Some(_) => OperatorMethod::ChangeOperator,
@@ -107,14 +110,14 @@ impl ClusterState {
         let known = self.operators.get(&put.public_key);
         let is_replaced = known.map(|known| known.changed_index) == put.replaces;
         if known.is_some_and(|known| !is_replaced && known.is_same_access(&operator)) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         if !is_replaced {
             return Err(not_replaced(put, known));
         }
         if self.operators().any(|o| o.name == put.name && o.public_key != put.public_key) {
             let message = format!("another operator has the name {}; choose another", put.name);
-            return Err(Refusal::new(RefusalKind::Conflict, message));
+            return Err(CommandRefusal::new(RefusalKind::Conflict, message));
         }
         if known.is_none() && self.operators.len() >= limits::MAX_OPERATORS {
             return Err(full());
@@ -123,22 +126,25 @@ impl ClusterState {
         self.replace_operator(&put.public_key, Some(operator))
     }
 
-    pub(super) fn remove_operator(&mut self, remove: &RemoveOperator) -> Result<Outcome, Refusal> {
+    pub(super) fn remove_operator(
+        &mut self,
+        remove: &RemoveOperator,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveOperator)?;
         if !self.operators.contains_key(&remove.public_key) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         self.replace_operator(&remove.public_key, None)
     }
 
     /// Refuses access that lasts longer than that of the operator who gives it.
-    fn check_end(&self, by: &Actor, operator: &Operator) -> Result<(), Refusal> {
+    fn check_end(&self, by: &AuditActor, operator: &Operator) -> Result<(), CommandRefusal> {
         let by = by.operator().and_then(|by| self.operator(by));
         let Some(end) = by.and_then(Operator::expires_at) else { return Ok(()) };
         if operator.expires_at().is_some_and(|given| given <= end) {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::NotAllowed,
             "your own access ends earlier than that; give a shorter time, or ask an admin whose access \
              does not end",
@@ -150,7 +156,7 @@ impl ClusterState {
         &mut self,
         key: &OperatorKey,
         with: Option<Operator>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let is_left = with.as_ref().is_some_and(Operator::is_permanent_admin);
         let is_other = |other: &Operator| other.public_key != *key && other.is_permanent_admin();
         let known = self.operator(key).filter(|known| known.is_permanent_admin());
@@ -158,7 +164,7 @@ impl ClusterState {
             && !is_left
             && !self.operators().any(is_other)
         {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::LastAdmin,
                 format!(
                     "{} is the last admin for all nodes that does not expire, and without one nobody could \
@@ -172,13 +178,13 @@ impl ClusterState {
             Some(operator) => self.operators.insert(*key, operator),
             None => self.operators.remove(key),
         };
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
 /// Refuses a name that is not one, and a limit or a lifetime out of bounds.
-fn check(operator: &Operator) -> Result<(), Refusal> {
-    let refuse = |message: String| Err(Refusal::new(RefusalKind::Invalid, message));
+fn check(operator: &Operator) -> Result<(), CommandRefusal> {
+    let refuse = |message: String| Err(CommandRefusal::new(RefusalKind::Invalid, message));
     if !is_operator_name(&operator.name) {
         return refuse(format!(
             "the name of an operator has 1 to {} letters, digits, '-', '_', '.' or '@'",
@@ -200,7 +206,7 @@ fn check(operator: &Operator) -> Result<(), Refusal> {
     }
 }
 
-fn not_replaced(put: &PutOperator, known: Option<&Operator>) -> Refusal {
+fn not_replaced(put: &PutOperator, known: Option<&Operator>) -> CommandRefusal {
     let (kind, message) = match (put.replaces, known) {
         (None, Some(known)) => (
             RefusalKind::Conflict,
@@ -218,11 +224,11 @@ fn not_replaced(put: &PutOperator, known: Option<&Operator>) -> Refusal {
             ),
         ),
     };
-    Refusal::new(kind, message)
+    CommandRefusal::new(kind, message)
 }
 
-fn full() -> Refusal {
-    Refusal::new(
+fn full() -> CommandRefusal {
+    CommandRefusal::new(
         RefusalKind::Full,
         format!(
             "the cluster has {} operators, the maximum; remove some with `musterctl operator remove`",

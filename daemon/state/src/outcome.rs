@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The command was applied.
     Done,
     /// The command was applied before, or changes nothing.
@@ -15,12 +15,12 @@ pub enum Outcome {
     /// The node is no longer a member, by this command or an earlier one.
     Removed { node: NodeId, name: NodeName },
     /// Nothing was changed.
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
-impl Outcome {
+impl CommandOutcome {
     /// Converts a refusal into an error, for callers that continue only on success.
-    pub fn into_result(self) -> Result<Self, Refusal> {
+    pub fn into_result(self) -> Result<Self, CommandRefusal> {
         match self {
             Self::Refused(refusal) => Err(refusal),
             other => Ok(other),
@@ -31,12 +31,12 @@ impl Outcome {
 /// A rejected command: a kind to branch on and a message that names the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct CommandRefusal {
     pub kind: RefusalKind,
     pub message: String,
 }
 
-impl Refusal {
+impl CommandRefusal {
     pub fn new(kind: RefusalKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }

@@ -9,7 +9,7 @@ use muster_messages::OperatorMethod;
 use muster_messages::operator::Scope;
 use muster_types::{NodeId, OperatorKey, OperatorRole, UnixMillis};
 
-use super::{Actor, ClusterState, Operator, Refusal, RefusalKind};
+use super::{AuditActor, ClusterState, CommandRefusal, Operator, RefusalKind};
 
 /// Returns true if an operator of this role may make this call.
 pub fn allowed(role: OperatorRole, call: OperatorMethod) -> bool {
@@ -48,7 +48,7 @@ pub enum AuthorizationError {
     ClusterSecretForbidden { name: String, what: String },
 }
 
-impl From<AuthorizationError> for Refusal {
+impl From<AuthorizationError> for CommandRefusal {
     fn from(error: AuthorizationError) -> Self {
         Self::new(RefusalKind::NotAllowed, error.to_string())
     }
@@ -116,7 +116,11 @@ impl ClusterState {
     }
 
     /// Checks the author of a command. Members and the cluster's controllers need no role.
-    pub(super) fn authorize_actor(&self, by: &Actor, call: OperatorMethod) -> Result<(), Refusal> {
+    pub(super) fn authorize_actor(
+        &self,
+        by: &AuditActor,
+        call: OperatorMethod,
+    ) -> Result<(), CommandRefusal> {
         match by.operator() {
             Some(key) => Ok(self.authorize(key, call, None, self.now()).map(drop)?),
             None => Ok(()),

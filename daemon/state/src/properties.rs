@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 use muster_types::{
     ConfigVersion, DurationMillis, FeatureLevel, LogIndex, NodeSelector, OperatorRole, Role,
     UnixMillis,
@@ -10,14 +10,17 @@ use muster_types::{
 use proptest::prelude::*;
 
 use super::command::{
-    AddRelease, ApplyConfig, ConfirmConfig, ControlRollout, EndTrial, Grant, PutOperator,
-    RaiseFeatureLevel, RecordAudit, Remove, RemoveOperator, RemoveRelease, RevokeToken,
-    RolloutAction, RolloutStep, StartRollout, StepRollout,
+    AddRelease, ApplyConfig, ConfirmConfig, ControlRollout, EndTrial, PutOperator,
+    RaiseFeatureLevel, RecordAudit, RemoveMember, RemoveOperator, RemoveRelease, RevokeToken,
+    RolloutAction, RolloutStep, StartRollout, StepRollout, TokenGrant,
 };
 use super::etcd::{EtcdChange, EtcdMemberPhase, EtcdReport};
 use super::fixtures::*;
 use super::rollout::{Disruption, DrainPolicy, RolloutOptions};
-use super::{Actor, Checkpoint, ClusterState, Command, Operator, Outcome, TimestampedCommand};
+use super::{
+    AuditActor, ClusterState, Command, CommandOutcome, Operator, StateCheckpoint,
+    TimestampedCommand,
+};
 
 /// A small domain, so that commands interact: nodes and names 1 to 9, four tokens.
 const TOKENS: [&str; 4] = ["foundingaa", "workeraaaa", "limitedaaa", "unknownaaa"];
@@ -26,13 +29,13 @@ fn any_role() -> impl Strategy<Value = Role> {
     prop_oneof![Just(Role::ControlPlane), Just(Role::Worker)]
 }
 
-fn any_actor() -> impl Strategy<Value = Actor> {
+fn any_actor() -> impl Strategy<Value = AuditActor> {
     prop_oneof![
         6 => Just(by(ADMIN)),
         1 => Just(by(READER)),
         1 => Just(by(99)),
-        1 => Just(Actor::Cluster),
-        1 => (1..9_u8).prop_map(|n| Actor::Node(id(n))),
+        1 => Just(AuditActor::Cluster),
+        1 => (1..9_u8).prop_map(|n| AuditActor::Node(id(n))),
     ]
 }
 
@@ -47,8 +50,11 @@ fn any_admission() -> impl Strategy<Value = Command> {
 }
 
 fn any_report() -> impl Strategy<Value = Command> {
-    let data =
-        prop_oneof![Just(DataState::Absent), Just(DataState::Present), Just(DataState::Lost)];
+    let data = prop_oneof![
+        Just(EtcdDataState::Absent),
+        Just(EtcdDataState::Present),
+        Just(EtcdDataState::Lost)
+    ];
     let etcd = proptest::option::of(((0..3_u32).prop_map(EtcdGeneration), data));
     let level = proptest::option::of((1..4_u8).prop_map(FeatureLevel));
     let checkpoint = proptest::option::of((0..4_u64, 0..3_u64));
@@ -56,7 +62,7 @@ fn any_report() -> impl Strategy<Value = Command> {
         let mut report = report(n);
         report.feature_level = level;
         report.checkpoint =
-            checkpoint.map(|(index, digest)| Checkpoint { index: LogIndex(index), digest });
+            checkpoint.map(|(index, digest)| StateCheckpoint { index: LogIndex(index), digest });
         report.addresses = if last == 0 { vec![] } else { vec![address(last)] };
         report.etcd = etcd.map(|(generation, data)| EtcdReport {
             generation,
@@ -74,7 +80,7 @@ fn any_token() -> impl Strategy<Value = Command> {
         proptest::option::of(0..3_u32),
         proptest::option::of((1..9_u8).prop_map(name)),
     );
-    let grant = grant.prop_map(|(roles, ttl, uses_allowed, node_name)| Grant {
+    let grant = grant.prop_map(|(roles, ttl, uses_allowed, node_name)| TokenGrant {
         roles,
         ttl,
         uses_allowed,
@@ -233,7 +239,7 @@ fn any_operator() -> impl Strategy<Value = Command> {
 
 fn any_command() -> impl Strategy<Value = Command> {
     let removal = (1..9_u8, any_actor(), any::<bool>())
-        .prop_map(|(n, by, force)| Command::Remove(Remove { node: id(n), by, force }));
+        .prop_map(|(n, by, force)| Command::Remove(RemoveMember { node: id(n), by, force }));
     prop_oneof![
         6 => any_admission(),
         2 => removal,
@@ -373,7 +379,7 @@ proptest! {
             check(&state)?;
             check_progress(&before, &state)?;
             let changed = comparable(&before) != comparable(&state);
-            if matches!(outcome, Outcome::Refused(_) | Outcome::Unchanged) {
+            if matches!(outcome, CommandOutcome::Refused(_) | CommandOutcome::Unchanged) {
                 prop_assert!(!changed, "{:?} changed something", stamped.command);
             }
             if let Some(predicted) = predicted {
@@ -390,7 +396,7 @@ proptest! {
             let once = comparable(&state);
             let again = state.apply(LogIndex(index + 1), stamped);
             prop_assert_eq!(once, comparable(&state), "{:?} twice", stamped.command);
-            if let Outcome::Removed { .. } = first {
+            if let CommandOutcome::Removed { .. } = first {
                 prop_assert_eq!(first, again);
             }
         }
@@ -401,7 +407,7 @@ proptest! {
         history in any_history(),
         cut in any::<prop::sample::Index>(),
     ) {
-        let mut straight = Replica::new();
+        let mut straight = TestReplica::new();
         let mut restored = ClusterState::default();
         let cut = cut.index(history.len() + 1);
         for (index, stamped) in (1..).map(LogIndex).zip(&history) {

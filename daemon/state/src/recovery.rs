@@ -11,10 +11,12 @@ use muster_messages::OperatorMethod;
 use muster_types::{NodeId, Timeline};
 use ring::digest::{SHA256, digest};
 
-use super::command::Recover;
+use super::command::RecoverCluster;
 use super::etcd::EtcdMemberPhase;
 use super::quorum::Voters;
-use super::{Actor, ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, codec};
+use super::{
+    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, codec,
+};
 
 /// Time that every survivor must have been without a leader: several elections.
 const MIN_LEADERLESS: Duration = Duration::from_secs(5);
@@ -31,7 +33,7 @@ pub struct LogEnd {
 
 /// A control-plane node that answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survivor {
+pub struct SurvivingNode {
     /// Time without a leader; `None` if it has one.
     pub leaderless_for: Option<Duration>,
     pub raft: LogEnd,
@@ -43,7 +45,7 @@ pub struct Survivor {
 /// A recovery that is needed and possible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryPlan {
-    pub command: Recover,
+    pub command: RecoverCluster,
     /// The node that appends the command to its own log, and then is the only voter. `None` if a leader can
     /// commit it.
     pub raft_source: Option<NodeId>,
@@ -52,7 +54,7 @@ pub struct RecoveryPlan {
 impl RecoveryPlan {
     /// Returns the code that confirms this plan in this cluster, whichever admin asks.
     pub fn code(&self, state: &ClusterState) -> String {
-        let Recover { timeline, survivors, lost, etcd_source, .. } = &self.command;
+        let RecoverCluster { timeline, survivors, lost, etcd_source, .. } = &self.command;
         let cluster = state.birth().map(|birth| birth.cluster_id);
         let plan = (cluster, timeline, survivors, lost, etcd_source, self.raft_source);
         let sum = digest(&SHA256, &codec::encode(&plan));
@@ -69,9 +71,9 @@ impl RecoveryPlan {
 pub fn decide_recovery(
     state: &ClusterState,
     voters: &[BTreeSet<NodeId>],
-    survivors: &BTreeMap<NodeId, Survivor>,
-    by: Actor,
-) -> Result<Option<RecoveryPlan>, Refusal> {
+    survivors: &BTreeMap<NodeId, SurvivingNode>,
+    by: AuditActor,
+) -> Result<Option<RecoveryPlan>, CommandRefusal> {
     let raft_source = raft_source(voters, survivors)?;
     let etcd_source = etcd_source(state, survivors, raft_source)?;
     if raft_source.is_none() && etcd_source.is_none() {
@@ -79,7 +81,8 @@ pub fn decide_recovery(
     }
     let survivors: BTreeSet<_> = survivors.keys().copied().collect();
     let lost = state.control_plane_ids().difference(&survivors).copied().collect();
-    let command = Recover { timeline: state.timeline().next(), survivors, lost, etcd_source, by };
+    let command =
+        RecoverCluster { timeline: state.timeline().next(), survivors, lost, etcd_source, by };
     state.check_recover(&command)?;
     Ok(Some(RecoveryPlan { command, raft_source }))
 }
@@ -87,14 +90,14 @@ pub fn decide_recovery(
 /// Returns the survivor with the newest Raft log; `None` if Raft has a leader.
 fn raft_source(
     voters: &[BTreeSet<NodeId>],
-    survivors: &BTreeMap<NodeId, Survivor>,
-) -> Result<Option<NodeId>, Refusal> {
+    survivors: &BTreeMap<NodeId, SurvivingNode>,
+) -> Result<Option<NodeId>, CommandRefusal> {
     let leaderless = survivors.values().map(|survivor| survivor.leaderless_for).min().flatten();
     let has_majority = |voters: &BTreeSet<NodeId>| {
         let answers = voters.iter().map(|voter| (*voter, survivors.contains_key(voter)));
         answers.collect::<Voters<_>>().has_quorum()
     };
-    let not_now = |why: &str| Err(Refusal::new(RefusalKind::NotNow, why));
+    let not_now = |why: &str| Err(CommandRefusal::new(RefusalKind::NotNow, why));
     if voters.iter().all(has_majority) {
         if leaderless.is_none() {
             return Ok(None);
@@ -105,7 +108,7 @@ fn raft_source(
     }
     // A leader without a majority needs a moment to notice that. An older `musterd` does not mark its appends once
     // it has stepped down, so its own word counts for its followers.
-    let leaderless_for = |survivor: &Survivor| {
+    let leaderless_for = |survivor: &SurvivingNode| {
         survivor.leaderless_for.or_else(|| survivors.get(&survivor.raft.leader)?.leaderless_for)
     };
     if survivors
@@ -126,9 +129,9 @@ fn raft_source(
 /// Returns the voter with the newest log of etcd; `None` if etcd has a majority once its members run.
 fn etcd_source(
     state: &ClusterState,
-    survivors: &BTreeMap<NodeId, Survivor>,
+    survivors: &BTreeMap<NodeId, SurvivingNode>,
     raft_source: Option<NodeId>,
-) -> Result<Option<NodeId>, Refusal> {
+) -> Result<Option<NodeId>, CommandRefusal> {
     let log = |node: &NodeId| survivors.get(node).and_then(|survivor| survivor.etcd);
     let holders = |voters: Voters<NodeId>| -> Voters<NodeId> {
         voters.all().map(|(node, is_planned)| (node, is_planned && log(&node).is_some())).collect()
@@ -149,7 +152,7 @@ fn etcd_source(
     let newest = candidates.map(|(node, _)| node);
     match newest.max_by_key(|node| (log(node), Some(*node) == raft_source)) {
         Some(node) => Ok(Some(node)),
-        None => Err(Refusal::new(
+        None => Err(CommandRefusal::new(
             RefusalKind::QuorumAtRisk,
             "no control-plane node that answers has the data of an etcd voter; start another one, or found \
              a new cluster from a snapshot with `musterd --restore-etcd`",
@@ -174,16 +177,16 @@ impl ClusterState {
     ///
     /// # Errors
     /// The refusal that `apply` would give.
-    pub fn check_recover(&self, recover: &Recover) -> Result<(), Refusal> {
+    pub fn check_recover(&self, recover: &RecoverCluster) -> Result<(), CommandRefusal> {
         self.authorize_actor(&recover.by, OperatorMethod::Recover)?;
         if self.feature_level() < super::feature_level::RECOVERY {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::NotEnabled,
                 "the cluster's feature level has no recovery; if it has a leader, run `musterctl upgrade \
                  finish`; otherwise found a new cluster from a snapshot with `musterd --restore-etcd`",
             ));
         }
-        let Recover { timeline, survivors, lost, etcd_source, .. } = recover;
+        let RecoverCluster { timeline, survivors, lost, etcd_source, .. } = recover;
         let votes = |node: &NodeId| {
             let phase = self.etcd.node(node).map(|plan| plan.phase);
             matches!(phase, Some(EtcdMemberPhase::Founding | EtcdMemberPhase::Voter { .. }))
@@ -196,7 +199,7 @@ impl ClusterState {
         if is_current {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::Stale,
             "the control plane is not the one of this plan; run `musterctl recover` again, with the \
              newest node as `--endpoint`",
@@ -206,12 +209,12 @@ impl ClusterState {
     pub(super) fn recover(
         &mut self,
         at: ApplyContext,
-        recover: &Recover,
-    ) -> Result<Outcome, Refusal> {
+        recover: &RecoverCluster,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         if recover.timeline == self.timeline
             && recover.lost.iter().all(|node| self.is_removed(node))
         {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         self.check_recover(recover)?;
         self.timeline = recover.timeline;
@@ -222,11 +225,11 @@ impl ClusterState {
         if let Some(source) = &recover.etcd_source {
             self.etcd.recover(at, source, recover.timeline);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Describes a recovery for the audit log.
-    pub(super) fn describe_recovery(&self, recover: &Recover) -> String {
+    pub(super) fn describe_recovery(&self, recover: &RecoverCluster) -> String {
         let lost: Vec<_> = recover.lost.iter().map(|node| self.name_or_id(node)).collect();
         let lost = (!lost.is_empty()).then(|| format!(", without {}", lost.join(" ")));
         let etcd = recover.etcd_source.map(|node| format!(", etcd of {}", self.name_or_id(&node)));

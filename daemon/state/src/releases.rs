@@ -9,7 +9,7 @@ use muster_types::NodeId;
 
 use super::command::{AddRelease, Release, RemoveRelease};
 use super::rollout::Disruption;
-use super::{ClusterState, Outcome, Refusal, RefusalKind, limits};
+use super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits};
 
 impl Release {
     /// Returns the essentials of a manifest. The caller has verified it.
@@ -32,12 +32,15 @@ impl Release {
         *version >= self.upgrade_from && !self.blocked.contains(version)
     }
 
-    fn check_bounds(&self) -> Result<(), Refusal> {
+    fn check_bounds(&self) -> Result<(), CommandRefusal> {
         let versions = [&self.version, &self.upgrade_from].into_iter().chain(&self.blocked);
         let is_long = |version: &Version| version.to_string().len() > limits::MAX_VERSION;
         if self.blocked.len() > limits::MAX_BLOCKED || versions.chain(&self.kubernetes).any(is_long)
         {
-            return Err(Refusal::new(RefusalKind::Invalid, "the release names too many versions"));
+            return Err(CommandRefusal::new(
+                RefusalKind::Invalid,
+                "the release names too many versions",
+            ));
         }
         Ok(())
     }
@@ -54,18 +57,21 @@ impl ClusterState {
         self.members().filter(|member| !member.releases.contains(release)).map(|member| member.id)
     }
 
-    pub(super) fn add_release(&mut self, add: &AddRelease) -> Result<Outcome, Refusal> {
+    pub(super) fn add_release(
+        &mut self,
+        add: &AddRelease,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&add.by, OperatorMethod::ImportRelease)?;
         self.check_new_release(&add.release)?;
         if self.releases.iter().any(|release| release.digest == add.release.digest) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         self.releases.push(add.release.clone());
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Refuses a release that the catalogue cannot take. Proposers check this before its programs are sent.
-    pub fn check_new_release(&self, new: &Release) -> Result<(), Refusal> {
+    pub fn check_new_release(&self, new: &Release) -> Result<(), CommandRefusal> {
         new.check_bounds()?;
         if self.releases.iter().any(|release| release.digest == new.digest) {
             return Ok(());
@@ -74,7 +80,7 @@ impl ClusterState {
             (&release.version, release.architecture) == (&new.version, new.architecture)
         };
         if let Some(Release { version, architecture, .. }) = self.releases.iter().find(is_same) {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 format!(
                     "the cluster has a release {version} for {architecture} with other contents; remove it \
@@ -84,7 +90,7 @@ impl ClusterState {
         }
         if self.releases.len() >= limits::MAX_RELEASES {
             let versions: Vec<_> = self.releases.iter().map(|r| r.version.to_string()).collect();
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Full,
                 format!(
                     "the cluster keeps at most {} releases and has {}; remove one with `musterctl release \
@@ -97,11 +103,14 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn remove_release(&mut self, remove: &RemoveRelease) -> Result<Outcome, Refusal> {
+    pub(super) fn remove_release(
+        &mut self,
+        remove: &RemoveRelease,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveRelease)?;
         let needed = Disruption::Upgrade { release: remove.digest };
         if let Some(rollout) = self.rollout().filter(|rollout| rollout.disruption == needed) {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 format!(
                     "rollout {} upgrades nodes to it; see `musterctl rollout status`",
@@ -111,7 +120,7 @@ impl ClusterState {
         }
         let Some(at) = self.releases.iter().position(|release| release.digest == remove.digest)
         else {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         };
         let Release { digest, version, .. } = self.releases.remove(at);
         // At most one for each kept rollout.
@@ -127,7 +136,7 @@ impl ClusterState {
             })
         });
         self.audit.removed_releases = removed;
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// The version of a release of the catalogue, or of a removed one that a kept rollout names.
@@ -152,10 +161,10 @@ pub(super) fn describe(release: &Release) -> String {
 }
 
 /// Refuses a report of more releases than there can be.
-pub(super) fn check_reported(releases: &BTreeSet<Digest>) -> Result<(), Refusal> {
+pub(super) fn check_reported(releases: &BTreeSet<Digest>) -> Result<(), CommandRefusal> {
     if releases.len() <= limits::MAX_RELEASES {
         return Ok(());
     }
     let problem = format!("a node holds at most {} releases", limits::MAX_RELEASES);
-    Err(Refusal::new(RefusalKind::Invalid, problem))
+    Err(CommandRefusal::new(RefusalKind::Invalid, problem))
 }

@@ -17,9 +17,10 @@ use muster_messages::OperatorMethod;
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 
-use super::command::Remove;
+use super::command::RemoveMember;
 use super::{
-    Actor, ApplyContext, ClusterState, Outcome, PowerAction, QuorumEvidence, Refusal, RefusalKind,
+    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, PowerAction,
+    QuorumEvidence, RefusalKind,
 };
 use etcd_quorum::EtcdQuorum;
 use refusal::{OR_REMOVE, at_risk, no_majority};
@@ -57,8 +58,8 @@ pub enum RemovalStep {
 pub fn decide_removal(
     state: &ClusterState,
     evidence: &QuorumEvidence,
-    remove: &Remove,
-) -> Result<RemovalPlan, Refusal> {
+    remove: &RemoveMember,
+) -> Result<RemovalPlan, CommandRefusal> {
     let (node, name) = (remove.node, state.check_membership(remove)?);
     check_raft_voters(state, evidence, &node)?;
     let loss = check_etcd(state, evidence, remove, &name)?;
@@ -81,7 +82,7 @@ fn check_raft_voters(
     state: &ClusterState,
     evidence: &QuorumEvidence,
     node: &NodeId,
-) -> Result<(), Refusal> {
+) -> Result<(), CommandRefusal> {
     let voters = evidence.raft_voters();
     if voters.clone().can_spare(node) {
         return Ok(());
@@ -102,9 +103,9 @@ fn check_raft_voters(
 fn check_etcd(
     state: &ClusterState,
     evidence: &QuorumEvidence,
-    remove: &Remove,
+    remove: &RemoveMember,
     name: &NodeName,
-) -> Result<Option<String>, Refusal> {
+) -> Result<Option<String>, CommandRefusal> {
     if state.is_removed(&remove.node) {
         return Ok(None);
     }
@@ -119,12 +120,16 @@ fn check_etcd(
 
 impl ClusterState {
     /// Returns the node that a removal names: a member, or by its id a removed node.
-    pub fn find_for_removal(&self, text: &str) -> Result<NodeId, Refusal> {
+    pub fn find_for_removal(&self, text: &str) -> Result<NodeId, CommandRefusal> {
         let removed = text.parse().ok().filter(|id| self.is_removed(id));
         removed.map_or_else(|| self.find(text).map(|member| member.id), Ok)
     }
 
-    pub(super) fn remove(&mut self, at: ApplyContext, remove: &Remove) -> Result<Outcome, Refusal> {
+    pub(super) fn remove(
+        &mut self,
+        at: ApplyContext,
+        remove: &RemoveMember,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let (node, name) = (remove.node, self.check_membership(remove)?);
         if self.members.get(&node).is_some() {
             // Who answers is known to the leader only, and differs from replica to replica.
@@ -133,10 +138,10 @@ impl ClusterState {
                 return Err(refusal);
             }
             // An operator's own removal of that node keeps its data.
-            let reset = self.power_action_of(&node).filter(|_| remove.by == Actor::Cluster);
+            let reset = self.power_action_of(&node).filter(|_| remove.by == AuditActor::Cluster);
             self.remove_member(at, &node, reset);
         }
-        Ok(Outcome::Removed { node, name })
+        Ok(CommandOutcome::Removed { node, name })
     }
 
     /// Makes a member a tombstone, without any check.
@@ -155,13 +160,13 @@ impl ClusterState {
 
     /// Checks the author's role, and that the node is or was a member and not the last
     /// control-plane node. Returns its name.
-    fn check_membership(&self, remove: &Remove) -> Result<NodeName, Refusal> {
+    fn check_membership(&self, remove: &RemoveMember) -> Result<NodeName, CommandRefusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveNode)?;
         if let Some(tombstone) = self.members.tombstone(&remove.node) {
             return Ok(tombstone.name.clone());
         }
         let Some(member) = self.members.get(&remove.node) else {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::NotAMember,
                 format!(
                     "no member has the node id {}; see `musterctl members`",
@@ -171,7 +176,7 @@ impl ClusterState {
         };
         if member.is_control_plane() && self.members().filter(|m| m.is_control_plane()).count() < 2
         {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::LastControlPlane,
                 format!(
                     "{} is the last control-plane node and the cluster needs one; join another \

@@ -4,12 +4,14 @@ use muster_types::{ConfigVersion, NodeId};
 
 use super::members::{check_addresses, check_version};
 use super::releases::check_reported;
-use super::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind, Report};
+use super::{
+    ApplyContext, ClusterState, CommandOutcome, CommandRefusal, MemberReport, RefusalKind,
+};
 
 impl ClusterState {
     /// Returns whether committing this report would change anything. A report that would not is
     /// never proposed.
-    pub fn would_change(&self, report: &Report) -> bool {
+    pub fn would_change(&self, report: &MemberReport) -> bool {
         self.check_report(report).is_ok() && self.differs(report)
     }
 
@@ -20,10 +22,14 @@ impl ClusterState {
         last.map_or(applied, |member| member.config_version).max(ConfigVersion::FIRST)
     }
 
-    pub(super) fn report(&mut self, at: ApplyContext, report: &Report) -> Result<Outcome, Refusal> {
+    pub(super) fn report(
+        &mut self,
+        at: ApplyContext,
+        report: &MemberReport,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.check_report(report)?;
         if !self.differs(report) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         if let Some(etcd) = &report.etcd {
             self.etcd.record_report(at, &report.node, etcd);
@@ -40,10 +46,10 @@ impl ClusterState {
             member.etcd.clone_from(&report.etcd);
             member.releases.clone_from(&report.releases);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    fn differs(&self, report: &Report) -> bool {
+    fn differs(&self, report: &MemberReport) -> bool {
         let changed = self.members.get(&report.node).is_some_and(|m| {
             m.addresses != report.addresses
                 || m.version != report.version
@@ -57,7 +63,7 @@ impl ClusterState {
             || report.etcd.as_ref().is_some_and(|e| self.etcd.changes_plan(&report.node, e))
     }
 
-    fn check_report(&self, report: &Report) -> Result<(), Refusal> {
+    fn check_report(&self, report: &MemberReport) -> Result<(), CommandRefusal> {
         let member = self.members.get(&report.node).ok_or_else(|| not_a_member(report.node))?;
         check_addresses(&report.addresses)?;
         check_version(&report.version)?;
@@ -65,10 +71,10 @@ impl ClusterState {
         if let Some(etcd) = &report.etcd {
             check_version(&etcd.version)?;
         }
-        let Report { feature_level, etcd, checkpoint, .. } = report;
+        let MemberReport { feature_level, etcd, checkpoint, .. } = report;
         let of_control_plane = feature_level.is_some() || etcd.is_some() || checkpoint.is_some();
         if of_control_plane && !member.is_control_plane() {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Invalid,
                 format!("{} is a worker and has no Raft and no etcd to report", member.name),
             ));
@@ -77,8 +83,8 @@ impl ClusterState {
     }
 }
 
-fn not_a_member(node: NodeId) -> Refusal {
-    Refusal::new(
+fn not_a_member(node: NodeId) -> CommandRefusal {
+    CommandRefusal::new(
         RefusalKind::NotAMember,
         format!("node {} is not a member; see `musterctl members`", node.short()),
     )

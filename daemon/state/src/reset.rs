@@ -11,8 +11,8 @@ use muster_types::name::is_operator_name;
 use muster_types::{ClusterId, NodeId, OperatorKey, OperatorRole, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::command::{Consent, ConsentToReset};
-use super::{ApplyContext, ClusterState, Operator, Outcome, Refusal, RefusalKind};
+use super::command::{ConsentToReset, ResetConsent};
+use super::{ApplyContext, ClusterState, CommandOutcome, CommandRefusal, Operator, RefusalKind};
 
 /// Time in which a majority of the control-plane nodes must consent.
 pub const RESET_WINDOW: Duration = Duration::from_mins(10);
@@ -23,9 +23,9 @@ const LABEL: &[u8] = b"muster operator reset 1\0";
 /// The last consent of each node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Consents(pub(super) BTreeMap<NodeId, Consent>);
+pub(super) struct Consents(pub(super) BTreeMap<NodeId, ResetConsent>);
 
-impl Consent {
+impl ResetConsent {
     /// The bytes that the node signs.
     pub fn signed_bytes(&self, cluster: &ClusterId) -> Vec<u8> {
         let Self { public_key, name, given_at } = self;
@@ -46,7 +46,7 @@ impl Consent {
 
 /// A reset that waits for the consent of more nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PendingReset {
+pub struct PendingOperatorReset {
     pub public_key: OperatorKey,
     pub name: String,
     /// The nodes that have consented.
@@ -63,8 +63,8 @@ impl Consents {
 
 impl ClusterState {
     /// The resets that wait for more consents at this time.
-    pub fn pending_resets(&self, now: UnixMillis) -> Vec<PendingReset> {
-        let mut pending: Vec<PendingReset> = Vec::new();
+    pub fn pending_resets(&self, now: UnixMillis) -> Vec<PendingOperatorReset> {
+        let mut pending: Vec<PendingOperatorReset> = Vec::new();
         for consent in self.consents.0.values().filter(|consent| consent.is_fresh(now)) {
             let known = pending
                 .iter()
@@ -77,12 +77,12 @@ impl ClusterState {
     }
 
     /// The fresh consents to the same new admin.
-    fn reset_of(&self, consent: &Consent, now: UnixMillis) -> PendingReset {
+    fn reset_of(&self, consent: &ResetConsent, now: UnixMillis) -> PendingOperatorReset {
         let control_planes = self.control_plane_ids();
-        let counts = |(node, other): &(&NodeId, &Consent)| {
+        let counts = |(node, other): &(&NodeId, &ResetConsent)| {
             control_planes.contains(*node) && other.is_fresh(now) && other.is_for_same(consent)
         };
-        PendingReset {
+        PendingOperatorReset {
             public_key: consent.public_key,
             name: consent.name.clone(),
             nodes: self.consents.0.iter().filter(counts).map(|(node, _)| *node).collect(),
@@ -104,15 +104,15 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         consent: &ConsentToReset,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.check_consent(at.now, consent)?;
         let ConsentToReset { node, consent, .. } = consent;
         let is_admin = |operator: &Operator| operator.is_permanent_admin();
         if self.operator(&consent.public_key).is_some_and(is_admin) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         if self.consents.0.get(node) == Some(consent) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         self.consents.0.retain(|_, other| other.is_fresh(at.now));
         self.consents.0.insert(*node, consent.clone());
@@ -128,12 +128,16 @@ impl ClusterState {
             // Beyond the maximum number too: this is the last way to use the cluster.
             self.operators.insert(key, admin);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    fn check_consent(&self, now: UnixMillis, consent: &ConsentToReset) -> Result<(), Refusal> {
+    fn check_consent(
+        &self,
+        now: UnixMillis,
+        consent: &ConsentToReset,
+    ) -> Result<(), CommandRefusal> {
         let ConsentToReset { node, consent, signature } = consent;
-        let refuse = |kind, message: String| Err(Refusal::new(kind, message));
+        let refuse = |kind, message: String| Err(CommandRefusal::new(kind, message));
         let member = self.require_control_plane(node)?;
         let cluster = self.birth().map(|birth| birth.cluster_id).unwrap_or_default();
         if !verify(&member.public_key, &consent.signed_bytes(&cluster), signature) {

@@ -12,7 +12,7 @@ use muster_pki::identity::MAX_CERTIFICATE;
 use serde::{Deserialize, Serialize};
 
 use super::codec::is_default;
-use super::{Authorities, ClusterState, Refusal, RefusalKind};
+use super::{ClusterAuthorities, ClusterState, CommandRefusal, RefusalKind};
 
 /// Cross certificates that are kept. With the leaf they are the longest chain that a client accepts.
 const MAX_CROSS_CERTIFICATES: usize = 2;
@@ -42,8 +42,8 @@ pub enum RotationPhase {
 
 /// New keys, made by a control-plane node. Only those that the rotation names are used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
-    pub authorities: Authorities,
+pub struct ReplacementKeys {
+    pub authorities: ClusterAuthorities,
     /// The new machine authority, certified by the present one; DER.
     pub cross_certificate: Vec<u8>,
     /// It is the operator's, who needs it for a restore.
@@ -53,11 +53,11 @@ pub struct Replacement {
 
 /// A rotation that is not finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rotation {
+pub struct KeyRotation {
     pub keys: BTreeSet<RotatedKey>,
     pub phase: RotationPhase,
     /// The keys that are trusted and do not sign.
-    other: Option<Authorities>,
+    other: Option<ClusterAuthorities>,
     /// The key that decrypts Secrets and encrypts none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     other_encryption_key: Option<EncryptionKey>,
@@ -66,7 +66,7 @@ pub struct Rotation {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Rotations {
-    current: Option<Rotation>,
+    current: Option<KeyRotation>,
     /// Those of the last machine authorities, newest first.
     cross_certificates: Vec<Vec<u8>>,
     /// The key for Secrets is no longer the first one.
@@ -86,7 +86,7 @@ pub fn names(keys: &BTreeSet<RotatedKey>) -> String {
 
 impl ClusterState {
     /// The rotation that is not finished. It outlasts an aborted rollout.
-    pub fn rotation(&self) -> Option<&Rotation> {
+    pub fn rotation(&self) -> Option<&KeyRotation> {
         self.rotations.current.as_ref()
     }
 
@@ -104,7 +104,7 @@ impl ClusterState {
 
     /// The trusted certificates, or public keys, as a PEM file.
     pub fn trusted_pem(&self, key: RotatedKey) -> String {
-        let pem = |set: &Authorities| match key {
+        let pem = |set: &ClusterAuthorities| match key {
             RotatedKey::Authority(kind) => Some(set.get(kind).certificate_pem()),
             RotatedKey::ServiceAccount => Some(set.service_account.public_pem()),
             RotatedKey::Secrets => None,
@@ -132,7 +132,7 @@ impl ClusterState {
         keys
     }
 
-    fn trusted_sets(&self, key: RotatedKey) -> impl Iterator<Item = &Authorities> {
+    fn trusted_sets(&self, key: RotatedKey) -> impl Iterator<Item = &ClusterAuthorities> {
         let rotation = self.rotation().filter(|rotation| rotation.keys.contains(&key));
         self.authorities.iter().chain(rotation.and_then(|rotation| rotation.other.as_ref()))
     }
@@ -141,12 +141,12 @@ impl ClusterState {
     pub(crate) fn check_rotation(
         &self,
         keys: &BTreeSet<RotatedKey>,
-        replacement: Option<&Replacement>,
-    ) -> Result<RotationPhase, Refusal> {
+        replacement: Option<&ReplacementKeys>,
+    ) -> Result<RotationPhase, CommandRefusal> {
         let is_next = self.rotation().is_none_or(|rotation| rotation.keys == *keys);
         if is_next && keys.contains(&RotatedKey::Secrets) {
             self.check_encryption_key(replacement.and_then(|new| new.encryption_key.as_ref()))
-                .map_err(|message| Refusal::new(RefusalKind::Invalid, message))?;
+                .map_err(|message| CommandRefusal::new(RefusalKind::Invalid, message))?;
         }
         match (self.rotation(), replacement) {
             (Some(rotation), _) if is_next => Ok(rotation.phase),
@@ -155,7 +155,7 @@ impl ClusterState {
                 let message = format!(
                     "another rotation is not finished; run `musterctl pki rotate {keys}` first"
                 );
-                Err(Refusal::new(RefusalKind::Conflict, message))
+                Err(CommandRefusal::new(RefusalKind::Conflict, message))
             }
             (None, Some(new))
                 if !keys.is_empty()
@@ -164,7 +164,7 @@ impl ClusterState {
             {
                 new.authorities.check().map(|()| RotationPhase::Trust)
             }
-            (None, _) => Err(Refusal::new(RefusalKind::Invalid, "the rotation has no keys")),
+            (None, _) => Err(CommandRefusal::new(RefusalKind::Invalid, "the rotation has no keys")),
         }
     }
 
@@ -177,7 +177,7 @@ impl ClusterState {
                 return Err("the cluster has this key already; name a new file");
             }
             None => return Ok(()),
-            Some(Rotation { phase: RotationPhase::Trust, other_encryption_key, .. }) => {
+            Some(KeyRotation { phase: RotationPhase::Trust, other_encryption_key, .. }) => {
                 other_encryption_key.as_ref()
             }
             Some(_) => Some(present),
@@ -187,12 +187,12 @@ impl ClusterState {
     }
 
     /// Begins a checked rotation, unless it has begun.
-    pub(crate) fn begin_rotation(&mut self, keys: &BTreeSet<RotatedKey>, new: &Replacement) {
+    pub(crate) fn begin_rotation(&mut self, keys: &BTreeSet<RotatedKey>, new: &ReplacementKeys) {
         let Rotations { current: current @ None, cross_certificates, .. } = &mut self.rotations
         else {
             return;
         };
-        *current = Some(Rotation {
+        *current = Some(KeyRotation {
             keys: keys.clone(),
             phase: RotationPhase::Trust,
             other: Some(new.authorities.clone()),
@@ -209,7 +209,7 @@ impl ClusterState {
 
     /// Ends a phase that every member works with. Returns the next one; `None` after the last.
     pub(crate) fn advance_rotation(&mut self) -> Option<RotationPhase> {
-        let Rotation { keys, phase, other, mut other_encryption_key } =
+        let KeyRotation { keys, phase, other, mut other_encryption_key } =
             self.rotations.current.take()?;
         let (phase, other) = match phase {
             RotationPhase::Trust => {
@@ -230,12 +230,12 @@ impl ClusterState {
             }
             RotationPhase::Drop => return None,
         };
-        self.rotations.current = Some(Rotation { keys, phase, other, other_encryption_key });
+        self.rotations.current = Some(KeyRotation { keys, phase, other, other_encryption_key });
         Some(phase)
     }
 }
 
-fn exchange(key: RotatedKey, one: &mut Authorities, other: &mut Authorities) {
+fn exchange(key: RotatedKey, one: &mut ClusterAuthorities, other: &mut ClusterAuthorities) {
     match key {
         RotatedKey::Authority(kind) => swap(one.get_mut(kind), other.get_mut(kind)),
         RotatedKey::ServiceAccount => swap(&mut one.service_account, &mut other.service_account),

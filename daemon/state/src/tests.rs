@@ -24,8 +24,8 @@ mod upgrade;
 mod view;
 
 use super::fixtures::*;
-use super::{Command, Outcome, Refusal, RefusalKind};
+use super::{Command, CommandOutcome, CommandRefusal, RefusalKind};
 
-fn refusal(kind: RefusalKind, message: &str) -> Refusal {
-    Refusal { kind, message: message.to_owned() }
+fn refusal(kind: RefusalKind, message: &str) -> CommandRefusal {
+    CommandRefusal { kind, message: message.to_owned() }
 }

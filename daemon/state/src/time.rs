@@ -55,8 +55,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::Grant;
-    use crate::fixtures::{Replica, create, grant, token_id};
+    use crate::command::TokenGrant;
+    use crate::fixtures::{TestReplica, create, grant, token_id};
     use crate::{Command, TimestampedCommand, TokenStatus};
 
     const HOUR: Duration = Duration::from_hours(1);
@@ -65,16 +65,16 @@ mod tests {
     /// A time of this program.
     const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
 
-    fn for_an_hour() -> Grant {
+    fn for_an_hour() -> TokenGrant {
         let ttl = DurationMillis::from_millis(HOUR.as_millis().try_into().unwrap());
-        Grant { ttl: Some(ttl), ..grant(&[Role::Worker]) }
+        TokenGrant { ttl: Some(ttl), ..grant(&[Role::Worker]) }
     }
 
     /// The clocks of a majority were ten years ahead. A token for an hour would have been valid for ten
     /// years, and the time would have stayed.
     #[test]
     fn the_effects_of_a_wrong_time_end_with_it() {
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         replica.done(create("beforeaaaa", for_an_hour()));
         let right = replica.now;
         replica.now = right.saturating_add(TEN_YEARS);

@@ -10,15 +10,17 @@ use std::sync::Arc;
 use muster_types::{DurationMillis, LogIndex, NodeId, Role, UnixMillis};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::command::{Actor, Admit, CreateToken, Grant, RevokeToken};
-use super::{ApplyContext, ClusterState, OperatorOrigin, Outcome, Refusal, RefusalKind, limits};
-use muster_pki::token::{TokenId, Verifier};
+use super::command::{AdmitMember, AuditActor, CreateToken, RevokeToken, TokenGrant};
+use super::{
+    ApplyContext, ClusterState, CommandOutcome, CommandRefusal, OperatorOrigin, RefusalKind, limits,
+};
+use muster_pki::token::{TokenId, TokenVerifier};
 
 /// A token as the cluster knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    pub verifier: Verifier,
-    pub grant: Grant,
+    pub verifier: TokenVerifier,
+    pub grant: TokenGrant,
     /// `None` if it never expires.
     #[serde(rename = "expires_ms")]
     pub expires_at: Option<UnixMillis>,
@@ -97,8 +99,13 @@ impl Tokens {
         removed.is_some_and(|(id, token)| self.by_age.remove(&(token.created_index, id)))
     }
 
-    pub(super) fn install_founding(&mut self, at: ApplyContext, id: TokenId, verifier: Verifier) {
-        let grant = Grant {
+    pub(super) fn install_founding(
+        &mut self,
+        at: ApplyContext,
+        id: TokenId,
+        verifier: TokenVerifier,
+    ) {
+        let grant = TokenGrant {
             roles: [Role::ControlPlane, Role::Worker].into(),
             ttl: None,
             uses_allowed: None,
@@ -173,9 +180,13 @@ impl ClusterState {
         self.token(id).filter(|token| token.status(now) == TokenStatus::Valid || has_admitted())
     }
 
-    pub(super) fn check_token(&self, admit: &Admit, now: UnixMillis) -> Result<(), Refusal> {
+    pub(super) fn check_token(
+        &self,
+        admit: &AdmitMember,
+        now: UnixMillis,
+    ) -> Result<(), CommandRefusal> {
         let id = &admit.token;
-        let refuse = |why: String| Err(Refusal::new(RefusalKind::Token, why));
+        let refuse = |why: String| Err(CommandRefusal::new(RefusalKind::Token, why));
         let again = "make another with `musterctl token create`";
         let Some(token) = self.tokens.by_id.get(id) else {
             return refuse(format!("the cluster has no token {id}; {again}"));
@@ -209,22 +220,22 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         create: &CreateToken,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&create.by, OperatorMethod::CreateToken)?;
         check_grant(&create.grant)?;
         #[cfg(feature = "next")]
         self.check_description(&create.grant)?;
         if let Some(held) = self.tokens.by_id.get(&create.token) {
             if held.verifier == create.verifier && held.grant == create.grant {
-                return Ok(Outcome::Unchanged);
+                return Ok(CommandOutcome::Unchanged);
             }
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 format!("there is another token {} already; make a new one", create.token),
             ));
         }
         if !self.tokens.evict_if_full(at.now) {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Full,
                 format!(
                     "the cluster holds {} valid tokens, the maximum; revoke some with \
@@ -245,45 +256,45 @@ impl ClusterState {
             revoked_at: None,
         };
         self.tokens.insert(create.token.clone(), token);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     pub(super) fn revoke_token(
         &mut self,
         at: ApplyContext,
         revoke: &RevokeToken,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&revoke.by, OperatorMethod::RevokeToken)?;
         let Some(token) = self.tokens.by_id.get_mut(&revoke.token) else {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::NoSuchToken,
                 format!("there is no token {}; see `musterctl token list`", revoke.token),
             ));
         };
         if token.revoked_at.is_some() {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         Arc::make_mut(token).revoked_at = Some(at.now);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// The name of an actor in the audit log.
-    pub fn actor_name(&self, actor: &Actor) -> String {
+    pub fn actor_name(&self, actor: &AuditActor) -> String {
         match actor {
-            Actor::Operator(key) | Actor::RemoteOperator(OperatorOrigin { key, .. }) => {
+            AuditActor::Operator(key) | AuditActor::RemoteOperator(OperatorOrigin { key, .. }) => {
                 self.operators.get(key).map_or_else(|| key.to_string(), |o| o.name.clone())
             }
-            Actor::Node(id) => {
+            AuditActor::Node(id) => {
                 let member = self.members.get(id).map(|member| &member.name);
                 let name = member.or_else(|| self.members.tombstone(id).map(|t| &t.name));
                 name.map_or_else(|| format!("node {}", id.short()), |name| format!("node {name}"))
             }
-            Actor::Cluster => "cluster".to_owned(),
+            AuditActor::Cluster => "cluster".to_owned(),
         }
     }
 }
 
-fn expiry(grant: &Grant, created_at: UnixMillis) -> Option<UnixMillis> {
+fn expiry(grant: &TokenGrant, created_at: UnixMillis) -> Option<UnixMillis> {
     grant.ttl.map(|ttl| created_at.saturating_add(ttl.as_duration()))
 }
 
@@ -291,7 +302,7 @@ fn is_invalid_ttl(ttl: DurationMillis) -> bool {
     ttl.as_duration().is_zero() || ttl.as_duration() > limits::MAX_TTL
 }
 
-fn check_grant(grant: &Grant) -> Result<(), Refusal> {
+fn check_grant(grant: &TokenGrant) -> Result<(), CommandRefusal> {
     let problem = if grant.roles.is_empty() {
         "a token admits at least one role: control-plane, worker".to_owned()
     } else if grant.ttl.is_some_and(is_invalid_ttl) {
@@ -306,5 +317,5 @@ fn check_grant(grant: &Grant) -> Result<(), Refusal> {
     } else {
         return Ok(());
     };
-    Err(Refusal::new(RefusalKind::Invalid, problem))
+    Err(CommandRefusal::new(RefusalKind::Invalid, problem))
 }

@@ -18,8 +18,8 @@ use muster_types::{ConfigVersion, LogIndex, NodeId, UnixMillis};
 
 use super::etcd::EtcdMemberPhase;
 use super::{
-    AuditAction, AuditEntry, ClusterState, Member, Operator, Refusal, RefusalKind, TokenRecord,
-    TokenStatus, limits,
+    AuditAction, AuditEntry, ClusterState, CommandRefusal, Member, Operator, RefusalKind,
+    TokenRecord, TokenStatus, limits,
 };
 
 /// The view of the cluster for every member, workers included.
@@ -86,7 +86,7 @@ fn removed(state: &ClusterState) -> Vec<Vec<u8>> {
 }
 
 /// A refusal as sent to a joining node.
-pub fn refusal(refusal: &Refusal) -> WireRefusal {
+pub fn refusal(refusal: &CommandRefusal) -> WireRefusal {
     let reason = match refusal.kind {
         RefusalKind::NotFounded
         | RefusalKind::NotNow

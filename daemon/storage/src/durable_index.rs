@@ -15,9 +15,9 @@ pub(crate) struct DurableIndex {
 
 /// Watch on a durable index. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct DurableWatch(watch::Receiver<DurableIndex>);
+pub struct DurableIndexWatch(watch::Receiver<DurableIndex>);
 
-impl DurableWatch {
+impl DurableIndexWatch {
     pub(crate) fn new(durable: &watch::Sender<DurableIndex>) -> Self {
         Self(durable.subscribe())
     }

@@ -1,10 +1,10 @@
-//! Raft's storage: votes and log entries in a [`Store`], the state machine in memory with snapshots
+//! Raft's storage: votes and log entries in a [`KeyValueStore`], the state machine in memory with snapshots
 //! in files. Nothing is acknowledged before it is durable, except a leader's own entries (see
 //! [`LogStore::ahead_as`]).
 //!
 //! A Raft node that forgets a vote can elect two leaders in one term; one that forgets an entry
 //! loses an acknowledged write. So there is one way to disk: every change goes through the one
-//! [`Writer`], which commits batches and answers only after `fdatasync`. The power-cut test
+//! [`StoreWriter`], which commits batches and answers only after `fdatasync`. The power-cut test
 //! (`tests/e2e/disk/power_cut_store.rs`) verifies this.
 //!
 //! ```text
@@ -33,10 +33,10 @@ use std::sync::Arc;
 use openraft::RaftTypeConfig;
 use tokio::sync::watch;
 
-pub use durable_index::DurableWatch;
+pub use durable_index::DurableIndexWatch;
 pub use engine::{
-    Change, DirectoryError, DiskStall, FORMAT, KeyValue, MAX_VALUE, OpenError, SLED, StorageEngine,
-    Store, StoreIdentity, Table, Writer,
+    DirectoryError, DiskStall, FORMAT, KeyValue, KeyValueStore, MAX_VALUE, OpenError, SLED,
+    StorageEngine, StoreChange, StoreIdentity, StoreTable, StoreWriter,
 };
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};

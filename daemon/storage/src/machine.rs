@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::blocking::blocking;
 use super::codec;
-use super::durable_index::DurableWatch;
+use super::durable_index::DurableIndexWatch;
 use super::error::{StoreError, to_any_error};
 use super::snapshot::{self, SnapshotBody, SnapshotStore};
 use muster_state::feature_level::SUPPORTED;
@@ -60,7 +60,7 @@ pub struct StateMachine<C: RaftTypeConfig, S> {
     state: watch::Sender<Arc<S>>,
     snapshots: Arc<SnapshotStore>,
     /// Durable index of the log: entries beyond it are not applied.
-    flushed: DurableWatch,
+    flushed: DurableIndexWatch,
 }
 
 /// Builder of a snapshot of the state at the time of its creation.
@@ -83,7 +83,7 @@ where
     pub(super) fn open(
         snapshots: Arc<SnapshotStore>,
         floor: Option<u64>,
-        flushed: DurableWatch,
+        flushed: DurableIndexWatch,
     ) -> Result<Self, StoreError> {
         let mut machine = Self {
             applied: None,
@@ -104,7 +104,7 @@ where
     /// Applies entries without a log: openraft's suite passes entries that no log holds.
     #[cfg(test)]
     pub(super) fn without_log(self) -> Self {
-        Self { flushed: DurableWatch::unlimited(), ..self }
+        Self { flushed: DurableIndexWatch::unlimited(), ..self }
     }
 
     /// Subscribes to the state, updated after every applied batch.

@@ -234,13 +234,13 @@ async fn writes_that_wait_together_share_a_commit() {
     let dir = tempfile::tempdir().unwrap();
     muster_files::create_private_directory(&dir.path().join("raft")).unwrap();
     let directory = engine::directory::open(&dir.path().join("raft"), &identity(), SLED).unwrap();
-    let writer = Writer::open(directory).unwrap();
+    let writer = StoreWriter::open(directory).unwrap();
     let put = |n: u64| {
         let key = n.to_be_bytes().to_vec();
-        vec![Change::Put { table: Table::Meta, key, value: vec![7; 100] }]
+        vec![StoreChange::Put { table: StoreTable::Meta, key, value: vec![7; 100] }]
     };
     futures::future::join_all((0..64).map(|n| writer.write(put(n)))).await;
-    let sequence = writer.get(Table::Meta, b"sequence").unwrap().unwrap();
+    let sequence = writer.get(StoreTable::Meta, b"sequence").unwrap().unwrap();
     let commits = u64::from_be_bytes(sequence.try_into().unwrap());
     assert!(commits < 16, "{commits} commits for 64 writes");
 }

@@ -5,13 +5,13 @@ use muster_types::{FeatureLevel, LogIndex, NodeId};
 use crate::codec;
 use crate::machine::ReplicatedState;
 use crate::snapshot::SnapshotBody;
-use muster_state::{ClusterState, Outcome, TimestampedCommand};
+use muster_state::{ClusterState, CommandOutcome, TimestampedCommand};
 
 openraft::declare_raft_types!(
     /// Addresses are not part of Raft's membership: they are in the registry and the directory.
     pub TypeConfig:
         D = TimestampedCommand,
-        R = Outcome,
+        R = CommandOutcome,
         NodeId = NodeId,
         Node = openraft::EmptyNode,
         Entry = openraft::Entry<TypeConfig>,
@@ -20,14 +20,14 @@ openraft::declare_raft_types!(
 
 impl ReplicatedState for ClusterState {
     type Command = TimestampedCommand;
-    type Outcome = Outcome;
+    type Outcome = CommandOutcome;
 
-    fn apply(&mut self, index: u64, command: &TimestampedCommand) -> Outcome {
+    fn apply(&mut self, index: u64, command: &TimestampedCommand) -> CommandOutcome {
         ClusterState::apply(self, LogIndex(index), command)
     }
 
-    fn empty_outcome() -> Outcome {
-        Outcome::Unchanged
+    fn empty_outcome() -> CommandOutcome {
+        CommandOutcome::Unchanged
     }
 
     /// Not generic, so that it is compiled in this crate, which a release optimises for speed.

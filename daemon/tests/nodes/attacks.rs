@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::node::Node;
+use crate::support::node::LabNode;
 use crate::support::{Lab, LabOptions, new_token};
 use muster_kit::{bounded, until};
 use muster_messages::hello::{
@@ -19,13 +19,13 @@ use muster_messages::node::{
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
 use muster_pki::bundle::TrustBundle;
-use muster_pki::leaf::{self, Profile};
-use muster_pki::tls::Credentials;
+use muster_pki::leaf::{self, CertificateProfile};
+use muster_pki::tls::NodeCredentials;
 use muster_services::hello::hello_client::HelloClient;
 use muster_services::node::node_client::NodeClient;
-use muster_state::command::{Remove, RevokeToken};
-use muster_state::{Actor, Command};
-use muster_transport::endpoint::{Peer, Trust};
+use muster_state::command::{RemoveMember, RevokeToken};
+use muster_state::{AuditActor, Command};
+use muster_transport::endpoint::{ClusterTrust, DirectoryEntry};
 use muster_transport::hello::HelloSession;
 use tonic::{Code, Request};
 
@@ -184,25 +184,25 @@ async fn machine_authority(lab: &Lab) -> Authority {
 }
 
 /// A node's certificate chain from this authority.
-fn chain(authority: &Authority, node: &Node) -> Vec<CertificateDer<'static>> {
-    let profile = Profile::Node { id: node.id(), role: node.plan.role };
+fn chain(authority: &Authority, node: &LabNode) -> Vec<CertificateDer<'static>> {
+    let profile = CertificateProfile::Node { id: node.id(), role: node.plan.role };
     let key = node.plan.identity.public_key().into();
     leaf::issue(authority, &profile, &key, musterd::clock::now()).unwrap().chain
 }
 
 /// Makes a node present this chain and check others against `trusted`.
-fn certify(node: &Node, chain: Vec<CertificateDer<'static>>, trusted: &Authority) {
+fn certify(node: &LabNode, chain: Vec<CertificateDer<'static>>, trusted: &Authority) {
     let bundle = TrustBundle::new(vec![trusted.certificate().clone()]).unwrap();
-    let credentials = Credentials::new(&node.plan.identity, chain, bundle).unwrap();
+    let credentials = NodeCredentials::new(&node.plan.identity, chain, bundle).unwrap();
     node.trust.send_modify(|trust| {
         let directory = trust.directory.clone();
-        *trust = Arc::new(Trust { credentials: Some(Arc::new(credentials)), directory });
+        *trust = Arc::new(ClusterTrust { credentials: Some(Arc::new(credentials)), directory });
     });
 }
 
 /// Adds another node, with its key and address, to a node's directory.
-fn add_peer(node: &Node, target: &Node) {
-    let peer = Peer {
+fn add_peer(node: &LabNode, target: &LabNode) {
+    let peer = DirectoryEntry {
         public_key: target.plan.identity.public_key(),
         name: target.plan.name.clone(),
         role: target.plan.role,
@@ -275,7 +275,7 @@ async fn only_members_may_make_calls_of_members() -> Test {
 }
 
 /// Waits until the node rejects this caller with its own message.
-async fn until_refused_by(target: &Node, caller: &Node) {
+async fn until_refused_by(target: &LabNode, caller: &LabNode) {
     until("the node's refusal", async || {
         let status = caller.client(target).report(within(ReportRequest::default())).await;
         let status = status.expect_err("the call succeeded");
@@ -350,7 +350,7 @@ async fn a_session_ends_with_the_token_that_opened_it() -> Test {
         session.prove(&lab.token).await?;
         guests.push((call, session));
     }
-    let revoke = RevokeToken { token: lab.token.id().clone(), by: Actor::Cluster };
+    let revoke = RevokeToken { token: lab.token.id().clone(), by: AuditActor::Cluster };
     lab.group(0).propose(Command::RevokeToken(revoke)).await?.into_result()?;
     lab.group(0).catch_up().await?;
     for (call, session) in guests {
@@ -391,7 +391,7 @@ async fn a_used_up_token_serves_only_the_node_that_it_admitted() -> Test {
     dial(&lab, 3, 0).await?.prove(&token).await?;
     let other = dial(&lab, 1, 0).await?.prove(&token).await;
     assert!(other.is_err(), "it opens no session for another node");
-    let remove = Remove { node: lab.id(3), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(3), by: AuditActor::Cluster, force: false };
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     bounded("the group continues", lab.group(0).catch_up()).await?;
     Ok(())

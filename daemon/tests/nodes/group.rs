@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
 use muster_kit::until;
-use muster_state::command::Remove;
-use muster_state::{Actor, Command, Outcome, RefusalKind};
+use muster_state::command::RemoveMember;
+use muster_state::{AuditActor, Command, CommandOutcome, RefusalKind};
 use muster_types::NodeId;
-use musterd::raft::{Group, Metrics};
+use musterd::raft::{LocalRaftMetrics, RaftGroup};
 use tokio::time::Instant;
 
 type Test = anyhow::Result<()>;
 
-fn metrics(group: &Group) -> Metrics {
+fn metrics(group: &RaftGroup) -> LocalRaftMetrics {
     group.metrics().borrow().clone()
 }
 
-fn purged(group: &Group) -> u64 {
+fn purged(group: &RaftGroup) -> u64 {
     metrics(group).purged.map_or(0, |id| id.index)
 }
 
 /// The voters of every configuration in force: two sets while a change is half done.
-fn voters(group: &Group) -> Vec<std::collections::BTreeSet<NodeId>> {
+fn voters(group: &RaftGroup) -> Vec<std::collections::BTreeSet<NodeId>> {
     metrics(group).membership_config.membership().get_joint_config().clone()
 }
 
@@ -33,7 +33,7 @@ async fn three_nodes_agree_and_a_proposal_through_any_of_them_reaches_the_leader
         let command = lab.numbered_write(number as u64);
         lab.group(at).propose(command.clone()).await?.into_result()?;
         let again = lab.group(lab.others(leader)[0]).propose(command).await?;
-        assert_eq!(again, Outcome::Unchanged, "the same command again is harmless");
+        assert_eq!(again, CommandOutcome::Unchanged, "the same command again is harmless");
         for reader in 0..3 {
             let state = lab.group(reader).catch_up().await?;
             assert_eq!(lab.number(&state), Some(number as u64), "read through {reader}");
@@ -49,7 +49,7 @@ async fn three_nodes_agree_and_a_proposal_through_any_of_them_reaches_the_leader
 async fn a_node_alone_leads_and_the_removal_of_the_last_one_is_refused_with_the_reason() -> Test {
     let lab = Lab::founded(LabOptions { founders: 1, ..LabOptions::default() }).await;
     assert!(lab.group(0).is_leader());
-    let remove = Remove { node: lab.id(0), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(0), by: AuditActor::Cluster, force: false };
     let outcome = lab.group(0).propose(Command::Remove(remove)).await?;
     let refusal = outcome.into_result().unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::LastControlPlane);
@@ -68,7 +68,7 @@ async fn a_removal_and_the_voters_controller_exclude_each_other() -> Test {
     let group = lab.group(leader);
     let (turn, state) = group.lock_membership().await.expect("it leads");
     assert_eq!(state.control_plane_ids().len(), 2);
-    let remove = Remove { node: lab.id(other), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(other), by: AuditActor::Cluster, force: false };
     let (proposer, mut removal) = (group.clone(), tokio::task::JoinSet::new());
     removal.spawn(async move { proposer.propose(Command::Remove(remove)).await });
     // Other commands proceed meanwhile, the removal does not.
@@ -92,7 +92,7 @@ async fn a_leader_that_is_to_be_removed_hands_over_before_its_vote_is_taken() ->
     let lab = Lab::founded(LabOptions { founders: 2, voters: true, ..LabOptions::default() }).await;
     let leader = lab.leader().await;
     let other = lab.others(leader)[0];
-    let remove = Remove { node: lab.id(leader), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(leader), by: AuditActor::Cluster, force: false };
     lab.group(leader).propose(Command::Remove(remove)).await?.into_result()?;
     let group = lab.group(other);
     group.propose(Command::Barrier).await?.into_result()?;
@@ -124,7 +124,8 @@ async fn a_removal_needs_a_majority_of_those_that_remain_to_answer_the_leader() 
         assert_eq!(evidence.voters, lab.ids(0..3));
         assert_eq!(evidence.answering(), lab.ids(0..2), "asked at {asked}");
     }
-    let remove = |node, force| Command::Remove(Remove { node, by: Actor::Cluster, force });
+    let remove =
+        |node, force| Command::Remove(RemoveMember { node, by: AuditActor::Cluster, force });
     for (node, force) in [(other, false), (other, true), (leader, true)] {
         let refusal = lab.group(other).propose(remove(lab.id(node), force)).await?;
         let refusal = refusal.into_result().unwrap_err();

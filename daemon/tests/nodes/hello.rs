@@ -8,11 +8,11 @@ use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
     AnchorRequest, Candidate, JoinRequest, RenewRequest, join_reply, renew_reply,
 };
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_state::command::{Remove, RevokeToken};
-use muster_state::{Actor, Command, view};
-use muster_transport::endpoint::{Caller, Trust};
+use muster_state::command::{RemoveMember, RevokeToken};
+use muster_state::{AuditActor, Command, view};
+use muster_transport::endpoint::{ClusterTrust, RpcCaller};
 use muster_transport::hello::{HelloHandler as _, HelloSession, ProveError};
 use muster_types::{FeatureLevel, Role};
 
@@ -57,9 +57,9 @@ async fn join(
 
 /// Returns whether a node accepts proofs of this token by a machine that is no member.
 async fn accepts(lab: &Lab, at: usize, token: &Token) -> bool {
-    let (stranger, remote) = (Identity::generate(), lab.nodes[at].plan.address);
+    let (stranger, remote) = (IdentityKey::generate(), lab.nodes[at].plan.address);
     let (node_id, public_key) = (stranger.node_id(), stranger.public_key());
-    let caller = Caller { node_id, public_key, role: None, remote };
+    let caller = RpcCaller { node_id, public_key, role: None, remote };
     lab.nodes[at].hello().verifier(&caller, token.id()).await.unwrap().is_some()
 }
 
@@ -119,7 +119,7 @@ async fn a_member_that_lost_its_admission_is_let_in_by_its_key() -> Test {
     rejoin().await;
     let other = join(&lab, 5, &once, me(&lab, 5, "n6", Role::Worker)).await;
     assert!(other.is_err(), "a used-up token admitted another node: {other:?}");
-    let revoke = RevokeToken { token: once.id().clone(), by: Actor::Cluster };
+    let revoke = RevokeToken { token: once.id().clone(), by: AuditActor::Cluster };
     lab.group(0).propose(Command::RevokeToken(revoke)).await?.into_result()?;
     rejoin().await;
     Ok(())
@@ -161,9 +161,9 @@ async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -
     dial(&lab, 5, cut).await?.prove(&lab.token).await?;
     lab.isolate(cut);
     let target = lab.leader_among(&lab.others(cut)).await;
-    let revoke = RevokeToken { token: lab.token.id().clone(), by: Actor::Cluster };
+    let revoke = RevokeToken { token: lab.token.id().clone(), by: AuditActor::Cluster };
     lab.group(target).propose(Command::RevokeToken(revoke)).await?.into_result()?;
-    let remove = Remove { node: lab.id(4), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
     lab.group(target).propose(Command::Remove(remove)).await?.into_result()?;
 
     let renew = async || -> anyhow::Result<Reason> {
@@ -209,7 +209,7 @@ async fn a_join_is_refused_for_its_token_its_name_or_its_past() -> Test {
 
     let good = join(&lab, 4, &workers_only, me(&lab, 4, "n5", Role::Worker)).await?;
     assert!(matches!(good, join_reply::Outcome::Admitted(_)));
-    let remove = Remove { node: lab.id(4), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     let back = join(&lab, 4, &lab.token, me(&lab, 4, "n5", Role::Worker)).await?;
     assert_eq!(reason(back), Reason::Removed);
@@ -267,7 +267,7 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
     };
     assert_eq!(redirect.peers.len(), 4, "the control plane");
 
-    let revoke = RevokeToken { token: lab.token.id().clone(), by: Actor::Cluster };
+    let revoke = RevokeToken { token: lab.token.id().clone(), by: AuditActor::Cluster };
     lab.group(0).propose(Command::RevokeToken(revoke)).await?.into_result()?;
     tell().await;
     for at in 0..3 {
@@ -329,7 +329,7 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     let renew_reply::Outcome::Refused(refusal) = stranger else { panic!("{stranger:?}") };
     assert_eq!((refusal.reason(), refusal.message.as_str()), (Reason::NotAMember, ""));
 
-    let remove = Remove { node: lab.id(4), by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     for at in 0..3 {
         lab.group(at).catch_up().await?;
@@ -341,7 +341,7 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     let renew_reply::Outcome::Refused(refusal) = from_worker else { panic!("{from_worker:?}") };
     assert_eq!(refusal.reason(), Reason::NotNow, "a worker renews no certificate");
     lab.nodes[4].status.set_removed();
-    lab.nodes[4].trust.send_replace(Arc::new(Trust::default()));
+    lab.nodes[4].trust.send_replace(Arc::new(ClusterTrust::default()));
     assert!(!accepts(&lab, 4, &lab.token).await, "a removed node");
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::support::{Lab, LabOptions};
 use muster_kit::until;
 use muster_types::ClusterId;
-use musterd::controllers::neighbours::Neighbours;
+use musterd::controllers::neighbours::NeighbourGreeter;
 use musterd::status::StatusWriter;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -36,7 +36,7 @@ async fn two_clusters_of_one_token_meet_at_a_greeting_and_record_it_once() -> an
     let two = Lab::founded(LabOptions { identity, ..options() }).await;
 
     let hints = watch::Sender::new(Arc::new(BTreeSet::from([two.nodes[0].plan.address])));
-    let neighbours = Neighbours {
+    let neighbours = NeighbourGreeter {
         endpoint: one.nodes[0].endpoint().clone(),
         hello: one.nodes[0].hello(),
         hints: hints.subscribe(),

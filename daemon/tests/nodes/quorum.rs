@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Lab, LabOptions, new_token};
 use muster_kit::{bounded, until};
-use muster_state::{Command, Outcome};
+use muster_state::{Command, CommandOutcome};
 use musterd::raft::GroupError;
 use tokio::task::JoinSet;
 
@@ -221,7 +221,9 @@ async fn every_acknowledged_write_survives_a_kill_of_the_leader_and_of_all() -> 
                         create.grant.roles.insert(muster_types::Role::Worker);
                         create.grant.description = "x".repeat(200);
                     }
-                    if let Ok(Outcome::Done | Outcome::Unchanged) = group.propose(command).await {
+                    if let Ok(CommandOutcome::Done | CommandOutcome::Unchanged) =
+                        group.propose(command).await
+                    {
                         sender.send(token.id().clone()).ok();
                     }
                 }

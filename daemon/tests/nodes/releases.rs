@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use muster_kit::{TestNode, form_cluster, until};
 use muster_messages::node::ClusterView;
 use muster_release::{
-    Architecture, ChunkHasher, Component, ReleaseManifest, SignedManifest, Version,
+    Architecture, ChunkHasher, ReleaseComponent, ReleaseManifest, SignedManifest, Version,
 };
 use muster_types::FeatureLevel;
 use musterd::controllers::releases::ReleaseController;
-use musterd::releases::Releases;
+use musterd::releases::NodeReleases;
 use musterd::status::{NodeStatus, StatusWriter};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 fn manifest() -> SignedManifest {
     let mut hasher = ChunkHasher::default();
     hasher.update(b"right");
-    let component = Component::new("musterd".parse().unwrap(), hasher);
+    let component = ReleaseComponent::new("musterd".parse().unwrap(), hasher);
     let of = (Version::new(0, 2, 0), Architecture::X86_64);
     let manifest =
         ReleaseManifest::new(of, FeatureLevel(2), Version::new(0, 1, 0), vec![component]);
@@ -32,7 +32,7 @@ async fn a_member_that_sends_wrong_bytes_is_asked_once() {
     let (node, liar) = (TestNode::start("127.0.0.1:0"), TestNode::start("127.0.0.1:0"));
     form_cluster(&[&node, &liar]);
     let directory = tempfile::tempdir().unwrap();
-    let releases = Releases::new(directory.path());
+    let releases = NodeReleases::new(directory.path());
     releases.store().load().unwrap();
     let release = releases.store().create(&manifest()).unwrap().digest();
     let status = StatusWriter::new(None, Vec::new());

@@ -8,11 +8,11 @@ use crate::support::{Lab, LabOptions};
 use muster_kit::{bounded, until};
 use muster_messages::node::RaftMessage;
 use muster_state::feature_level::SUPPORTED;
-use muster_state::{Command, Report};
+use muster_state::{Command, MemberReport};
 use muster_storage::{SLED, StoreIdentity};
 use muster_types::FeatureLevel;
 use musterd::controllers::{checkpoint, feature_level, report};
-use musterd::fatal::Fatal;
+use musterd::fatal::FatalError;
 use musterd::raft::codec::encode;
 use musterd::raft::types::RaftStorage;
 use musterd::state_dir::StateDir;
@@ -30,7 +30,7 @@ const NEWER: FeatureLevel = FeatureLevel(SUPPORTED.0 + 1);
 async fn raise_level(lab: &Lab) -> Test {
     for at in 0..3 {
         let Command::Report(report) = lab.numbered_write(7) else { unreachable!() };
-        let report = Report {
+        let report = MemberReport {
             node: lab.id(at),
             version: "9.0.0".into(),
             feature_level: Some(NEWER),
@@ -41,7 +41,7 @@ async fn raise_level(lab: &Lab) -> Test {
     Ok(())
 }
 
-async fn fatal_message(fatal: &mut mpsc::Receiver<Fatal>) -> String {
+async fn fatal_message(fatal: &mut mpsc::Receiver<FatalError>) -> String {
     let fatal = bounded("the node stops", fatal.recv()).await.unwrap();
     let (code, expected) = (fatal.exit_code(), ExitCode::from(78));
     assert_eq!(format!("{code:?}"), format!("{expected:?}"), "{fatal}");
@@ -110,7 +110,7 @@ async fn corrupt_state(lab: &Lab, at: usize) -> Test {
 
 /// Compares a node's replica with the others', as `musterd` does. Returns the tasks, which must end before
 /// the node is killed, and the reason to stop.
-fn compare(lab: &Lab, at: usize) -> (JoinSet<()>, mpsc::Receiver<Fatal>) {
+fn compare(lab: &Lab, at: usize) -> (JoinSet<()>, mpsc::Receiver<FatalError>) {
     let (group, stop) = (lab.group(at), CancellationToken::new());
     let (mut tasks, (fatal_sender, fatal)) = (JoinSet::new(), mpsc::channel(1));
     tasks.spawn(checkpoint::watch(group.clone(), fatal_sender, stop.clone()));

@@ -24,7 +24,7 @@ pub enum CandidateCommitment {
 
 /// A peer's description of itself; only the syntax is checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct FormationCandidate {
     pub public_key: PublicKey,
     pub name: NodeName,
     pub role: Role,
@@ -38,7 +38,7 @@ pub struct Candidate {
     pub clock: Option<UnixMillis>,
 }
 
-impl Candidate {
+impl FormationCandidate {
     pub fn id(&self) -> NodeId {
         muster_pki::identity::node_id(&self.public_key)
     }
@@ -58,7 +58,7 @@ impl Candidate {
 #[error("invalid candidate: {0}")]
 pub struct CandidateError(&'static str);
 
-impl Candidate {
+impl FormationCandidate {
     /// Decodes the description that the holder of `public_key` sent.
     ///
     /// # Errors
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_candidate_of_a_later_version_is_present() {
         let key = PublicKey::from_bytes([1; 32]);
-        let read = |state, role| Candidate::from_wire(key, Some(wire(state, role)));
+        let read = |state, role| FormationCandidate::from_wire(key, Some(wire(state, role)));
         let (fresh, voter) = (State::Fresh.into(), NodeRole::ControlPlane.into());
         assert_eq!(read(fresh, voter).unwrap().state, CandidateCommitment::Fresh);
         assert_eq!(read(99, voter).unwrap().state, CandidateCommitment::Bound);

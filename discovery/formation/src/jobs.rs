@@ -10,8 +10,8 @@ use muster_pki::identity;
 use muster_types::{NodeId, PublicKey};
 use tokio::time::{sleep, timeout};
 
-use super::network::{Network, PeerSession, Unreachable};
-use crate::birth::Message;
+use super::network::{PeerDialer, PeerSession, PeerUnreachable};
+use crate::birth::FounderMessage;
 use crate::birth::wire::to_wire;
 
 /// Timeout for dialling and proving the token.
@@ -43,11 +43,11 @@ pub(super) struct JobResult<S> {
 pub(super) enum JobOutcome {
     Greeted {
         address: SocketAddr,
-        reply: Result<(PublicKey, GreetReply), Unreachable>,
+        reply: Result<(PublicKey, GreetReply), PeerUnreachable>,
     },
     Replied {
         from: PublicKey,
-        message: Message,
+        message: FounderMessage,
         replies: Vec<BirthMessage>,
     },
     /// A birth message could not be delivered.
@@ -69,14 +69,14 @@ impl<S> Clone for Route<S> {
     }
 }
 
-fn timed_out(what: &str, limit: Duration) -> Unreachable {
-    Unreachable::Failed(format!("{what} did not answer within {} s", limit.as_secs()))
+fn timed_out(what: &str, limit: Duration) -> PeerUnreachable {
+    PeerUnreachable::Failed(format!("{what} did not answer within {} s", limit.as_secs()))
 }
 
-async fn open<N: Network>(
+async fn open<N: PeerDialer>(
     network: &N,
     address: SocketAddr,
-) -> Result<Arc<N::Session>, Unreachable> {
+) -> Result<Arc<N::Session>, PeerUnreachable> {
     match timeout(OPEN_TIMEOUT, network.open(address)).await {
         Ok(opened) => opened.map(Arc::new),
         Err(_) => Err(timed_out(&address.to_string(), OPEN_TIMEOUT)),
@@ -84,7 +84,7 @@ async fn open<N: Network>(
 }
 
 /// Greets the node at the address, over the given session if there is one.
-pub(super) async fn greet<N: Network>(
+pub(super) async fn greet<N: PeerDialer>(
     network: Arc<N>,
     address: SocketAddr,
     session: Option<Arc<N::Session>>,
@@ -120,17 +120,20 @@ pub(super) async fn greet<N: Network>(
 
 impl<S: PeerSession> Route<S> {
     /// Returns the open session, or dials the addresses until this peer answers at one.
-    async fn session<N: Network<Session = S>>(&self, network: &N) -> Result<Arc<S>, Unreachable> {
+    async fn session<N: PeerDialer<Session = S>>(
+        &self,
+        network: &N,
+    ) -> Result<Arc<S>, PeerUnreachable> {
         if let Some(session) = self.session.as_ref().filter(|session| !session.is_closed()) {
             return Ok(Arc::clone(session));
         }
         let mut failure =
-            Unreachable::Failed(format!("no address of {} is known", self.to.short()));
+            PeerUnreachable::Failed(format!("no address of {} is known", self.to.short()));
         for address in &self.addresses {
             match open(network, *address).await {
                 Ok(session) if identity::node_id(&session.peer()) == self.to => return Ok(session),
                 Ok(_) => {
-                    failure = Unreachable::Failed(format!("another node answers at {address}"));
+                    failure = PeerUnreachable::Failed(format!("another node answers at {address}"));
                 }
                 Err(error) => failure = error,
             }
@@ -140,10 +143,10 @@ impl<S: PeerSession> Route<S> {
 }
 
 /// Delivers one birth message to a founder and returns the replies.
-pub(super) async fn deliver<N: Network>(
+pub(super) async fn deliver<N: PeerDialer>(
     network: Arc<N>,
     mut route: Route<N::Session>,
-    message: Message,
+    message: FounderMessage,
 ) -> JobResult<N::Session> {
     let wire = to_wire(&message);
     for attempt in 0..ATTEMPTS {
@@ -163,7 +166,7 @@ pub(super) async fn deliver<N: Network>(
 }
 
 /// Requests admission from a member.
-pub(super) async fn join<N: Network>(
+pub(super) async fn join<N: PeerDialer>(
     network: Arc<N>,
     route: Route<N::Session>,
     request: JoinRequest,
@@ -172,7 +175,7 @@ pub(super) async fn join<N: Network>(
         let session = route.session(&*network).await?;
         let answer = timeout(JOIN_TIMEOUT, session.join(request)).await;
         let reply = answer.unwrap_or_else(|_| Err(timed_out("the member", JOIN_TIMEOUT)))?;
-        Ok::<_, Unreachable>((session, reply))
+        Ok::<_, PeerUnreachable>((session, reply))
     };
     match outcome.await {
         Ok((session, reply)) => JobResult {

@@ -6,7 +6,7 @@
 //! - `task`: the one task that owns the state and never blocks on a peer;
 //! - [`Formation`]: replies to requests of peers before this node is a member.
 //!
-//! Knows nothing of Raft: it ends with [`Formed`]. After that its task only answers late messages
+//! Knows nothing of Raft: it ends with [`FormationOutcome`]. After that its task only answers late messages
 //! about the birth.
 
 pub mod birth;
@@ -22,18 +22,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_messages::hello::{self, Admitted, BirthMessage, GreetReply, GreetRequest};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::{FeatureLevel, NodeName, PublicKey, Role, UnixMillis};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::birth::config::{BirthConfig, Quorums};
+use crate::birth::config::{BirthConfig, BirthQuorums};
 use crate::birth::failpoint::FailPointHook;
 use crate::birth::wire::{WireError, from_wire, to_wire};
-use crate::birth::{BirthStore, BirthStoreError, Certificate, Message, config_digest, driver};
-pub use candidate::{Candidate, CandidateCommitment, CandidateError};
-use network::Network;
-use planner::{FormationPlanner, LocalNode};
+use crate::birth::{
+    BirthCertificate, BirthStore, BirthStoreError, FounderMessage, config_digest, driver,
+};
+pub use candidate::{CandidateCommitment, CandidateError, FormationCandidate};
+use network::PeerDialer;
+use planner::{FormationPlanner, LocalCandidate};
 pub use quic_network::QuicNetwork;
 pub use task::{FormationTask, REFUSED_RETRY_MAX};
 
@@ -43,7 +45,7 @@ const INBOX: usize = 64;
 /// This node's parameters for formation.
 #[derive(Debug)]
 pub struct FormationSettings {
-    pub identity: Arc<Identity>,
+    pub identity: Arc<IdentityKey>,
     pub name: NodeName,
     pub role: Role,
     /// Addresses of this node, in order of preference; at most 16 are announced. A proposal names
@@ -67,7 +69,7 @@ pub struct FormationSettings {
 
 /// The discovery sources.
 #[derive(Debug, Clone)]
-pub struct Discovery {
+pub struct DiscoveryInputs {
     /// Addresses where other nodes may be.
     pub hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     /// Number of the latest search. The first one, 1, begins at the start; increasing the number
@@ -77,7 +79,7 @@ pub struct Discovery {
     pub answered: watch::Receiver<u64>,
 }
 
-impl Discovery {
+impl DiscoveryInputs {
     /// Begins a search and returns its number.
     fn search(&self) -> u64 {
         self.searches.send_modify(|number| *number += 1);
@@ -87,9 +89,9 @@ impl Discovery {
 
 /// The result of formation.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Formed {
+pub enum FormationOutcome {
     /// This node is a founder of the cluster of this certificate. Irrevocable.
-    Born(Arc<Certificate>),
+    Born(Arc<BirthCertificate>),
     /// A cluster has admitted this node.
     Joined(Box<Admitted>),
 }
@@ -120,23 +122,31 @@ pub enum RequestError {
 pub struct Formation {
     requests: mpsc::Sender<Request>,
     candidate: watch::Receiver<hello::Candidate>,
-    formed: watch::Receiver<Option<Formed>>,
+    formed: watch::Receiver<Option<FormationOutcome>>,
 }
 
 enum Request {
-    Greet { candidate: Candidate, hints: Vec<SocketAddr>, reply: oneshot::Sender<GreetReply> },
-    Birth { from: PublicKey, message: Message, reply: oneshot::Sender<Vec<Message>> },
+    Greet {
+        candidate: FormationCandidate,
+        hints: Vec<SocketAddr>,
+        reply: oneshot::Sender<GreetReply>,
+    },
+    Birth {
+        from: PublicKey,
+        message: FounderMessage,
+        reply: oneshot::Sender<Vec<FounderMessage>>,
+    },
 }
 
 /// Creates the handle and the task of formation; the caller spawns [`FormationTask::run`].
 ///
 /// # Errors
 /// When the promise store cannot be read.
-pub fn prepare<N: Network>(
+pub fn prepare<N: PeerDialer>(
     settings: FormationSettings,
     store: BirthStore,
     network: N,
-    discovery: Discovery,
+    discovery: DiscoveryInputs,
 ) -> Result<(Formation, FormationTask<N>), FormationError> {
     let FormationSettings { identity, name, role, mut addresses, token_id, is_join_only, .. } =
         settings;
@@ -148,9 +158,9 @@ pub fn prepare<N: Network>(
         token_id,
         expect,
         config_digest: config_digest(&birth_fields),
-        quorums: Quorums::of,
+        quorums: BirthQuorums::of,
     };
-    let candidate = Candidate {
+    let candidate = FormationCandidate {
         public_key: identity.public_key(),
         name,
         role,
@@ -163,7 +173,7 @@ pub fn prepare<N: Network>(
     };
     let birth = driver::BirthDriver::new(config, identity, store, hook)?;
     let planner = FormationPlanner::new(
-        LocalNode { candidate, expect, founders, is_join_only },
+        LocalCandidate { candidate, expect, founders, is_join_only },
         Instant::now().into_std(),
     );
     let (requests, inbox) = mpsc::channel(INBOX);
@@ -185,7 +195,7 @@ impl Formation {
         remote: SocketAddr,
         request: GreetRequest,
     ) -> Result<GreetReply, RequestError> {
-        let mut candidate = Candidate::from_wire(from, request.candidate)?;
+        let mut candidate = FormationCandidate::from_wire(from, request.candidate)?;
         if candidate.addresses.is_empty() {
             candidate.addresses.push(remote);
         }
@@ -210,7 +220,7 @@ impl Formation {
     }
 
     /// Waits until this node belongs to a cluster. `None` if formation was stopped before.
-    pub async fn formed(&self) -> Option<Formed> {
+    pub async fn formed(&self) -> Option<FormationOutcome> {
         let mut formed = self.formed.clone();
         formed.wait_for(Option::is_some).await.ok().and_then(|formed| formed.clone())
     }

@@ -9,7 +9,7 @@ use muster_types::PublicKey;
 
 /// Reason why a peer could not be reached; human-readable, with the address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unreachable {
+pub enum PeerUnreachable {
     #[error("{0}")]
     Failed(String),
     /// It belongs to a cluster of this node's token, but refused the token.
@@ -24,14 +24,14 @@ pub enum Unreachable {
 }
 
 /// Opens sessions with other nodes. Every call ends within a bounded time.
-pub trait Network: Send + Sync + 'static {
+pub trait PeerDialer: Send + Sync + 'static {
     type Session: PeerSession;
 
     /// Dials an address; both sides prove the token.
     fn open(
         &self,
         address: SocketAddr,
-    ) -> impl Future<Output = Result<Self::Session, Unreachable>> + Send;
+    ) -> impl Future<Output = Result<Self::Session, PeerUnreachable>> + Send;
 }
 
 /// A session with a peer that holds the token. Closed when dropped.
@@ -44,15 +44,15 @@ pub trait PeerSession: Send + Sync + 'static {
     fn greet(
         &self,
         request: GreetRequest,
-    ) -> impl Future<Output = Result<GreetReply, Unreachable>> + Send;
+    ) -> impl Future<Output = Result<GreetReply, PeerUnreachable>> + Send;
 
     fn birth(
         &self,
         message: BirthMessage,
-    ) -> impl Future<Output = Result<Vec<BirthMessage>, Unreachable>> + Send;
+    ) -> impl Future<Output = Result<Vec<BirthMessage>, PeerUnreachable>> + Send;
 
     fn join(
         &self,
         request: JoinRequest,
-    ) -> impl Future<Output = Result<JoinReply, Unreachable>> + Send;
+    ) -> impl Future<Output = Result<JoinReply, PeerUnreachable>> + Send;
 }

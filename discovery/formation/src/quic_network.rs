@@ -9,7 +9,7 @@ use muster_pki::token::Token;
 use muster_types::PublicKey;
 use tonic::Status;
 
-use super::network::{Network, PeerSession, Unreachable};
+use super::network::{PeerDialer, PeerSession, PeerUnreachable};
 use muster_transport::endpoint::Endpoint;
 use muster_transport::hello::{HelloSession, ProveError};
 use muster_types::text::sanitize;
@@ -27,23 +27,27 @@ impl QuicNetwork {
     }
 }
 
-fn refused(session: &HelloSession, status: &Status) -> Unreachable {
-    Unreachable::Failed(format!("{} answered: {}", session.remote(), sanitize(status.message())))
+fn refused(session: &HelloSession, status: &Status) -> PeerUnreachable {
+    PeerUnreachable::Failed(format!(
+        "{} answered: {}",
+        session.remote(),
+        sanitize(status.message())
+    ))
 }
 
-impl Network for QuicNetwork {
+impl PeerDialer for QuicNetwork {
     type Session = HelloSession;
 
-    async fn open(&self, address: SocketAddr) -> Result<HelloSession, Unreachable> {
+    async fn open(&self, address: SocketAddr) -> Result<HelloSession, PeerUnreachable> {
         let dialled = self.endpoint.dial_hello(address).await;
-        let session = dialled.map_err(|error| Unreachable::Failed(error.to_string()))?;
+        let session = dialled.map_err(|error| PeerUnreachable::Failed(error.to_string()))?;
         session.prove(&self.token).await.map_err(|error| match error {
-            ProveError::Refused { .. } => Unreachable::TokenRefused(error.to_string()),
-            ProveError::Undecided { .. } => Unreachable::TokenUndecided(error.to_string()),
+            ProveError::Refused { .. } => PeerUnreachable::TokenRefused(error.to_string()),
+            ProveError::Undecided { .. } => PeerUnreachable::TokenUndecided(error.to_string()),
             ProveError::Redirected { ref to, .. } => {
-                Unreachable::Redirected { why: error.to_string(), to: to.clone() }
+                PeerUnreachable::Redirected { why: error.to_string(), to: to.clone() }
             }
-            _ => Unreachable::Failed(error.to_string()),
+            _ => PeerUnreachable::Failed(error.to_string()),
         })?;
         Ok(session)
     }
@@ -58,18 +62,18 @@ impl PeerSession for HelloSession {
         self.is_closed()
     }
 
-    async fn greet(&self, request: GreetRequest) -> Result<GreetReply, Unreachable> {
+    async fn greet(&self, request: GreetRequest) -> Result<GreetReply, PeerUnreachable> {
         let reply = self.client().greet(request).await;
         reply.map(tonic::Response::into_inner).map_err(|status| refused(self, &status))
     }
 
-    async fn birth(&self, message: BirthMessage) -> Result<Vec<BirthMessage>, Unreachable> {
+    async fn birth(&self, message: BirthMessage) -> Result<Vec<BirthMessage>, PeerUnreachable> {
         let request = BirthRequest { message: Some(message) };
         let reply = self.client().birth(request).await;
         reply.map(|reply| reply.into_inner().messages).map_err(|status| refused(self, &status))
     }
 
-    async fn join(&self, request: JoinRequest) -> Result<JoinReply, Unreachable> {
+    async fn join(&self, request: JoinRequest) -> Result<JoinReply, PeerUnreachable> {
         let reply = self.client().join(request).await;
         reply.map(tonic::Response::into_inner).map_err(|status| refused(self, &status))
     }

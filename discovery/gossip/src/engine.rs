@@ -29,11 +29,13 @@ use foca::{Codec as _, Foca, Header, Member, Message, NoCustomBroadcast, Timer};
 use muster_types::{NodeId, NodeMap};
 use rand::rngs::StdRng;
 
-use super::identity::{LocalCodec, MAX_CLAIMED_RUN_NUMBER, MemberIdentity, RunNumber, is_optional};
+use super::identity::{
+    MAX_CLAIMED_RUN_NUMBER, MemberIdentity, MemberIndexCodec, RunNumber, is_optional,
+};
 use super::outbox::{MemberEvent, Outbox, Task, TimerQueue};
-use super::roster::{MemberIndex, Roster, ShortId};
+use super::roster::{GossipDirectory, MemberIndex, ShortNodeId};
 use super::settings::GossipSettings;
-use super::wire::{self, Body, ControlMessage, DatagramError, Preamble};
+use super::wire::{self, ControlMessage, DatagramBody, DatagramError, DatagramHeader};
 use super::{Liveness, LivenessState};
 
 /// A timer this late means that the process was not running.
@@ -41,7 +43,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(750);
 
 /// Actions for the caller, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum GossipEffect {
     Send {
         to: NodeId,
         datagram: Bytes,
@@ -72,33 +74,33 @@ impl RejectedDatagrams {
 
 /// Parameters of a member that starts to gossip.
 #[derive(Debug)]
-pub struct EngineParams {
+pub struct GossipEngineParams {
     pub me: NodeId,
     /// Higher than at any earlier start of this node, such as its start time in seconds. If a wrong
     /// clock makes it lower, the other members correct it from memory.
     pub run_number: RunNumber,
     pub settings: GossipSettings,
-    pub roster: Arc<Roster>,
+    pub roster: Arc<GossipDirectory>,
     pub rng: StdRng,
 }
 
 /// foca with our identity and codec, and no broadcasts except membership. Its own probes never run.
-type FocaEngine = Foca<MemberIdentity, LocalCodec, StdRng, NoCustomBroadcast>;
+type FocaEngine = Foca<MemberIdentity, MemberIndexCodec, StdRng, NoCustomBroadcast>;
 
 /// One member's view of the others.
-pub struct Engine {
+pub struct GossipEngine {
     foca: FocaEngine,
     /// foca's own incarnation, read from its packets.
     incarnation: u16,
     settings: GossipSettings,
-    roster: Arc<Roster>,
-    /// Member on whose behalf another asks, while its request is answered; see [`wire::Swim`].
-    unknown_origin: Option<ShortId>,
+    roster: Arc<GossipDirectory>,
+    /// Member on whose behalf another asks, while its request is answered; see [`wire::SwimPacket`].
+    unknown_origin: Option<ShortNodeId>,
     timers: TimerQueue,
     /// foca's gossip timer and its due time, while there are no updates to pass on. No wake-up is
     /// needed for it.
     idle_gossip: Option<(Instant, Timer<MemberIdentity>)>,
-    effects: Vec<Effect>,
+    effects: Vec<GossipEffect>,
     /// True when the view should be published before its regular time.
     changed: bool,
     congestion: congestion::Congestion,
@@ -110,24 +112,24 @@ pub struct Engine {
     rejected: RejectedDatagrams,
 }
 
-impl fmt::Debug for Engine {
+impl fmt::Debug for GossipEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Engine")
+        f.debug_struct("GossipEngine")
             .field("me", self.foca.identity())
             .field("seen", &self.foca.num_members())
             .finish_non_exhaustive()
     }
 }
 
-impl Engine {
+impl GossipEngine {
     /// Returns None when the roster does not hold `me`: only members gossip.
-    pub fn new(start: EngineParams, now: Instant) -> Option<Self> {
-        let EngineParams { me, run_number, settings, roster, mut rng } = start;
+    pub fn new(start: GossipEngineParams, now: Instant) -> Option<Self> {
+        let GossipEngineParams { me, run_number, settings, roster, mut rng } = start;
         let identity = MemberIdentity { index: roster.index(&me)?, run_number };
         let reconnect = reconnect::Reconnect::new(&roster, identity.index, &settings, &mut rng);
         let config = settings.foca(roster.len());
         let mut engine = Self {
-            foca: Foca::new(identity, config, rng, LocalCodec),
+            foca: Foca::new(identity, config, rng, MemberIndexCodec),
             incarnation: 0,
             settings,
             roster,
@@ -167,7 +169,7 @@ impl Engine {
     }
 
     /// Returns the directory in use.
-    pub fn roster(&self) -> &Arc<Roster> {
+    pub fn roster(&self) -> &Arc<GossipDirectory> {
         &self.roster
     }
 
@@ -181,13 +183,13 @@ impl Engine {
         self.rejected
     }
 
-    /// Returns the time at which [`Engine::tick`] is next needed.
+    /// Returns the time at which [`GossipEngine::tick`] is next needed.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()
     }
 
     /// Returns and clears the effects of all calls so far.
-    pub fn take_effects(&mut self) -> Vec<Effect> {
+    pub fn take_effects(&mut self) -> Vec<GossipEffect> {
         std::mem::take(&mut self.effects)
     }
 
@@ -250,7 +252,7 @@ impl Engine {
         let sender = MemberIdentity { index, run_number: preamble.run_number };
         self.contacts.on_datagram(sender, now);
         match body {
-            Body::Swim(swim) => {
+            DatagramBody::Swim(swim) => {
                 self.bump_run_number(now, swim.own_run_number);
                 if !swim.is_announce {
                     self.refute_stale(index, &preamble);
@@ -260,7 +262,7 @@ impl Engine {
                 self.unknown_origin = None;
                 self.prober.on_packet(&*swim.packet);
             }
-            Body::Control(control) => {
+            DatagramBody::Control(control) => {
                 self.bump_run_number(now, preamble.to_run_number);
                 self.on_control(now, index, &preamble, control);
             }
@@ -272,7 +274,7 @@ impl Engine {
     /// Replaces the directory and forgets removed members at once. Returns false when this node
     /// itself was removed: then drop the engine.
     #[must_use]
-    pub fn set_roster(&mut self, now: Instant, roster: Arc<Roster>) -> bool {
+    pub fn set_roster(&mut self, now: Instant, roster: Arc<GossipDirectory>) -> bool {
         let me = self.foca.identity().index;
         if roster.node(me).is_none() {
             return false;
@@ -375,7 +377,7 @@ impl Engine {
         let (src, src_incarnation) = (*self.foca.identity(), self.incarnation);
         let mut packet = Vec::new();
         let header = Header { src, src_incarnation, dst: to, message };
-        LocalCodec.encode_header(&header, &mut packet).expect("a vector has room");
+        MemberIndexCodec.encode_header(&header, &mut packet).expect("a vector has room");
         self.send_packet(now, to.index, &packet);
     }
 
@@ -388,7 +390,7 @@ impl Engine {
         if let (Some(to), Some((datagram, incarnation))) = (self.roster.node(index), encoded) {
             self.incarnation = incarnation;
             let is_optional = is_optional(packet);
-            self.effects.push(Effect::Send { to, datagram, is_optional });
+            self.effects.push(GossipEffect::Send { to, datagram, is_optional });
         }
     }
 
@@ -399,12 +401,12 @@ impl Engine {
         self.changed = true;
         match event {
             MemberEvent::Up(_) => {
-                self.effects.push(Effect::Up(id));
+                self.effects.push(GossipEffect::Up(id));
                 self.reconnect.found(index);
                 self.hasten_reconnect(now);
             }
             MemberEvent::Down(_) => {
-                self.effects.push(Effect::Down(id));
+                self.effects.push(GossipEffect::Down(id));
                 self.contacts.on_down(index);
                 self.reconnect.lost(index);
                 self.schedule_reconnect(now);
@@ -429,7 +431,7 @@ impl Engine {
     }
 
     /// Refutes when the sender believes in an earlier run number of ours.
-    fn refute_stale(&mut self, index: MemberIndex, preamble: &Preamble) {
+    fn refute_stale(&mut self, index: MemberIndex, preamble: &DatagramHeader) {
         if preamble.to_run_number < self.run_number() {
             self.send_control(index, &ControlMessage::Refute);
         }

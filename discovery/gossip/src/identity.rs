@@ -1,6 +1,6 @@
 //! Identity of a member in foca: an index and a run number, eight bytes.
 //!
-//! foca's own packets are written with indices by [`LocalCodec`] and never leave the process.
+//! foca's own packets are written with indices by [`MemberIndexCodec`] and never leave the process.
 //! `wire` turns them into datagrams and back. Their parts are at least as long as in the datagram,
 //! so that foca's size limit bounds the datagram too.
 
@@ -51,7 +51,7 @@ pub(crate) const MEMBER: usize = 23;
 
 /// Codec of foca's packets with indices.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LocalCodec;
+pub(crate) struct MemberIndexCodec;
 
 /// Packet that this process did not create, or that does not fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -155,7 +155,7 @@ pub(crate) const fn state_byte(state: State) -> u8 {
     }
 }
 
-impl Codec<MemberIdentity> for LocalCodec {
+impl Codec<MemberIdentity> for MemberIndexCodec {
     type Error = LocalCodecError;
 
     fn encode_header(
@@ -262,7 +262,7 @@ mod tests {
         for (message, optional) in messages {
             let header = Header { src: id, src_incarnation: 0, dst: id, message: message.clone() };
             let mut packet = Vec::new();
-            LocalCodec.encode_header(&header, &mut packet).unwrap();
+            MemberIndexCodec.encode_header(&header, &mut packet).unwrap();
             assert_eq!(is_optional(&packet), optional, "{message:?}");
         }
     }

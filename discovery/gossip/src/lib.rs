@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use identity::RunNumber;
-pub use roster::Roster;
+pub use roster::GossipDirectory;
 pub use run::{DatagramTransport, Gossip, GossipParams, GossipTask, LivenessView};
 pub use settings::GossipSettings;
 pub use wire::{DatagramError, MAX_DATAGRAM, NodeMeta};

@@ -10,28 +10,28 @@ use muster_types::{NodeId, NodeMap};
 
 /// First 128 bits of a node id; stands for a third node in a datagram. Finding another key with the
 /// same prefix is as hard as breaking a 128-bit cipher.
-pub(crate) type ShortId = [u8; 16];
+pub(crate) type ShortNodeId = [u8; 16];
 
 /// Index of a member in this process.
 pub(crate) type MemberIndex = u32;
 
 /// The directory as gossip uses it. Cheap to share between the engines of a simulation.
 #[derive(Debug, Clone, Default)]
-pub struct Roster {
+pub struct GossipDirectory {
     /// Shares its ids with the directory.
     indices: NodeMap<MemberIndex>,
     /// Position in `indices` of each index that was ever given. `None` for a removed member.
     positions: Vec<Option<u32>>,
 }
 
-impl Roster {
+impl GossipDirectory {
     /// Returns a roster of exactly these members, which keep their indices from `self`.
     #[must_use]
     pub fn with_members(&self, members: &BTreeSet<NodeId>) -> Self {
         self.with_directory(&members.iter().map(|id| (*id, ())).collect::<NodeMap<()>>())
     }
 
-    /// Like [`Roster::with_members`], without a copy of the ids.
+    /// Like [`GossipDirectory::with_members`], without a copy of the ids.
     pub(crate) fn with_directory<T>(&self, members: &NodeMap<T>) -> Self {
         let mut given = self.positions.len();
         let indices = members.map(|id, _| {
@@ -71,7 +71,7 @@ impl Roster {
 
     /// Returns the member whose id begins so. If two ids ever share their first half, it is one of
     /// them. That is wrong about a member's health, never about trust.
-    pub(crate) fn index_of_short(&self, short: &ShortId) -> Option<MemberIndex> {
+    pub(crate) fn index_of_short(&self, short: &ShortNodeId) -> Option<MemberIndex> {
         let ids = self.indices.keys().as_slice();
         let found = ids.binary_search_by(|id| id.as_bytes()[..short.len()].cmp(short.as_slice()));
         self.indices.values().as_slice().get(found.ok()?).copied()
@@ -87,8 +87,8 @@ impl Roster {
     }
 }
 
-pub(crate) fn short_id(id: &NodeId) -> ShortId {
-    let mut short = ShortId::default();
+pub(crate) fn short_id(id: &NodeId) -> ShortNodeId {
+    let mut short = ShortNodeId::default();
     short.copy_from_slice(&id.as_bytes()[..16]);
     short
 }
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_index_is_kept_while_a_member_stays_and_never_given_to_another() {
-        let first = Roster::default().with_members(&ids([1, 2, 3]));
+        let first = GossipDirectory::default().with_members(&ids([1, 2, 3]));
         let two = NodeId::from_bytes([2; 32]);
         let index = first.index(&two).unwrap();
         let second = first.with_members(&ids([1, 3, 4]));
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn half_an_id_is_not_an_id() {
-        let roster = Roster::default().with_members(&ids([1]));
+        let roster = GossipDirectory::default().with_members(&ids([1]));
         let mut twin = [1; 32];
         twin[31] = 2;
         assert_eq!(roster.index(&NodeId::from_bytes(twin)), None);

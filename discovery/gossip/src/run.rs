@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::engine::{Effect, Engine, EngineParams, RejectedDatagrams};
-use super::{GossipSettings, Liveness, NodeMeta, Roster, RunNumber};
-use muster_transport::endpoint::{Endpoint, Trust};
+use super::engine::{GossipEffect, GossipEngine, GossipEngineParams, RejectedDatagrams};
+use super::{GossipDirectory, GossipSettings, Liveness, NodeMeta, RunNumber};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 
 /// Interval at which the view is refreshed when only `last_heard` has changed.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub type LivenessView = Arc<NodeMap<Liveness>>;
 #[derive(Debug)]
 pub struct GossipParams<D> {
     pub me: NodeId,
-    /// See [`EngineParams::run_number`].
+    /// See [`GossipEngineParams::run_number`].
     pub run_number: RunNumber,
     pub settings: GossipSettings,
     pub datagrams: D,
@@ -56,7 +56,7 @@ pub struct GossipParams<D> {
     /// Members that this node has dialled, each with the round trip time of the handshake.
     pub round_trips: broadcast::Receiver<(NodeId, Duration)>,
     /// Its directory defines the members. Gossip pauses while this node's own id is not in it.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     pub rng: StdRng,
 }
 
@@ -107,8 +107,8 @@ pub struct GossipTask<D> {
     stop: CancellationToken,
     views: watch::Sender<LivenessView>,
     metadata: watch::Receiver<NodeMeta>,
-    engine: Option<Engine>,
-    roster: Arc<Roster>,
+    engine: Option<GossipEngine>,
+    roster: Arc<GossipDirectory>,
 }
 
 impl<D: DatagramTransport> GossipTask<D> {
@@ -121,7 +121,7 @@ impl<D: DatagramTransport> GossipTask<D> {
         let stop = self.stop.clone();
         loop {
             let mut due = false;
-            let deadline = self.engine.as_ref().and_then(Engine::next_deadline);
+            let deadline = self.engine.as_ref().and_then(GossipEngine::next_deadline);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -140,17 +140,17 @@ impl<D: DatagramTransport> GossipTask<D> {
                 _ = refresh.tick() => due = true,
                 () = sleep_until(deadline.map_or_else(far, Instant::from_std)) => {}
             }
-            self.with_engine(Engine::tick);
-            let is_congested = self.engine.as_ref().is_some_and(Engine::is_congested);
+            self.with_engine(GossipEngine::tick);
+            let is_congested = self.engine.as_ref().is_some_and(GossipEngine::is_congested);
             if is_congested != was_congested {
                 info!(is_congested, "limit on new sessions changed");
                 was_congested = is_congested;
             }
-            if self.engine.as_mut().is_none_or(Engine::take_changed) || due {
+            if self.engine.as_mut().is_none_or(GossipEngine::take_changed) || due {
                 self.publish();
             }
         }
-        self.with_engine(Engine::leave);
+        self.with_engine(GossipEngine::leave);
     }
 
     fn on_datagrams(&mut self, batch: &mut Vec<(NodeId, Bytes)>) {
@@ -187,23 +187,23 @@ impl<D: DatagramTransport> GossipTask<D> {
         self.perform();
     }
 
-    fn start(&mut self, roster: Arc<Roster>, now: std::time::Instant) {
+    fn start(&mut self, roster: Arc<GossipDirectory>, now: std::time::Instant) {
         use rand::SeedableRng;
         let GossipParams { me, run_number, settings, rng, .. } = &mut self.params;
-        let start = EngineParams {
+        let start = GossipEngineParams {
             me: *me,
             run_number: *run_number,
             settings: settings.clone(),
             roster,
             rng: StdRng::from_rng(rng),
         };
-        self.engine = Engine::new(start, now);
+        self.engine = GossipEngine::new(start, now);
         if let Some(engine) = &mut self.engine {
             engine.set_meta(now, &self.metadata.borrow());
         }
     }
 
-    fn with_engine(&mut self, call: impl FnOnce(&mut Engine, std::time::Instant)) {
+    fn with_engine(&mut self, call: impl FnOnce(&mut GossipEngine, std::time::Instant)) {
         if let Some(engine) = &mut self.engine {
             call(engine, Instant::now().into_std());
         }
@@ -211,17 +211,17 @@ impl<D: DatagramTransport> GossipTask<D> {
     }
 
     fn perform(&mut self) {
-        let effects = self.engine.as_mut().map(Engine::take_effects).unwrap_or_default();
+        let effects = self.engine.as_mut().map(GossipEngine::take_effects).unwrap_or_default();
         for effect in effects {
             match effect {
-                Effect::Send { to, datagram, is_optional: false } => {
+                GossipEffect::Send { to, datagram, is_optional: false } => {
                     self.params.datagrams.send(to, datagram);
                 }
-                Effect::Send { to, datagram, is_optional: true } => {
+                GossipEffect::Send { to, datagram, is_optional: true } => {
                     self.params.datagrams.send_optional(to, datagram);
                 }
-                Effect::Up(id) => info!(peer = %id.short(), "member alive"),
-                Effect::Down(id) => info!(peer = %id.short(), "member down"),
+                GossipEffect::Up(id) => info!(peer = %id.short(), "member alive"),
+                GossipEffect::Down(id) => info!(peer = %id.short(), "member down"),
             }
         }
     }

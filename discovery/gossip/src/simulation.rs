@@ -14,8 +14,8 @@ use muster_types::NodeId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::engine::{Effect, Engine, EngineParams};
-use super::{GossipSettings, LivenessState, NodeMeta, Roster, RunNumber};
+use super::engine::{GossipEffect, GossipEngine, GossipEngineParams};
+use super::{GossipDirectory, GossipSettings, LivenessState, NodeMeta, RunNumber};
 use sessions::Sessions;
 
 /// Overhead per datagram in bytes: IPv4 and UDP headers (28), a QUIC short header with an
@@ -40,9 +40,9 @@ impl Default for SimulatedNetwork {
     }
 }
 
-/// Counters of one member since the last [`Simulation::take_tally`].
+/// Counters of one member since the last [`GossipSimulation::take_tally`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct SimulationCounters {
     pub datagrams: u64,
     /// Bytes of gossip, without [`OVERHEAD`].
     pub bytes: u64,
@@ -66,19 +66,19 @@ enum SimEvent {
 
 #[derive(Debug)]
 struct Member {
-    engine: Option<Engine>,
+    engine: Option<GossipEngine>,
     run: u64,
     /// Due time of its next [`SimEvent::Wake`], so that only one is queued.
     wakes: Option<Instant>,
     group: u8,
     /// While paused: contents of the socket's buffer.
     buffer: Option<Vec<(usize, Bytes)>>,
-    tally: Tally,
+    tally: SimulationCounters,
 }
 
 /// Cluster of engines.
 #[derive(Debug)]
-pub struct Simulation {
+pub struct GossipSimulation {
     settings: GossipSettings,
     pub network: SimulatedNetwork,
     ids: Vec<NodeId>,
@@ -86,7 +86,7 @@ pub struct Simulation {
     members: Vec<Member>,
     cut: HashSet<(usize, usize)>,
     sessions: Sessions,
-    roster: Arc<Roster>,
+    roster: Arc<GossipDirectory>,
     queue: BinaryHeap<Reverse<(Instant, u64, SimEvent)>>,
     sequence: u64,
     began: Instant,
@@ -94,20 +94,21 @@ pub struct Simulation {
     rng: StdRng,
 }
 
-impl Simulation {
+impl GossipSimulation {
     /// Creates `members` members that are all in the directory; none runs yet. `began` is an
     /// arbitrary moment: the simulation only adds to it.
     pub fn new(members: usize, seed: u64, settings: GossipSettings, began: Instant) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let ids: Vec<_> = (0..members).map(|_| NodeId::from_bytes(rng.random())).collect();
-        let roster = Arc::new(Roster::default().with_members(&ids.iter().copied().collect()));
+        let roster =
+            Arc::new(GossipDirectory::default().with_members(&ids.iter().copied().collect()));
         let idle = || Member {
             engine: None,
             run: 0,
             wakes: None,
             group: 0,
             buffer: None,
-            tally: Tally::default(),
+            tally: SimulationCounters::default(),
         };
         Self {
             settings,
@@ -146,15 +147,20 @@ impl Simulation {
         self.begin(index);
     }
 
-    fn new_engine(&mut self, index: usize, run_number: RunNumber, at: Instant) -> Option<Engine> {
-        let start = EngineParams {
+    fn new_engine(
+        &mut self,
+        index: usize,
+        run_number: RunNumber,
+        at: Instant,
+    ) -> Option<GossipEngine> {
+        let start = GossipEngineParams {
             me: self.ids[index],
             run_number,
             settings: self.settings.clone(),
             roster: Arc::clone(&self.roster),
             rng: StdRng::from_rng(&mut self.rng),
         };
-        Engine::new(start, at)
+        GossipEngine::new(start, at)
     }
 
     fn begin(&mut self, index: usize) {
@@ -180,7 +186,7 @@ impl Simulation {
             .ids
             .iter()
             .map(|me| {
-                let start = EngineParams {
+                let start = GossipEngineParams {
                     me: *me,
                     run_number: 1,
                     settings: settings.clone(),
@@ -267,7 +273,7 @@ impl Simulation {
         }
     }
 
-    pub fn engine(&self, index: usize) -> Option<&Engine> {
+    pub fn engine(&self, index: usize) -> Option<&GossipEngine> {
         self.members[index].engine.as_ref()
     }
 
@@ -294,7 +300,7 @@ impl Simulation {
     }
 
     /// Returns and resets each member's counters.
-    pub fn take_tally(&mut self) -> Vec<Tally> {
+    pub fn take_tally(&mut self) -> Vec<SimulationCounters> {
         self.members.iter_mut().map(|member| std::mem::take(&mut member.tally)).collect()
     }
 
@@ -360,7 +366,7 @@ impl Simulation {
         self.members[to].tally.rejected += rejected;
     }
 
-    fn with(&mut self, index: usize, call: impl FnOnce(&mut Engine)) {
+    fn with(&mut self, index: usize, call: impl FnOnce(&mut GossipEngine)) {
         if let Some(engine) = &mut self.members[index].engine {
             call(engine);
             self.flush(index);
@@ -381,9 +387,9 @@ impl Simulation {
         }
         for effect in effects {
             match effect {
-                Effect::Send { to, datagram, .. } => self.transmit(index, to, datagram),
-                Effect::Up(_) => {}
-                Effect::Down(_) => self.members[index].tally.downs += 1,
+                GossipEffect::Send { to, datagram, .. } => self.transmit(index, to, datagram),
+                GossipEffect::Up(_) => {}
+                GossipEffect::Down(_) => self.members[index].tally.downs += 1,
             }
         }
     }
@@ -411,7 +417,9 @@ impl Simulation {
 }
 
 /// Returns the engines of members that have all met, created in parallel: each is independent.
-fn engines_with_contacts(mut starts: Vec<(EngineParams, Instant)>) -> Vec<Option<Engine>> {
+fn engines_with_contacts(
+    mut starts: Vec<(GossipEngineParams, Instant)>,
+) -> Vec<Option<GossipEngine>> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let share = starts.len().div_ceil(processors).max(1);
     std::thread::scope(|scope| {
@@ -421,7 +429,7 @@ fn engines_with_contacts(mut starts: Vec<(EngineParams, Instant)>) -> Vec<Option
             let mine = std::mem::replace(&mut starts, rest);
             threads.push(scope.spawn(|| {
                 let made = mine.into_iter().map(|(start, at)| {
-                    let mut engine = Engine::new(start, at)?;
+                    let mut engine = GossipEngine::new(start, at)?;
                     engine.assume_all_live(at, 1);
                     engine.take_effects(); // no introductions are needed
                     Some(engine)

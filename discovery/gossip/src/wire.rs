@@ -28,7 +28,7 @@ use super::identity::{
     ANNOUNCE, HEADER, HEADER_WITH_THIRD, INDIRECT_PING, MAX_CLAIMED_RUN_NUMBER, MEMBER,
     MemberIdentity, RunNumber, has_third, put_identity, state_byte,
 };
-use super::roster::{MemberIndex, Roster, ShortId, short_id};
+use super::roster::{GossipDirectory, MemberIndex, ShortNodeId, short_id};
 
 pub use meta::NodeMeta;
 pub(crate) use meta::truncated;
@@ -77,7 +77,7 @@ impl From<TryGetError> for DatagramError {
 
 /// Header of every datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Preamble {
+pub(crate) struct DatagramHeader {
     pub(crate) run_number: RunNumber,
     pub(crate) incarnation: u16,
     /// Run number that the sender believes the receiver has; 0 when it knows none.
@@ -88,21 +88,21 @@ pub(crate) struct Preamble {
 
 /// Datagram in this process's representation.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Body {
-    Swim(Swim),
+pub(crate) enum DatagramBody {
+    Swim(SwimPacket),
     Control(ControlMessage),
 }
 
 /// Packet for foca.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Swim {
+pub(crate) struct SwimPacket {
     pub(crate) packet: Vec<u8>,
     /// Highest run number under which it names the receiver.
     pub(crate) own_run_number: RunNumber,
     /// True when the sender searches for the receiver in any run number.
     pub(crate) is_announce: bool,
     /// Node that [`UNKNOWN_ORIGIN`] stands for in it.
-    pub(crate) unknown_origin: Option<ShortId>,
+    pub(crate) unknown_origin: Option<ShortNodeId>,
 }
 
 /// Slot of the one node outside the roster that a packet may name: the member on whose behalf
@@ -127,10 +127,10 @@ pub(crate) enum ControlMessage {
 /// Reads a datagram from the member at index `from`. Returns None when it is about an unknown node.
 pub(crate) fn decode(
     datagram: &[u8],
-    roster: &Roster,
+    roster: &GossipDirectory,
     from: MemberIndex,
     me: MemberIdentity,
-) -> Result<Option<(Preamble, Body)>, DatagramError> {
+) -> Result<Option<(DatagramHeader, DatagramBody)>, DatagramError> {
     if datagram.len() > MAX_DATAGRAM {
         return Err(DatagramError::TooLong(datagram.len()));
     }
@@ -143,20 +143,20 @@ pub(crate) fn decode(
     let control = match kind {
         SWIM => {
             let swim = decode_swim(buf, roster, from, me, &preamble)?;
-            return Ok(swim.map(|swim| (preamble, Body::Swim(swim))));
+            return Ok(swim.map(|swim| (preamble, DatagramBody::Swim(swim))));
         }
         SUSPECT => ControlMessage::Suspect { incarnation: buf.try_get_u16()? },
         REFUTE => ControlMessage::Refute,
         REQUEST_META => ControlMessage::RequestMeta,
         _ => ControlMessage::Meta(meta::decode(buf)?),
     };
-    Ok(Some((preamble, Body::Control(control))))
+    Ok(Some((preamble, DatagramBody::Control(control))))
 }
 
-fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, DatagramError> {
+fn decode_preamble(buf: &mut &[u8]) -> Result<DatagramHeader, DatagramError> {
     let length = buf.try_get_u8()?;
     let mut fields = take(buf, length.into())?;
-    Ok(Preamble {
+    Ok(DatagramHeader {
         run_number: fields.try_get_u32()?,
         incarnation: fields.try_get_u16()?,
         to_run_number: fields.try_get_u32()?,
@@ -166,11 +166,11 @@ fn decode_preamble(buf: &mut &[u8]) -> Result<Preamble, DatagramError> {
 
 fn decode_swim(
     mut buf: &[u8],
-    roster: &Roster,
+    roster: &GossipDirectory,
     from: MemberIndex,
     me: MemberIdentity,
-    preamble: &Preamble,
-) -> Result<Option<Swim>, DatagramError> {
+    preamble: &DatagramHeader,
+) -> Result<Option<SwimPacket>, DatagramError> {
     let (tag, n) = (buf.try_get_u8()?, buf.try_get_u8()?);
     let has_third = has_third(tag).ok_or(DatagramError::UnknownMessage(tag))?;
     let mut packet = Vec::with_capacity(HEADER_WITH_THIRD + buf.len());
@@ -203,7 +203,7 @@ fn decode_swim(
         packet.truncate(header);
         own_run_number = 0;
     }
-    Ok(Some(Swim {
+    Ok(Some(SwimPacket {
         packet,
         own_run_number: own_run_number.max(preamble.to_run_number),
         is_announce: tag == ANNOUNCE,
@@ -216,7 +216,7 @@ fn decode_swim(
 /// run numbers of ours are dropped: they are obsolete.
 fn decode_members(
     mut buf: &[u8],
-    roster: &Roster,
+    roster: &GossipDirectory,
     me: MemberIdentity,
     packet: &mut Vec<u8>,
 ) -> Result<RunNumber, DatagramError> {
@@ -259,13 +259,13 @@ fn take<'a>(buf: &mut &'a [u8], length: usize) -> Result<&'a [u8], DatagramError
     Ok(taken)
 }
 
-fn take_short(buf: &mut &[u8]) -> Result<ShortId, DatagramError> {
-    let mut short = ShortId::default();
+fn take_short(buf: &mut &[u8]) -> Result<ShortNodeId, DatagramError> {
+    let mut short = ShortNodeId::default();
     buf.try_copy_to_slice(&mut short)?;
     Ok(short)
 }
 
-fn start_datagram(kind: u8, preamble: &Preamble, capacity: usize) -> BytesMut {
+fn start_datagram(kind: u8, preamble: &DatagramHeader, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(2 + usize::from(PREAMBLE) + capacity);
     out.put_u8(kind);
     out.put_u8(PREAMBLE);
@@ -280,8 +280,8 @@ fn start_datagram(kind: u8, preamble: &Preamble, capacity: usize) -> BytesMut {
 /// have left the roster are dropped. Returns None when the packet is about such a member.
 pub(crate) fn encode_swim(
     mut packet: &[u8],
-    roster: &Roster,
-    unknown_origin: Option<ShortId>,
+    roster: &GossipDirectory,
+    unknown_origin: Option<ShortNodeId>,
     meta_version: u32,
 ) -> Option<(Bytes, u16)> {
     packet.advance(4);
@@ -289,7 +289,7 @@ pub(crate) fn encode_swim(
     let incarnation = packet.get_u16();
     packet.advance(4);
     let to_run_number = packet.get_u32();
-    let preamble = Preamble { run_number, incarnation, to_run_number, meta_version };
+    let preamble = DatagramHeader { run_number, incarnation, to_run_number, meta_version };
     let mut out = start_datagram(SWIM, &preamble, 25 + packet.len());
     let tag = packet.get_u8();
     out.put_u8(tag);
@@ -323,7 +323,7 @@ pub(crate) fn encode_swim(
 }
 
 /// Writes a datagram outside foca's protocol.
-pub(crate) fn encode(preamble: &Preamble, control: &ControlMessage) -> Bytes {
+pub(crate) fn encode(preamble: &DatagramHeader, control: &ControlMessage) -> Bytes {
     let (kind, rest) = match control {
         ControlMessage::Suspect { incarnation } => (SUSPECT, incarnation.to_be_bytes().to_vec()),
         ControlMessage::Refute => (REFUTE, Vec::new()),

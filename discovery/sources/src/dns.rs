@@ -73,11 +73,11 @@ impl LookupAnswer {
 
 /// Queries the configured servers, or the system's servers at the time of the query.
 #[derive(Debug, Clone)]
-pub struct Resolver {
+pub struct DnsResolver {
     servers: Vec<SocketAddr>,
 }
 
-impl Resolver {
+impl DnsResolver {
     /// Empty `servers` means the system's (`/etc/resolv.conf`, read again for each lookup).
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers }
@@ -240,7 +240,7 @@ impl LookupSchedule {
 }
 
 /// Looks up `domain` until the task is aborted.
-pub(super) async fn run(domain: String, port: u16, resolver: Resolver, mut reporter: Reporter) {
+pub(super) async fn run(domain: String, port: u16, resolver: DnsResolver, mut reporter: Reporter) {
     let domain = domain.trim_end_matches('.').to_owned();
     let mut last: BTreeSet<SocketAddr> = BTreeSet::new();
     let mut backoff = LookupSchedule::new();

@@ -2,7 +2,7 @@
 //!
 //! Every address is only a hint. The handshake authenticates the node that answers there; a wrong
 //! or hostile hint costs one failed dial. No source can stop the node: a source that fails reports
-//! it in [`Sources::state`] and retries.
+//! it in [`DiscoverySources::state`] and retries.
 
 pub mod dns;
 pub mod mdns;
@@ -31,10 +31,10 @@ const ALL_SEARCHES: u64 = u64::MAX;
 
 /// Configuration of the sources.
 #[derive(Debug, Clone)]
-pub struct SourceSettings {
+pub struct DiscoverySettings {
     /// This node's port, and the default for addresses without one.
     pub port: u16,
-    /// Addresses that this node listens on: never offered as hints. See [`Sources::set_own_addresses`].
+    /// Addresses that this node listens on: never offered as hints. See [`DiscoverySources::set_own_addresses`].
     pub own: BTreeSet<SocketAddr>,
     /// Static peers: `host:port`, `address:port`, or either without a port.
     pub static_peers: Vec<String>,
@@ -50,14 +50,14 @@ pub struct SourceSettings {
 
 /// A kind of source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Source {
+pub enum DiscoverySource {
     Static,
     Dns,
     Mdns,
     Remembered,
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for DiscoverySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Static => "static",
@@ -70,58 +70,61 @@ impl fmt::Display for Source {
 
 /// Latest report of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SourceState {
-    pub source: Source,
+pub struct DiscoverySourceState {
+    pub source: DiscoverySource,
     /// Current hints.
     pub hints: BTreeSet<SocketAddr>,
     /// Description for `musterctl status`, such as `no SRV record for _muster._udp.example.com`.
     pub description: String,
     /// True if the source could not be queried; the hints are then the last good result.
     pub failing: bool,
-    /// Number of the last search that the hints answer; see [`Sources::searches`].
+    /// Number of the last search that the hints answer; see [`DiscoverySources::searches`].
     pub answered: u64,
 }
 
-impl fmt::Display for SourceState {
+impl fmt::Display for DiscoverySourceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.source, self.description)
     }
 }
 
-/// Handle to all sources. Clones share the same sources, which end with the [`SourcesTask`].
+/// Handle to all sources. Clones share the same sources, which end with the [`DiscoverySourcesTask`].
 #[derive(Debug, Clone)]
-pub struct Sources {
+pub struct DiscoverySources {
     hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     answered: watch::Receiver<u64>,
-    states: watch::Receiver<Arc<BTreeMap<Source, SourceState>>>,
+    states: watch::Receiver<Arc<BTreeMap<DiscoverySource, DiscoverySourceState>>>,
     own: watch::Sender<BTreeSet<SocketAddr>>,
     searches: watch::Sender<u64>,
     remember: mpsc::Sender<Vec<RememberedPeer>>,
 }
 
-/// Task behind [`Sources`]: the caller spawns [`SourcesTask::run`].
+/// Task behind [`DiscoverySources`]: the caller spawns [`DiscoverySourcesTask::run`].
 #[derive(Debug)]
-pub struct SourcesTask {
-    settings: SourceSettings,
+pub struct DiscoverySourcesTask {
+    settings: DiscoverySettings,
     stop: CancellationToken,
     hints: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
     answered: watch::Sender<u64>,
-    states: watch::Sender<Arc<BTreeMap<Source, SourceState>>>,
+    states: watch::Sender<Arc<BTreeMap<DiscoverySource, DiscoverySourceState>>>,
     own: watch::Receiver<BTreeSet<SocketAddr>>,
     searches: watch::Receiver<u64>,
     remember: mpsc::Receiver<Vec<RememberedPeer>>,
 }
 
-impl Sources {
+impl DiscoverySources {
     /// Prepares the sources. Nothing is read or sent before the task runs.
-    pub fn new(settings: SourceSettings, stop: CancellationToken) -> (Self, SourcesTask) {
+    pub fn new(
+        settings: DiscoverySettings,
+        stop: CancellationToken,
+    ) -> (Self, DiscoverySourcesTask) {
         let (hints, hints_seen) = watch::channel(Arc::default());
         let (states, states_seen) = watch::channel(Arc::default());
         let (own, own_seen) = watch::channel(settings.own.clone());
         let (answered, answered_seen) = watch::channel(0);
         let (searches, searches_requested) = watch::channel(1);
         let (remember, to_remember) = mpsc::channel(4);
-        let task = SourcesTask {
+        let task = DiscoverySourcesTask {
             settings,
             stop,
             hints,
@@ -141,12 +144,12 @@ impl Sources {
     }
 
     /// The latest report of each enabled source.
-    pub fn state(&self) -> Arc<BTreeMap<Source, SourceState>> {
+    pub fn state(&self) -> Arc<BTreeMap<DiscoverySource, DiscoverySourceState>> {
         Arc::clone(&self.states.borrow())
     }
 
-    /// Receiver of the reports in [`Sources::state`].
-    pub fn states(&self) -> watch::Receiver<Arc<BTreeMap<Source, SourceState>>> {
+    /// Receiver of the reports in [`DiscoverySources::state`].
+    pub fn states(&self) -> watch::Receiver<Arc<BTreeMap<DiscoverySource, DiscoverySourceState>>> {
         self.states.clone()
     }
 
@@ -174,7 +177,7 @@ impl Sources {
     }
 }
 
-impl SourcesTask {
+impl DiscoverySourcesTask {
     /// Runs every source until `stop`.
     pub async fn run(self) {
         let Self { settings, stop, hints, answered, states, mut own, searches, remember } = self;
@@ -188,7 +191,7 @@ impl SourcesTask {
         };
         spawn_sources(&mut tasks, &settings, remember, reporter);
         let enabled = tasks.len();
-        let mut known: BTreeMap<Source, SourceState> = BTreeMap::new();
+        let mut known: BTreeMap<DiscoverySource, DiscoverySourceState> = BTreeMap::new();
         loop {
             tokio::select! {
                 biased;
@@ -221,37 +224,41 @@ impl SourcesTask {
 
 fn spawn_sources(
     tasks: &mut JoinSet<()>,
-    settings: &SourceSettings,
+    settings: &DiscoverySettings,
     remember: mpsc::Receiver<Vec<RememberedPeer>>,
-    reporter: impl Fn(Source) -> Reporter,
+    reporter: impl Fn(DiscoverySource) -> Reporter,
 ) {
     let port = settings.port;
-    let resolver = dns::Resolver::new(settings.servers.clone());
-    let span = |source: Source| info_span!("sources", %source);
+    let resolver = dns::DnsResolver::new(settings.servers.clone());
+    let span = |source: DiscoverySource| info_span!("sources", %source);
     let path = settings.remembered.clone();
     tasks.spawn(
-        remembered::run(path, reporter(Source::Remembered), remember)
-            .instrument(span(Source::Remembered)),
+        remembered::run(path, reporter(DiscoverySource::Remembered), remember)
+            .instrument(span(DiscoverySource::Remembered)),
     );
     if !settings.static_peers.is_empty() {
         let entries = settings.static_peers.clone();
         tasks.spawn(
-            static_peers::run(entries, port, resolver.clone(), reporter(Source::Static))
-                .instrument(span(Source::Static)),
+            static_peers::run(entries, port, resolver.clone(), reporter(DiscoverySource::Static))
+                .instrument(span(DiscoverySource::Static)),
         );
     }
     if let Some(domain) = settings.domain.clone() {
         tasks.spawn(
-            dns::run(domain, port, resolver, reporter(Source::Dns)).instrument(span(Source::Dns)),
+            dns::run(domain, port, resolver, reporter(DiscoverySource::Dns))
+                .instrument(span(DiscoverySource::Dns)),
         );
     }
     if let Some(mdns) = settings.mdns.clone() {
-        tasks.spawn(mdns::run(mdns, port, reporter(Source::Mdns)).instrument(span(Source::Mdns)));
+        tasks.spawn(
+            mdns::run(mdns, port, reporter(DiscoverySource::Mdns))
+                .instrument(span(DiscoverySource::Mdns)),
+        );
     }
 }
 
 fn merge(
-    known: &BTreeMap<Source, SourceState>,
+    known: &BTreeMap<DiscoverySource, DiscoverySourceState>,
     own: &BTreeSet<SocketAddr>,
 ) -> BTreeSet<SocketAddr> {
     known
@@ -269,8 +276,8 @@ fn is_dialable(address: &SocketAddr) -> bool {
 /// Reports the results of one source and waits for its next query.
 #[derive(Debug)]
 struct Reporter {
-    source: Source,
-    reports: mpsc::Sender<SourceState>,
+    source: DiscoverySource,
+    reports: mpsc::Sender<DiscoverySourceState>,
     searches: watch::Receiver<u64>,
     /// Number of the last search that the next report answers.
     answered: u64,
@@ -280,7 +287,7 @@ impl Reporter {
     /// Replaces the report of this source.
     async fn report(&self, hints: BTreeSet<SocketAddr>, description: String, failing: bool) {
         let Self { source, answered, .. } = *self;
-        let state = SourceState { source, hints, description, failing, answered };
+        let state = DiscoverySourceState { source, hints, description, failing, answered };
         // The task outlives its sources: a failed send means that the task is ending.
         self.reports.send(state).await.ok();
     }

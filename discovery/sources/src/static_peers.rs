@@ -10,7 +10,7 @@ use muster_types::name::is_host_name;
 use muster_types::number::parse_digits;
 use muster_types::text::{counted, quoted};
 
-use super::dns::{LookupSchedule, Resolver};
+use super::dns::{DnsResolver, LookupSchedule};
 use super::{ALL_SEARCHES, MAX_HINTS_PER_SOURCE, Reporter};
 
 /// An entry of `discovery.static`.
@@ -85,7 +85,12 @@ impl ParsedPeers {
 }
 
 /// Reports the addresses immediately and looks up the names periodically until aborted.
-pub(super) async fn run(texts: Vec<String>, port: u16, resolver: Resolver, mut reporter: Reporter) {
+pub(super) async fn run(
+    texts: Vec<String>,
+    port: u16,
+    resolver: DnsResolver,
+    mut reporter: Reporter,
+) {
     let ParsedPeers { addresses, names, invalid } = ParsedPeers::parse(&texts, port);
     let description = match &invalid {
         Some(error) => error.to_string(),
@@ -126,7 +131,7 @@ struct LookupRound {
 /// Looks up every name once. A name whose lookup fails keeps its last good answer.
 async fn look_up(
     names: &[(String, u16)],
-    resolver: &Resolver,
+    resolver: &DnsResolver,
     known: &mut [BTreeSet<SocketAddr>],
 ) -> LookupRound {
     let mut round = LookupRound { ttl: Duration::MAX, problem: None, failing: false };

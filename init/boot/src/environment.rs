@@ -7,7 +7,7 @@ use crate::record::BootSlot;
 
 /// Description of the `muster-init` that started this program.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Environment {
+pub struct InitEnvironment {
     /// State directory whose slots it uses.
     pub state_dir: PathBuf,
     /// Slot of the started program.
@@ -16,7 +16,7 @@ pub struct Environment {
     pub installed: PathBuf,
 }
 
-impl Environment {
+impl InitEnvironment {
     const STATE_DIR: &str = "MUSTER_INIT_STATE_DIR";
     const SLOT: &str = "MUSTER_INIT_SLOT";
     const INSTALLED: &str = "MUSTER_INIT_INSTALLED";
@@ -51,13 +51,13 @@ mod tests {
         for slot in [BootSlot::Installed, BootSlot::A, BootSlot::B] {
             let (state_dir, installed) =
                 ("/var/lib/muster".into(), "/usr/local/bin/musterd".into());
-            let environment = Environment { state_dir, slot, installed };
+            let environment = InitEnvironment { state_dir, slot, installed };
             let mut variables = BTreeMap::from(environment.clone().variables());
             let read = |variables: &BTreeMap<&str, OsString>| {
-                Environment::read(|name| variables.get(name).cloned())
+                InitEnvironment::read(|name| variables.get(name).cloned())
             };
             assert_eq!(read(&variables), Some(environment));
-            variables.remove(Environment::SLOT);
+            variables.remove(InitEnvironment::SLOT);
             assert_eq!(read(&variables), None);
         }
     }

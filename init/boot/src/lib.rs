@@ -18,12 +18,14 @@ mod step;
 pub use death_signal::kill_with_parent;
 pub use digest::{Digest, DigestError};
 pub use directory::{ProgramError, SlotDirectory, SlotError};
-pub use environment::Environment;
+pub use environment::InitEnvironment;
 pub use record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SwitchRefusal, TrialLimits,
 };
-pub use slots::{BootPhase, BootSlots, InstallError, NoSlots, Program, Status, SwitchError};
-pub use step::{BootAction, BootEvent, Facts, step};
+pub use slots::{
+    BootPhase, BootSlots, BootStatus, InstallError, ReleaseProgram, SlotsUnavailable, SwitchError,
+};
+pub use step::{BootAction, BootEvent, BootFacts, step};
 
 /// Exit code with which `musterd` asks for a planned restart: `muster-init` starts it again at once, and
 /// another release if one was switched to.

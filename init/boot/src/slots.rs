@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use muster_types::{FeatureLevel, VersionText};
 
-pub use self::install::{InstallError, Program};
+pub use self::install::{InstallError, ReleaseProgram};
 use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::directory::{ProgramError, SlotDirectory, SlotError, check_program};
-use crate::environment::Environment;
+use crate::environment::InitEnvironment;
 use crate::record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SlotContent, SwitchRefusal, TrialLimits,
 };
@@ -20,7 +20,7 @@ use crate::state_format::{self, read_feature_level};
 
 /// Reason why this node cannot switch releases.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoSlots {
+pub enum SlotsUnavailable {
     #[error(
         "musterd was started without muster-init, so this node cannot switch releases; begin ExecStart of \
          its service with muster-init, as deploy/musterd.service does"
@@ -59,7 +59,7 @@ pub enum BootPhase {
 
 /// The running release, and the end of the last switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct BootStatus {
     pub slot: BootSlot,
     /// The running release. Of an installed program, the digest is that of `musterd`, and absent until a
     /// release was switched to.
@@ -78,7 +78,7 @@ pub struct Status {
 #[derive(Debug, Clone)]
 pub struct BootSlots {
     directory: SlotDirectory,
-    environment: Environment,
+    environment: InitEnvironment,
     version: VersionText,
     feature_level: FeatureLevel,
 }
@@ -90,32 +90,37 @@ impl BootSlots {
         state_dir: &Path,
         version: &str,
         feature_level: FeatureLevel,
-    ) -> Result<Self, NoSlots> {
-        let environment = Environment::read(env::var_os);
-        Self::open(environment.ok_or(NoSlots::NotUnderInit)?, state_dir, version, feature_level)
+    ) -> Result<Self, SlotsUnavailable> {
+        let environment = InitEnvironment::read(env::var_os);
+        Self::open(
+            environment.ok_or(SlotsUnavailable::NotUnderInit)?,
+            state_dir,
+            version,
+            feature_level,
+        )
     }
 
     /// Opens the slots that `environment` describes.
     pub fn open(
-        environment: Environment,
+        environment: InitEnvironment,
         state_dir: &Path,
         version: &str,
         feature_level: FeatureLevel,
-    ) -> Result<Self, NoSlots> {
+    ) -> Result<Self, SlotsUnavailable> {
         let is_same = |other: &Path| match (other.canonicalize(), state_dir.canonicalize()) {
             (Ok(other), Ok(ours)) => other == ours,
             _ => other == state_dir,
         };
         if !is_same(&environment.state_dir) {
             let (init, musterd) = (environment.state_dir, state_dir.to_owned());
-            return Err(NoSlots::OtherStateDir { init, musterd });
+            return Err(SlotsUnavailable::OtherStateDir { init, musterd });
         }
         let directory = SlotDirectory::of(&environment.state_dir);
         Ok(Self { directory, environment, version: version.into(), feature_level })
     }
 
     /// Returns what runs, and how the last switch has ended.
-    pub fn status(&self) -> Result<Status, SlotError> {
+    pub fn status(&self) -> Result<BootStatus, SlotError> {
         let record = self.directory.read()?;
         let running = self.environment.slot;
         let phase = match &record.trial {
@@ -130,7 +135,7 @@ impl BootSlots {
         let others = record.content.iter().filter(|(slot, _)| **slot != running);
         let previous = record.previous.and_then(|digest| record.find(&digest));
         let content = record.content.get(&running);
-        Ok(Status {
+        Ok(BootStatus {
             slot: running,
             version: content.map_or(&self.version, |content| &content.release.version).clone(),
             digest: content.map(|content| content.release.digest),

@@ -17,7 +17,7 @@ use crate::record::{BootRecord, BootSlot, FailedRelease};
 
 /// Facts that decisions depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
+pub struct BootFacts {
     pub now: UnixMillis,
     /// Feature level that the data in the state directory needs.
     pub data_level: FeatureLevel,
@@ -66,7 +66,7 @@ pub enum BootAction {
 }
 
 /// Decides what follows an event, and changes the record accordingly.
-pub fn step(record: &mut BootRecord, event: BootEvent, facts: &Facts) -> BootAction {
+pub fn step(record: &mut BootRecord, event: BootEvent, facts: &BootFacts) -> BootAction {
     match event {
         BootEvent::Start => start(record, facts),
         BootEvent::Ended { slot, ran, reason, is_final } => match &mut record.trial {
@@ -95,7 +95,7 @@ pub fn step(record: &mut BootRecord, event: BootEvent, facts: &Facts) -> BootAct
     }
 }
 
-fn start(record: &mut BootRecord, facts: &Facts) -> BootAction {
+fn start(record: &mut BootRecord, facts: &BootFacts) -> BootAction {
     let known = record.content.get(&BootSlot::Installed).map(|known| known.release.digest);
     if known.zip(facts.installed).is_some_and(|(known, found)| known != found) {
         // An administrator has installed another program, and expects it to run.
@@ -115,7 +115,7 @@ fn start(record: &mut BootRecord, facts: &Facts) -> BootAction {
 }
 
 /// Ends the trial without success.
-fn fall_back(record: &mut BootRecord, facts: &Facts) {
+fn fall_back(record: &mut BootRecord, facts: &BootFacts) {
     let Some(trial) = record.trial.take() else { return };
     if !record.supports(record.good, facts.data_level)
         && record.supports(trial.slot, facts.data_level)
@@ -136,7 +136,7 @@ fn fall_back(record: &mut BootRecord, facts: &Facts) {
 
 /// Replaces a good slot whose program is damaged: by the other slot if its release was good once, otherwise
 /// by the installed program.
-fn replace_good(record: &mut BootRecord, reason: String, facts: &Facts) {
+fn replace_good(record: &mut BootRecord, reason: String, facts: &BootFacts) {
     if let Some(content) = record.content.remove(&record.good) {
         let (release, at) = (content.release, facts.now);
         // Not denied: installing it again repairs it.

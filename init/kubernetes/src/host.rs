@@ -52,7 +52,7 @@ const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 
 /// This machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
+pub struct KubernetesHost {
     /// Directory of the installed programs of Kubernetes.
     pub(crate) binaries: PathBuf,
     /// Directory of those that take their place. It may not exist.
@@ -73,7 +73,7 @@ pub struct Host {
     pub(crate) resolv_conf: &'static str,
 }
 
-impl Host {
+impl KubernetesHost {
     /// Inspects this machine. Changes nothing.
     pub fn inspect(binaries: &Path, state_dir: &Path) -> Self {
         let has_plugins =

@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::host::{CONTAINERD_SOCKET, Host, RUN_DIR, failed};
+use crate::host::{CONTAINERD_SOCKET, KubernetesHost, RUN_DIR, failed};
 use crate::program;
 
 /// Image of the process that holds the namespaces of a pod.
@@ -19,7 +19,7 @@ pub(crate) const SANDBOX_IMAGE: &str = "muster.internal/pause:1";
 pub(crate) const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Imports the sandbox image if it is missing. kubelet may delete it from a full disk.
-pub(crate) async fn ensure_sandbox_image(host: &Host) -> io::Result<()> {
+pub(crate) async fn ensure_sandbox_image(host: &KubernetesHost) -> io::Result<()> {
     let listed = ctr(host, &["list", "--quiet"]).await?;
     if listed.lines().any(|image| image == SANDBOX_IMAGE) {
         return Ok(());
@@ -34,7 +34,7 @@ pub(crate) async fn ensure_sandbox_image(host: &Host) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-async fn ctr(host: &Host, arguments: &[&str]) -> io::Result<String> {
+async fn ctr(host: &KubernetesHost, arguments: &[&str]) -> io::Result<String> {
     let common = ["--address", CONTAINERD_SOCKET, "--namespace", "k8s.io", "images"];
     program::run(&host.program("ctr"), &[&common, arguments].concat()).await
 }

@@ -12,7 +12,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
-use crate::host::{CNI_CONFIG, Host};
+use crate::host::{CNI_CONFIG, KubernetesHost};
 use crate::network::{BRIDGE, filter_of};
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT, NodeSpec};
 use crate::{program, units};
@@ -31,7 +31,7 @@ const CGROUP_CONTROLLERS: [&str; 4] = ["cpu", "cpuset", "memory", "pids"];
 
 /// Returns the problems of this machine, each with its remedy. Changes nothing.
 pub async fn problems(
-    host: &Host,
+    host: &KubernetesHost,
     role: Role,
     network: &ClusterNetwork,
     address: IpAddr,
@@ -56,7 +56,7 @@ pub async fn problems(
 
 /// Asks the programs for their versions, so that [`problems`] and the starts of the units need not. It runs one at a
 /// time, which leaves the other cores to the search for a cluster.
-pub async fn read_versions(host: &Host, role: Role, network: &ClusterNetwork) {
+pub async fn read_versions(host: &KubernetesHost, role: Role, network: &ClusterNetwork) {
     let all: Vec<_> = units::of_node(role, network).collect();
     for unit in all {
         if host.runs(unit.name.as_str()) {
@@ -76,7 +76,7 @@ fn cgroup_problems(controllers: &str) -> impl Iterator<Item = String> {
 
 /// Returns the modules that this node needs and has not loaded. `filesystems`: the text of `/proc/filesystems`.
 fn unloaded_modules(
-    host: &Host,
+    host: &KubernetesHost,
     network: &ClusterNetwork,
     filesystems: &str,
     filters_bridges: bool,
@@ -87,7 +87,7 @@ fn unloaded_modules(
 }
 
 /// Returns the features that the kernel neither has nor can load.
-async fn kernel_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+async fn kernel_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<String> {
     let filesystems = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let mut found = Vec::new();
     for module in unloaded_modules(host, network, &filesystems, Path::new(BRIDGE).exists()) {
@@ -155,7 +155,7 @@ fn link_problems(
 }
 
 /// Returns the address families without NAT, if the built-in pod network or kube-proxy needs it.
-async fn nat_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+async fn nat_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<String> {
     let mut found = Vec::new();
     let is_needed = network.has_bridge || network.has_proxy;
     // `program_problems` reports a missing iptables.
@@ -178,7 +178,7 @@ async fn nat_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
 
 /// Returns the problems that hold back no start, because the control plane works with them.
 pub async fn lesser_problems(
-    host: &Host,
+    host: &KubernetesHost,
     network: &ClusterNetwork,
     address: IpAddr,
 ) -> Vec<String> {
@@ -198,7 +198,7 @@ pub async fn lesser_problems(
     found
 }
 
-fn runtime_problems(host: &Host, network: &ClusterNetwork) -> Vec<String> {
+fn runtime_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<String> {
     let mut found = Vec::new();
     // Both runtimes would run each pod.
     if let Some(other) = host.other_runtime() {
@@ -242,7 +242,11 @@ fn port_problem(unit: &str, port: u16) -> Option<String> {
     ))
 }
 
-async fn program_problems(host: &Host, role: Role, network: &ClusterNetwork) -> Vec<String> {
+async fn program_problems(
+    host: &KubernetesHost,
+    role: Role,
+    network: &ClusterNetwork,
+) -> Vec<String> {
     let (mut found, mut missing, mut versions) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut asked = JoinSet::new();
     for unit in units::of_node(role, network).filter(|unit| host.runs(unit.name.as_str())) {
@@ -375,7 +379,7 @@ mod tests {
         let script = format!("#!/bin/sh\necho run >>{}\necho Kubernetes v1.34.3", runs.display());
         fs::write(&path, script).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        let host = Host::inspect(programs.path(), Path::new("/nowhere"));
+        let host = KubernetesHost::inspect(programs.path(), Path::new("/nowhere"));
         let host = units::without_release(&host).with_cri_socket(Some("/nowhere".into()));
         read_versions(&host, Role::Worker, &NodeSpec::example().network).await;
         fs::remove_file(&runs).unwrap();
@@ -393,7 +397,7 @@ mod tests {
 
     #[test]
     fn a_module_is_missed_only_by_a_node_that_needs_it() {
-        let host = Host::inspect(Path::new("/nowhere"), Path::new("/nowhere"));
+        let host = KubernetesHost::inspect(Path::new("/nowhere"), Path::new("/nowhere"));
         let network = ClusterNetwork { has_bridge: true, ..NodeSpec::example().network };
         let without = "\text4\nnodev\tfuse-overlay\n";
         assert_eq!(unloaded_modules(&host, &network, without, false), ["overlay", "br_netfilter"]);
@@ -451,7 +455,7 @@ mod tests {
         for (name, target) in [("iptables", "/bin/true"), ("ip6tables", "/bin/false")] {
             std::os::unix::fs::symlink(target, programs.path().join(name)).unwrap();
         }
-        let host = Host::inspect(programs.path(), Path::new("/nowhere"));
+        let host = KubernetesHost::inspect(programs.path(), Path::new("/nowhere"));
         assert_eq!(nat_problems(&host, &NodeSpec::example().network).await.len(), 0);
         let network = NodeSpec::with_dual_stack().network;
         let found = nat_problems(&host, &network).await;

@@ -9,11 +9,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use muster_files::PRIVATE_MODE;
-use muster_types::kubernetes::{Flags, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{CommandLineFlags, PROGRAMS, UpgradeStage};
 
-use crate::host::{FORMER_DIR, Host, RELEASE_DIR, RUN_DIR, STAGE_FILE, failed, make_directory};
+use crate::host::{
+    FORMER_DIR, KubernetesHost, RELEASE_DIR, RUN_DIR, STAGE_FILE, failed, make_directory,
+};
 use crate::program;
-use crate::units::Definition;
+use crate::units::UnitDefinition;
 
 /// Mount point of a program that is being checked.
 const CANDIDATE_DIR: &str = "/run/muster/candidate";
@@ -53,9 +55,9 @@ async fn replace_mount(directory: Option<&Path>, target: &str) -> io::Result<()>
 /// Lets a program of a release that is not installed yet check an operator's flags. `scratch` is a directory
 /// for its copy, which is deleted afterwards.
 pub async fn check_flags(
-    host: &Host,
-    (unit, program): (&Definition, &Path),
-    flags: &Flags,
+    host: &KubernetesHost,
+    (unit, program): (&UnitDefinition, &Path),
+    flags: &CommandLineFlags,
     scratch: &Path,
 ) -> io::Result<()> {
     let checked = async {
@@ -64,7 +66,8 @@ pub async fn check_flags(
         let copy = tokio::fs::copy(program, scratch.join(unit.name.as_str())).await;
         copy.map_err(failed(format!("copy {} to {}", unit.name, scratch.display())))?;
         mount(scratch, CANDIDATE_DIR).await?;
-        unit.check_flags(&Host { release: CANDIDATE_DIR.into(), ..host.clone() }, flags).await
+        unit.check_flags(&KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() }, flags)
+            .await
     }
     .await;
     // The next check replaces what is left.

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::Path;
 
-use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, Host, RUN_DIR, failed};
+use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, KubernetesHost, RUN_DIR, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
 
 /// Kills the containers, whose pods are replaced on other nodes, and deletes the keys. The units have ended.
 /// Returns what has failed.
-pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
+pub async fn clean_up(host: &KubernetesHost, spec: &NodeSpec) -> Vec<io::Error> {
     let (runc, root) = (host.program("runc"), format!("--root={RUN_DIR}/runc/k8s.io"));
     let mut errors = Vec::new();
     let listed = program::run(&runc, &[&root, "list", "--quiet"]).await;
@@ -27,7 +27,7 @@ pub async fn clean_up(host: &Host, spec: &NodeSpec) -> Vec<io::Error> {
     tokio::fs::remove_file(DNS_ZONE_FILE).await.ok();
     let units =
         units::of_node(spec.role, &spec.network).filter(|unit| host.runs(unit.name.as_str()));
-    for directory in units.map(units::Definition::directory) {
+    for directory in units.map(units::UnitDefinition::directory) {
         errors.extend(
             tokio::fs::remove_dir_all(&directory)
                 .await

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use muster_types::kubernetes::{ClusterNetwork, Flags, UnitRow};
+use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
 use muster_types::{NodeName, Role};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -40,8 +40,8 @@ pub struct NodeSpec {
     pub secondary_address: Option<IpAddr>,
     pub network: ClusterNetwork,
     /// The operator's flags, by the name of their unit.
-    pub flags: BTreeMap<&'static str, Flags>,
-    pub keys: Keys,
+    pub flags: BTreeMap<&'static str, CommandLineFlags>,
+    pub keys: KubernetesKeyFiles,
 }
 
 impl NodeSpec {
@@ -83,7 +83,7 @@ pub enum KeyFile {
     ApiServerToEtcd,
     ApiServerToKubelet,
     FrontProxyClient,
-    /// A certificate of a controller, by the name of the file in its [`UnitRow`].
+    /// A certificate of a controller, by the name of the file in its [`UnitDescriptor`].
     Controller(&'static str),
     KubeletServer,
     KubeletClient,
@@ -95,7 +95,8 @@ pub enum KeyFile {
 impl KeyFile {
     /// Returns the server's and the client's certificate of a controller, for constants.
     pub(crate) const fn of_controller(unit: &str) -> [Self; 2] {
-        let identity = UnitRow::of(unit).identity.expect("a controller's row needs `controller`");
+        let identity =
+            UnitDescriptor::of(unit).identity.expect("a controller's row needs `controller`");
         [Self::Controller(identity.server_file), Self::Controller(identity.client_file)]
     }
 
@@ -125,9 +126,9 @@ impl KeyFile {
 
 /// The certificates and keys of a node, as PEM. Never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Keys(BTreeMap<KeyFile, Zeroizing<String>>);
+pub struct KubernetesKeyFiles(BTreeMap<KeyFile, Zeroizing<String>>);
 
-impl Keys {
+impl KubernetesKeyFiles {
     pub fn insert(&mut self, file: KeyFile, text: impl Into<Zeroizing<String>>) {
         self.0.insert(file, text.into());
     }
@@ -138,7 +139,7 @@ impl Keys {
     }
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for KubernetesKeyFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
@@ -165,7 +166,7 @@ impl NodeSpec {
             secondary_address: None,
             network,
             flags: BTreeMap::new(),
-            keys: Keys::default(),
+            keys: KubernetesKeyFiles::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Fuzz targets for what the kernel says about this machine: other machines and programs decide parts of
 //! it. See `muster_fuzz`.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::UnixMillis;
 
 use crate::kernel_log::parse;
@@ -14,7 +14,7 @@ fn kernel_message() {
     target("kernel_message").seeds(seeds).run(|bytes| match parse(bytes, UnixMillis::default()) {
         Some(message) => {
             assert!(message.severity < 8 && message.text.len() <= 3 * bytes.len());
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
         None => refused("no record of the kernel's log"),
     });
@@ -25,7 +25,7 @@ fn netlink_reply() {
     // The end of a list: length, type, flags, sequence, port, and the error code 0.
     let done = [20, 0, 0, 0, 3, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     target("netlink_reply").seed(done).run(|bytes| match read_datagram(bytes, &mut Vec::new()) {
-        Ok(_) => Verdict::Accepted,
+        Ok(_) => FuzzVerdict::Accepted,
         Err(error) => refused(error),
     });
 }

@@ -30,17 +30,17 @@ pub fn usage(pid: u32) -> Option<ProcessUsage> {
 }
 
 /// CPU times of all processes in clock ticks, by process and its start.
-pub(crate) type Times = HashMap<(i32, u64), u64>;
+pub(crate) type ProcessCpuTimes = HashMap<(i32, u64), u64>;
 
 /// Returns the CPU times for a later [`list`].
-pub(crate) fn times() -> ProcResult<Times> {
+pub(crate) fn times() -> ProcResult<ProcessCpuTimes> {
     // A process may end while it is read.
     let stats = all_processes()?.filter_map(|process| process.ok()?.stat().ok());
     Ok(stats.map(|stat| ((stat.pid, stat.starttime), ticks(&stat))).collect())
 }
 
 /// Lists all processes. Their CPU usage is that since `before`, which is `elapsed` ago.
-pub(crate) fn list(before: &Times, elapsed: Duration) -> ProcResult<Vec<Described>> {
+pub(crate) fn list(before: &ProcessCpuTimes, elapsed: Duration) -> ProcResult<Vec<Described>> {
     let boot = procfs::boot_time_secs()?;
     let described = |process: Process| {
         let stat = process.stat().ok()?;

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use tar::{EntryType, Header};
 
 use crate::chunks::ChunkHasher;
-use crate::manifest::{Chunk, Component, MAX_MANIFEST, ManifestError};
+use crate::manifest::{MAX_MANIFEST, ManifestError, ReleaseChunk, ReleaseComponent};
 use crate::signature::{MAX_KEYS, MAX_SIGNATURE, MinisignSignature, SignatureError};
 use crate::{KeyId, SignedManifest};
 
@@ -120,13 +120,13 @@ impl SignedManifest {
 pub fn write_archive(
     out: &mut impl Write,
     signed: &SignedManifest,
-    mut read: impl FnMut(&Chunk<'_>, &mut Vec<u8>) -> io::Result<()>,
+    mut read: impl FnMut(&ReleaseChunk<'_>, &mut Vec<u8>) -> io::Result<()>,
 ) -> Result<(), ArchiveError> {
     let mut write = |bytes: &[u8]| out.write_all(bytes).map_err(ArchiveError::Write);
     write(&signed.texts())?;
     let mut bytes = Vec::new();
     for chunk in signed.manifest().chunks() {
-        let Chunk { component: Component { name, size, .. }, offset, .. } = chunk;
+        let ReleaseChunk { component: ReleaseComponent { name, size, .. }, offset, .. } = chunk;
         if offset == 0 {
             write(header(name.as_str(), *size, PROGRAM_MODE).as_bytes())?;
         }
@@ -203,7 +203,7 @@ impl<R: Read> ArchiveReader<R> {
         let Some(chunk) = signed.manifest().chunks().nth(*next) else {
             return read_end(input, 2).map(|()| None);
         };
-        let Chunk { component, offset, size, .. } = chunk;
+        let ReleaseChunk { component, offset, size, .. } = chunk;
         let name = component.name.as_str();
         if offset == 0 {
             let found = match ahead.take() {

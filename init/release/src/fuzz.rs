@@ -1,6 +1,6 @@
 //! Fuzz targets of a release's parts. See `muster_fuzz`.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, sign};
 use crate::{ArchiveReader, MinisignKey, MinisignSignature, ReleaseManifest};
@@ -14,7 +14,7 @@ fn release_manifest() {
             assert_eq!(again.expect("just encoded"), manifest);
             let sizes: u64 = manifest.chunks().map(|chunk| chunk.size as u64).sum();
             assert_eq!(sizes, manifest.size());
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
         Err(error) => refused(muster_types::error::chain(&error)),
     });
@@ -30,13 +30,13 @@ fn release_signature() {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         if let Ok(key) = text.parse::<MinisignKey>() {
             assert_eq!(key.as_str(), text);
-            return Verdict::Accepted;
+            return FuzzVerdict::Accepted;
         }
         match MinisignSignature::parse(bytes) {
             Ok(signature) => {
                 // Any bytes of a signature can be tried.
                 assert!(!key.public().verifies(b"y", &signature));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }
@@ -55,7 +55,7 @@ fn release_file() {
         loop {
             match reader.next_chunk(&mut chunk) {
                 Ok(Some(_)) => {}
-                Ok(None) => return Verdict::Accepted,
+                Ok(None) => return FuzzVerdict::Accepted,
                 Err(error) => return refused(error),
             }
         }

@@ -46,12 +46,12 @@ pub struct ReleaseManifest {
     /// Version of its programs of Kubernetes; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Version>,
-    components: Vec<Component>,
+    components: Vec<ReleaseComponent>,
 }
 
 /// A program of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Component {
+pub struct ReleaseComponent {
     pub name: ComponentName,
     /// Size in bytes.
     pub size: u64,
@@ -62,15 +62,15 @@ pub struct Component {
 
 /// A chunk of a release: its place and the digest of its bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Chunk<'a> {
-    pub component: &'a Component,
+pub struct ReleaseChunk<'a> {
+    pub component: &'a ReleaseComponent,
     /// Position in the component, in bytes.
     pub offset: u64,
     pub size: usize,
     pub digest: Digest,
 }
 
-impl Chunk<'_> {
+impl ReleaseChunk<'_> {
     /// Returns true if these are the bytes of the chunk.
     pub fn has(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.size && Digest::of(bytes) == self.digest
@@ -115,7 +115,7 @@ pub enum ManifestError {
     Invalid(String),
 }
 
-impl Component {
+impl ReleaseComponent {
     /// Describes a program whose bytes have passed the hasher.
     pub fn new(name: ComponentName, hasher: ChunkHasher) -> Self {
         let (size, digest, chunks) = hasher.finish();
@@ -123,12 +123,12 @@ impl Component {
     }
 
     /// Returns the chunks in their order.
-    pub fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
+    pub fn chunks(&self) -> impl Iterator<Item = ReleaseChunk<'_>> {
         self.chunks.iter().zip(0_u64..).map(|(digest, number)| {
             let offset = number * CHUNK as u64;
             let left = self.size.saturating_sub(offset);
             let size = usize::try_from(left).unwrap_or(CHUNK).min(CHUNK);
-            Chunk { component: self, offset, size, digest: *digest }
+            ReleaseChunk { component: self, offset, size, digest: *digest }
         })
     }
 }
@@ -139,7 +139,7 @@ impl ReleaseManifest {
         (version, architecture): (Version, Architecture),
         feature_level: FeatureLevel,
         upgrade_from: Version,
-        components: Vec<Component>,
+        components: Vec<ReleaseComponent>,
     ) -> Self {
         let (format, blocked, kubernetes) = (FORMAT, Vec::new(), None);
         Self {
@@ -157,7 +157,7 @@ impl ReleaseManifest {
     /// Describes an archive of images whose bytes have passed the hasher. It spreads like a release, but is none: its
     /// other fields have no meaning.
     pub fn of_images(hasher: ChunkHasher) -> Self {
-        let components = vec![Component::new(ComponentName(IMAGES.to_owned()), hasher)];
+        let components = vec![ReleaseComponent::new(ComponentName(IMAGES.to_owned()), hasher)];
         let of = (Version::new(0, 0, 0), Architecture::X86_64);
         Self::new(of, FeatureLevel::FIRST, Version::new(0, 0, 0), components)
     }
@@ -207,7 +207,7 @@ impl ReleaseManifest {
             return Some(format!("it has more than {MAX_COMPONENTS} components"));
         }
         let mut names = BTreeSet::new();
-        for Component { name, size, chunks, .. } in &self.components {
+        for ReleaseComponent { name, size, chunks, .. } in &self.components {
             if !names.insert(name.as_str()) {
                 return Some(format!("it has {name} twice"));
             }
@@ -237,18 +237,18 @@ impl ReleaseManifest {
     }
 
     /// Returns the programs.
-    pub fn components(&self) -> &[Component] {
+    pub fn components(&self) -> &[ReleaseComponent] {
         &self.components
     }
 
     /// Returns the program of this name.
-    pub fn component(&self, name: &str) -> Option<&Component> {
+    pub fn component(&self, name: &str) -> Option<&ReleaseComponent> {
         self.components.iter().find(|component| component.name.as_str() == name)
     }
 
     /// Returns the chunks of all programs. A chunk's number is its position here.
-    pub fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
-        self.components.iter().flat_map(Component::chunks)
+    pub fn chunks(&self) -> impl Iterator<Item = ReleaseChunk<'_>> {
+        self.components.iter().flat_map(ReleaseComponent::chunks)
     }
 }
 
@@ -389,7 +389,7 @@ mod tests {
     fn the_largest_release_has_a_manifest_within_the_limit() {
         let size = MAX_SIZE / MAX_COMPONENTS as u64;
         let chunks = vec![Digest::of(b""); usize::try_from(size).unwrap() / CHUNK];
-        let component = |number: usize| Component {
+        let component = |number: usize| ReleaseComponent {
             name: if number == 0 { MUSTERD.to_owned() } else { format!("{number:a>32}") }
                 .parse()
                 .unwrap(),

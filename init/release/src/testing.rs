@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use muster_types::FeatureLevel;
 
 use crate::{
-    Architecture, Chunk, ChunkHasher, Component, MinisignKey, MinisignSignature, ReleaseManifest,
-    SignedManifest, Version, write_archive,
+    Architecture, ChunkHasher, MinisignKey, MinisignSignature, ReleaseChunk, ReleaseComponent,
+    ReleaseManifest, SignedManifest, Version, write_archive,
 };
 
 /// Small programs, the first without a full block.
@@ -18,7 +18,7 @@ pub(crate) fn manifest(programs: &[(&str, &[u8])]) -> ReleaseManifest {
     let components = programs.iter().map(|(name, bytes)| {
         let mut hasher = ChunkHasher::default();
         hasher.update(bytes);
-        Component::new(name.parse().unwrap(), hasher)
+        ReleaseComponent::new(name.parse().unwrap(), hasher)
     });
     let version = (Version::new(0, 2, 0), Architecture::X86_64);
     ReleaseManifest::new(version, FeatureLevel(2), Version::new(0, 1, 0), components.collect())
@@ -26,18 +26,19 @@ pub(crate) fn manifest(programs: &[(&str, &[u8])]) -> ReleaseManifest {
 
 /// A key pair of minisign.
 #[derive(Clone)]
-pub(crate) struct Key(minisign::SecretKey);
+pub(crate) struct TestSigningKey(minisign::SecretKey);
 
 /// Returns one of ten keys that last as long as the process.
-pub(crate) fn key(number: u8) -> Key {
-    static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-        let create = |_| Key(minisign::KeyPair::generate_unencrypted_keypair().unwrap().sk);
+pub(crate) fn key(number: u8) -> TestSigningKey {
+    static KEYS: LazyLock<Vec<TestSigningKey>> = LazyLock::new(|| {
+        let create =
+            |_| TestSigningKey(minisign::KeyPair::generate_unencrypted_keypair().unwrap().sk);
         (0..10).map(create).collect()
     });
     KEYS[usize::from(number)].clone()
 }
 
-impl Key {
+impl TestSigningKey {
     pub(crate) fn public(&self) -> MinisignKey {
         minisign::PublicKey::from_secret_key(&self.0).unwrap().to_base64().parse().unwrap()
     }
@@ -52,7 +53,7 @@ impl Key {
     }
 }
 
-pub(crate) fn sign(key: &Key, message: &[u8]) -> MinisignSignature {
+pub(crate) fn sign(key: &TestSigningKey, message: &[u8]) -> MinisignSignature {
     let signature = minisign::sign(None, &key.0, message, Some("a test"), None).unwrap();
     MinisignSignature::parse(signature.into_string().as_bytes()).unwrap()
 }
@@ -72,7 +73,7 @@ pub(crate) fn archive(programs: &[(&str, &[u8])], keys: &[u8]) -> Vec<u8> {
 #[expect(clippy::unnecessary_wraps, reason = "the form that `write_archive` takes")]
 pub(crate) fn read(
     programs: &[(&str, &[u8])],
-    chunk: &Chunk<'_>,
+    chunk: &ReleaseChunk<'_>,
     bytes: &mut Vec<u8>,
 ) -> io::Result<()> {
     let program = programs.iter().find(|(name, _)| *name == chunk.component.name.as_str());

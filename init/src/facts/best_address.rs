@@ -25,14 +25,14 @@ pub enum AddressScope {
 
 /// Source addresses that the kernel uses on the way to other machines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Routes {
+pub struct RouteSourceAddresses {
     /// One for each known peer that has a route.
     to_peers: Vec<IpAddr>,
     /// Those of the default routes.
     default: Vec<IpAddr>,
 }
 
-impl Routes {
+impl RouteSourceAddresses {
     /// Asks the kernel. Sends nothing.
     pub fn toward(peers: impl IntoIterator<Item = SocketAddr>) -> Self {
         Self {
@@ -59,7 +59,7 @@ fn source_toward(peer: SocketAddr) -> Option<IpAddr> {
 pub fn best_address(
     found: &[InterfaceAddress],
     kept: Option<IpAddr>,
-    routes: &Routes,
+    routes: &RouteSourceAddresses,
     scope: AddressScope,
 ) -> Option<IpAddr> {
     let kept = kept.filter(|kept| found.iter().any(|own| own.address == *kept));
@@ -119,7 +119,8 @@ mod tests {
         ]);
         let best = |kept: Option<&str>, to_peers: &[&str], default: &[&str]| {
             let sources = |of: &[&str]| of.iter().map(|source| ip(source)).collect();
-            let routes = Routes { to_peers: sources(to_peers), default: sources(default) };
+            let routes =
+                RouteSourceAddresses { to_peers: sources(to_peers), default: sources(default) };
             best_address(&machine, kept.map(ip), &routes, AddressScope::Routable)
         };
         assert_eq!(best(None, &[], &[]), Some(ip("10.9.0.7")));
@@ -138,7 +139,7 @@ mod tests {
     fn loopback_and_containers_are_chosen_only_if_the_configuration_names_them() {
         use AddressKind::{Container, Local};
         let machine = found(&[("lo", "127.0.0.1", Local), ("docker0", "172.17.0.1", Container)]);
-        let best = |scope| best_address(&machine, None, &Routes::default(), scope);
+        let best = |scope| best_address(&machine, None, &RouteSourceAddresses::default(), scope);
         assert_eq!(best(AddressScope::Routable), None);
         assert_eq!(best(AddressScope::Any), Some(ip("127.0.0.1")));
     }
@@ -146,6 +147,6 @@ mod tests {
     #[test]
     fn the_kernel_names_the_source_address_of_a_route() {
         let loopback: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        assert_eq!(Routes::toward([loopback]).to_peers, [ip("127.0.0.1")]);
+        assert_eq!(RouteSourceAddresses::toward([loopback]).to_peers, [ip("127.0.0.1")]);
     }
 }

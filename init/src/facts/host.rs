@@ -27,22 +27,22 @@ pub fn hostname() -> String {
 
 /// Size in bytes: total and free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct StorageCapacity {
     pub total: u64,
     /// Bytes that an unprivileged process can still use.
     pub free: u64,
 }
 
 /// Space on the file system that holds this path.
-pub fn space(path: &Path) -> Result<Space, FactError> {
+pub fn space(path: &Path) -> Result<StorageCapacity, FactError> {
     let stat = rustix::fs::statvfs(path).map_err(|e| FactError::read(path)(e.into()))?;
     let block = stat.f_frsize;
     let bytes = |blocks: u64| blocks.saturating_mul(block);
-    Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
+    Ok(StorageCapacity { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
 }
 
 /// Main memory; `free` is what the kernel could hand out without swapping.
-pub fn memory() -> Result<Space, FactError> {
+pub fn memory() -> Result<StorageCapacity, FactError> {
     let path = Path::new("/proc/meminfo");
     let text = fs::read_to_string(path).map_err(FactError::read(path))?;
     let field = |name: &str| {
@@ -52,7 +52,7 @@ pub fn memory() -> Result<Space, FactError> {
             || FactError::Unexpected { path: path.to_owned(), content: format!("no {name}") },
         )
     };
-    Ok(Space { total: field("MemTotal:")?, free: field("MemAvailable:")? })
+    Ok(StorageCapacity { total: field("MemTotal:")?, free: field("MemAvailable:")? })
 }
 
 #[cfg(test)]

@@ -8,5 +8,5 @@ mod host;
 pub use addresses::{
     AddressKind, AddressesError, InterfaceAddress, addresses, is_container_interface, watch,
 };
-pub use best_address::{AddressScope, Routes, best_address};
-pub use host::{FactError, Space, hostname, memory, space};
+pub use best_address::{AddressScope, RouteSourceAddresses, best_address};
+pub use host::{FactError, StorageCapacity, hostname, memory, space};

@@ -1,11 +1,11 @@
 //! Fuzz target for the output of processes: its time, the selection of lines, and reading them. See
 //! `muster_fuzz`.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::UnixMillis;
 
 use super::timestamp::line_time;
-use super::{Log, LogConfig, Selection};
+use super::{LogConfig, LogFilter, ProcessLog};
 
 #[test]
 fn log_lines() {
@@ -17,8 +17,8 @@ fn log_lines() {
     let path = directory.path().join("log");
     target("log_lines").seeds(seeds).memory(1 << 20, 64).run(move |bytes| {
         std::fs::write(&path, bytes).expect("the log is written");
-        let log = Log::new(LogConfig { path: path.clone(), max_bytes: 1 << 20, keep: 1 });
-        let read = |selection: &Selection| {
+        let log = ProcessLog::new(LogConfig { path: path.clone(), max_bytes: 1 << 20, keep: 1 });
+        let read = |selection: &LogFilter| {
             let mut reader = log.reader(selection).expect("the file exists");
             let mut all = Vec::new();
             while let Some(piece) = reader.read().expect("a file is read") {
@@ -29,13 +29,13 @@ fn log_lines() {
             }
             all
         };
-        assert_eq!(read(&Selection::default()), bytes);
-        let last = read(&Selection { tail: Some(1), ..Selection::default() });
+        assert_eq!(read(&LogFilter::default()), bytes);
+        let last = read(&LogFilter { tail: Some(1), ..LogFilter::default() });
         assert!(bytes.ends_with(&last));
         let since = Some(UnixMillis::from_millis(1_767_225_601_000));
-        assert!(bytes.ends_with(&read(&Selection { since, ..Selection::default() })));
+        assert!(bytes.ends_with(&read(&LogFilter { since, ..LogFilter::default() })));
         match line_time(bytes) {
-            Some(_) => Verdict::Accepted,
+            Some(_) => FuzzVerdict::Accepted,
             None => refused("the first line states no time"),
         }
     });

@@ -1,5 +1,5 @@
 //! Output of processes: kept in files of bounded size, with the last lines in memory. One writer appends
-//! to a [`Log`], any number of readers follow it at their own pace.
+//! to a [`ProcessLog`], any number of readers follow it at their own pace.
 
 #[cfg(test)]
 mod fuzz;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 pub use last_lines::LastLines;
 pub use reader::{LogFileReader, LogPiece};
-pub use select::Selection;
+pub use select::LogFilter;
 pub use writer::LogWriter;
 
 /// Bytes that are read at a time. A longer line is read in several pieces.
@@ -57,7 +57,7 @@ impl LogConfig {
 
 /// The log of one process, across its restarts. Cloneable: the clones are the same log.
 #[derive(Debug, Clone)]
-pub struct Log(Arc<Shared>);
+pub struct ProcessLog(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -94,7 +94,7 @@ impl LogFile {
     }
 }
 
-impl Log {
+impl ProcessLog {
     /// Creates the handle. Opens no file.
     pub fn new(config: LogConfig) -> Self {
         Self(Arc::new(Shared { config, files: Mutex::default(), changes: watch::Sender::new(()) }))
@@ -113,7 +113,7 @@ impl Log {
 
     /// Returns a reader of the selected lines. It reads on from there. Blocks on the disk: reads the files
     /// once.
-    pub fn reader(&self, selection: &Selection) -> io::Result<LogFileReader> {
+    pub fn reader(&self, selection: &LogFilter) -> io::Result<LogFileReader> {
         LogFileReader::open(self.clone(), selection)
     }
 

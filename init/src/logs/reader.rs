@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::select::{Position, Selection, contains};
-use super::{Log, LogFile, MAX_PIECE};
+use super::select::{LogFilter, Position, contains};
+use super::{LogFile, MAX_PIECE, ProcessLog};
 
 /// Next part of a log.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct LogPiece {
 /// nothing unless the log is rotated twice while it reads one file. Memory: one piece.
 #[derive(Debug)]
 pub struct LogFileReader {
-    log: Log,
+    log: ProcessLog,
     changes: watch::Receiver<()>,
     /// Files to read next. The first one is being read.
     files: VecDeque<Arc<LogFile>>,
@@ -34,7 +34,7 @@ pub struct LogFileReader {
 }
 
 impl LogFileReader {
-    pub(super) fn open(log: Log, selection: &Selection) -> io::Result<Self> {
+    pub(super) fn open(log: ProcessLog, selection: &LogFilter) -> io::Result<Self> {
         log.find_files()?;
         let changes = log.0.changes.subscribe();
         let mut files = log.files().kept.clone();

@@ -10,13 +10,13 @@ use muster_types::UnixMillis;
 use super::timestamp::line_time;
 use super::{LogFile, MAX_PIECE};
 
-/// Most lines that [`Selection::tail`] counts. More than both files of a log usually have; bounds the
+/// Most lines that [`LogFilter::tail`] counts. More than both files of a log usually have; bounds the
 /// memory of the search.
 const MAX_TAIL: usize = 100_000;
 
 /// The lines of a log that a reader wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct LogFilter {
     /// Only the last lines, at most 100,000; `None` for all.
     pub tail: Option<usize>,
     /// Only lines since this time, by the time that each line states itself. A line without one counts
@@ -34,7 +34,7 @@ pub(super) struct Position {
     pub(super) offset: u64,
 }
 
-impl Selection {
+impl LogFilter {
     /// Finds the first selected line that is written already; the end if there is none.
     pub(super) fn begin(&self, files: &VecDeque<Arc<LogFile>>) -> io::Result<Position> {
         let start = Position { file: 0, offset: 0 };

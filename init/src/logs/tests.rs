@@ -6,8 +6,8 @@ use super::*;
 /// Time limit for a reader to notice a change.
 const SOON: Duration = Duration::from_mins(1);
 
-fn log_in(directory: &tempfile::TempDir, max_bytes: u64, keep: u8) -> Log {
-    Log::new(LogConfig { path: directory.path().join("log"), max_bytes, keep })
+fn log_in(directory: &tempfile::TempDir, max_bytes: u64, keep: u8) -> ProcessLog {
+    ProcessLog::new(LogConfig { path: directory.path().join("log"), max_bytes, keep })
 }
 
 fn read(reader: &mut LogFileReader) -> (String, u64) {
@@ -42,7 +42,7 @@ fn a_full_log_is_set_aside_and_the_oldest_goes() {
 async fn a_reader_follows_across_restarts_and_rotations_without_loss_or_repetition() {
     let directory = tempfile::tempdir().unwrap();
     let log = log_in(&directory, 1000, 1);
-    let mut reader = log.reader(&Selection::default()).unwrap();
+    let mut reader = log.reader(&LogFilter::default()).unwrap();
     assert_eq!(read(&mut reader), (String::new(), 0), "there is no file yet");
     let (mut expected, mut seen) = (String::new(), String::new());
     for process in 0..20 {
@@ -69,7 +69,7 @@ fn a_slow_reader_gets_the_exact_number_of_the_lines_that_it_has_missed() {
     // An earlier process has left lines.
     fs::write(directory.path().join("log"), "old 1\nold 2\n").unwrap();
     let log = log_in(&directory, 100, 1);
-    let mut reader = log.reader(&Selection::default()).unwrap();
+    let mut reader = log.reader(&LogFilter::default()).unwrap();
     let mut writer = log.writer().unwrap();
     for number in 0..1000 {
         writer.write(format!("line {number:04}\n").as_bytes()).unwrap();
@@ -91,22 +91,22 @@ fn lines_are_selected_by_number_time_and_text() {
         let text = format!("2026-01-01T00:00:0{second}Z line\n  more of {second}\n");
         writer.write(text.as_bytes()).unwrap();
     }
-    let selected = |selection: &Selection| {
+    let selected = |selection: &LogFilter| {
         let mut reader = log.reader(selection).unwrap();
         read(&mut reader).0.lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    let tail = |tail| Selection { tail: Some(tail), ..Selection::default() };
+    let tail = |tail| LogFilter { tail: Some(tail), ..LogFilter::default() };
     assert_eq!(selected(&tail(1)), ["  more of 5"]);
     assert_eq!(selected(&tail(3)).len(), 3);
     assert_eq!(selected(&tail(0)), [""; 0]);
-    assert_eq!(selected(&tail(1000)), selected(&Selection::default()));
+    assert_eq!(selected(&tail(1000)), selected(&LogFilter::default()));
     let since = Some(muster_types::UnixMillis::from_millis(1_767_225_604_000));
-    let recent = Selection { since, ..Selection::default() };
+    let recent = LogFilter { since, ..LogFilter::default() };
     assert_eq!(selected(&recent).len(), 4, "a line without a time counts to the one before it");
-    assert_eq!(selected(&Selection { tail: Some(1), ..recent.clone() }), ["  more of 5"]);
+    assert_eq!(selected(&LogFilter { tail: Some(1), ..recent.clone() }), ["  more of 5"]);
     let contains = b"of 4".to_vec();
-    assert_eq!(selected(&Selection { contains: contains.clone(), ..recent }), ["  more of 4"]);
-    assert_eq!(selected(&Selection { contains, ..tail(1) }), ["  more of 4"]);
+    assert_eq!(selected(&LogFilter { contains: contains.clone(), ..recent }), ["  more of 4"]);
+    assert_eq!(selected(&LogFilter { contains, ..tail(1) }), ["  more of 4"]);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_line_longer_than_a_piece_is_read_whole_and_an_open_one_at_the_end() {
     let expected = "x".repeat(200_000) + "\n";
     writer.write(expected.as_bytes()).unwrap();
     writer.write(b"open").unwrap();
-    let mut reader = log.reader(&Selection::default()).unwrap();
+    let mut reader = log.reader(&LogFilter::default()).unwrap();
     let mut text = read(&mut reader).0;
     assert!(text.starts_with(&expected));
     while let Some(piece) = reader.read_unfinished().unwrap() {
@@ -131,7 +131,7 @@ fn a_line_longer_than_a_piece_is_read_whole_and_an_open_one_at_the_end() {
 fn a_reader_of_an_empty_log_counts_the_lines_that_it_missed() {
     let directory = tempfile::tempdir().unwrap();
     let log = log_in(&directory, 2, 1);
-    let mut reader = log.reader(&Selection::default()).unwrap();
+    let mut reader = log.reader(&LogFilter::default()).unwrap();
     let mut writer = log.writer().unwrap();
     for line in [b"1\n", b"2\n", b"3\n"] {
         writer.write(line).unwrap();

@@ -6,13 +6,13 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
 use muster_files::PRIVATE_MODE;
 
-use super::Log;
+use super::ProcessLog;
 
 /// Appends to the current file and rotates it when it is full. Together the files hold at most
 /// `max_bytes * (keep + 1)` bytes plus one chunk. Losing the tail in a power cut is accepted.
 #[derive(Debug)]
 pub struct LogWriter {
-    log: Log,
+    log: ProcessLog,
     file: File,
     size: u64,
 }
@@ -20,7 +20,7 @@ pub struct LogWriter {
 impl LogWriter {
     /// Opens the current file for appending. Creates it, readable by the owner only, if missing. Ends
     /// the last line of an earlier process.
-    pub(super) fn open(log: Log) -> io::Result<Self> {
+    pub(super) fn open(log: ProcessLog) -> io::Result<Self> {
         log.find_files()?;
         let file = open_current(&log)?;
         let size = file.metadata()?.len();
@@ -83,7 +83,7 @@ impl LogWriter {
 }
 
 /// Opens the current file for appending, and lists it if it is a new one.
-fn open_current(log: &Log) -> io::Result<File> {
+fn open_current(log: &ProcessLog) -> io::Result<File> {
     let config = &log.0.config;
     let file =
         OpenOptions::new().append(true).create(true).mode(PRIVATE_MODE).open(&config.path)?;

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use muster_files::{PRIVATE_MODE, rename_into_place, sync_tree, temporary_path};
-use muster_release::{Chunk, ChunkSet, Digest, IMAGES, MAX_HEAD, SignedManifest, TrustedKeys};
+use muster_release::{
+    ChunkSet, Digest, IMAGES, MAX_HEAD, ReleaseChunk, SignedManifest, TrustedKeys,
+};
 use rustix::fs::{FallocateFlags, fallocate, ftruncate};
 use rustix::io::Errno;
 
@@ -174,13 +176,13 @@ impl StoredRelease {
         }
     }
 
-    fn read_chunk(&self, chunk: &Chunk<'_>) -> io::Result<Vec<u8>> {
+    fn read_chunk(&self, chunk: &ReleaseChunk<'_>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; chunk.size];
         File::open(self.path(chunk))?.read_exact_at(&mut bytes, chunk.offset)?;
         Ok(bytes)
     }
 
-    fn path(&self, chunk: &Chunk<'_>) -> PathBuf {
+    fn path(&self, chunk: &ReleaseChunk<'_>) -> PathBuf {
         self.directory.join(chunk.component.name.as_str())
     }
 

@@ -2,8 +2,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, MinisignSignature, ReleaseManifest, TrustedKeys,
-    Version,
+    Architecture, CHUNK, ChunkHasher, MinisignSignature, ReleaseComponent, ReleaseManifest,
+    TrustedKeys, Version,
 };
 use muster_types::FeatureLevel;
 
@@ -21,7 +21,7 @@ fn build() -> Built {
     let components = programs.iter().map(|(name, bytes)| {
         let mut hasher = ChunkHasher::default();
         hasher.update(bytes);
-        Component::new(name.parse().unwrap(), hasher)
+        ReleaseComponent::new(name.parse().unwrap(), hasher)
     });
     let of = (Version::new(0, 2, 0), Architecture::X86_64);
     let manifest =

@@ -6,16 +6,18 @@ use muster_compat::{check, with_new_fields_json};
 use muster_types::{ConfigVersion, UnixMillis};
 
 use super::record::{Managed, Record, RecordReadError};
-use super::{Content, DesiredSettings, Fallback, Resource, Settings};
+use super::{DesiredSettings, FallbackSettings, MachineSettings, ManagedResource, ResourceContent};
 
 /// A record with a file that is managed, and one whose setting has ended.
 pub(super) fn record() -> Record {
-    let parameter = Resource::KernelParameter("vm/swappiness".to_owned());
-    let file = Resource::File("/etc/motd".into());
-    let settings = Settings::from([(parameter, Content::of_kernel_parameter("10"))]);
+    let parameter = ManagedResource::KernelParameter("vm/swappiness".to_owned());
+    let file = ManagedResource::File("/etc/motd".into());
+    let settings = MachineSettings::from([(parameter, ResourceContent::of_kernel_parameter("10"))]);
     let at = UnixMillis::from_millis(1_700_000_000_000);
-    let fallback = Fallback { version: ConfigVersion(1), settings: Settings::new(), at };
-    let (content, original) = (Content::of_file("b", 0o644), Some(Content::of_file("a", 0o600)));
+    let fallback =
+        FallbackSettings { version: ConfigVersion(1), settings: MachineSettings::new(), at };
+    let (content, original) =
+        (ResourceContent::of_file("b", 0o644), Some(ResourceContent::of_file("a", 0o600)));
     let mut record = Record::default();
     record.desired =
         DesiredSettings { version: ConfigVersion(2), settings, fallback: Some(fallback) };

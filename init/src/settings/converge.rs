@@ -7,17 +7,17 @@ use muster_types::ConfigVersion;
 
 use super::plan::{Observed, on_written, plan};
 use super::record::{Record, RecordReadError};
-use super::{DesiredSettings, Resource, machine};
+use super::{DesiredSettings, ManagedResource, machine};
 
 /// Result of a pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Converged {
+pub struct ConvergenceOutcome {
     /// Version whose settings were made, apart from the problems.
     pub version: ConfigVersion,
     /// Settings that could not be made, each with the reason.
-    pub problems: BTreeMap<Resource, String>,
+    pub problems: BTreeMap<ManagedResource, String>,
     /// Settings that something else had changed, and that were made again.
-    pub drift: Vec<Resource>,
+    pub drift: Vec<ManagedResource>,
 }
 
 /// The managed settings of this machine.
@@ -47,16 +47,16 @@ impl SettingsStore {
     /// Reads the settings of a version, and writes none. One that differs is a problem, with the reason `why`.
     pub fn compare(
         &self,
-        (version, settings): (ConfigVersion, &super::Settings),
+        (version, settings): (ConfigVersion, &super::MachineSettings),
         why: &str,
-    ) -> Converged {
+    ) -> ConvergenceOutcome {
         let problems = settings.iter().filter_map(|(resource, content)| {
             match read(resource, &self.state_dir) {
                 Ok(Some(present)) if present == *content => None,
                 other => Some((resource.clone(), other.err().unwrap_or_else(|| why.to_owned()))),
             }
         });
-        Converged { version, problems: problems.collect(), drift: Vec::new() }
+        ConvergenceOutcome { version, problems: problems.collect(), drift: Vec::new() }
     }
 
     /// Makes the settings that are in force.
@@ -65,9 +65,9 @@ impl SettingsStore {
         desired: &DesiredSettings,
         is_connected: bool,
         now: muster_types::UnixMillis,
-    ) -> Converged {
+    ) -> ConvergenceOutcome {
         let (version, settings) = desired.in_force(is_connected, now);
-        let mut found = Converged { version, ..Converged::default() };
+        let mut found = ConvergenceOutcome { version, ..ConvergenceOutcome::default() };
         let mut observed = Observed::new();
         for resource in settings.keys().chain(self.record.managed.keys()) {
             match read(resource, &self.state_dir) {
@@ -103,8 +103,11 @@ impl SettingsStore {
     }
 }
 
-fn read(resource: &Resource, state_dir: &Path) -> Result<Option<super::Content>, String> {
-    if matches!(resource, Resource::File(path) if path.starts_with(state_dir)) {
+fn read(
+    resource: &ManagedResource,
+    state_dir: &Path,
+) -> Result<Option<super::ResourceContent>, String> {
+    if matches!(resource, ManagedResource::File(path) if path.starts_with(state_dir)) {
         return Err("is in the state directory of musterd".to_owned());
     }
     machine::read(resource).map_err(|error| error.to_string())
@@ -112,7 +115,10 @@ fn read(resource: &Resource, state_dir: &Path) -> Result<Option<super::Content>,
 
 /// Returns the path of each setting that this machine could not make, with the reason. Writes nothing, so it does
 /// not find a value that the kernel refuses.
-pub fn foresee_problems(settings: &super::Settings, state_dir: &Path) -> BTreeMap<String, String> {
+pub fn foresee_problems(
+    settings: &super::MachineSettings,
+    state_dir: &Path,
+) -> BTreeMap<String, String> {
     let problems = settings.iter().filter_map(|(resource, content)| {
         let why = match read(resource, state_dir) {
             Ok(Some(present)) if present == *content => return None,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::record::Record;
 
@@ -14,7 +14,7 @@ fn settings_record() {
             Ok(record) => {
                 let again = Record::parse(path, &record.to_bytes()).expect("just encoded");
                 assert_eq!(again, record);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }

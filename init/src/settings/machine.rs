@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use super::{Content, Resource};
+use super::{ManagedResource, ResourceContent};
 
 /// Largest file that is replaced, in bytes: its content is kept in the record.
 const MAX_ORIGINAL: u64 = 1 << 20;
@@ -14,24 +14,27 @@ const MAX_ORIGINAL: u64 = 1 << 20;
 const PARAMETERS: &str = "/proc/sys";
 
 /// Returns the present content; `None` for a file that does not exist.
-pub(super) fn read(resource: &Resource) -> io::Result<Option<Content>> {
+pub(super) fn read(resource: &ManagedResource) -> io::Result<Option<ResourceContent>> {
     match resource {
-        Resource::KernelParameter(path) => read_parameter(path).map(Some),
-        Resource::File(path) => read_file(path),
+        ManagedResource::KernelParameter(path) => read_parameter(path).map(Some),
+        ManagedResource::File(path) => read_file(path),
     }
 }
 
 /// Writes the content; `None` removes the file.
-pub(super) fn write(resource: &Resource, content: Option<&Content>) -> io::Result<()> {
+pub(super) fn write(
+    resource: &ManagedResource,
+    content: Option<&ResourceContent>,
+) -> io::Result<()> {
     match (resource, content) {
-        (Resource::KernelParameter(path), Some(content)) => write_parameter(path, content),
+        (ManagedResource::KernelParameter(path), Some(content)) => write_parameter(path, content),
         // A parameter that exists always has a value.
-        (Resource::KernelParameter(_), None) => Ok(()),
-        (Resource::File(path), Some(content)) => {
+        (ManagedResource::KernelParameter(_), None) => Ok(()),
+        (ManagedResource::File(path), Some(content)) => {
             create_parents(path)?;
             muster_files::replace(path, &content.bytes, content.mode).map_err(Into::into)
         }
-        (Resource::File(path), None) => match fs::remove_file(path) {
+        (ManagedResource::File(path), None) => match fs::remove_file(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Ok(()) => {
                 muster_files::sync_parent(path)?;
@@ -47,10 +50,10 @@ pub(super) fn write(resource: &Resource, content: Option<&Content>) -> io::Resul
 }
 
 /// Checks the permissions and the mount that [`write()`] needs.
-pub(super) fn check_writable(resource: &Resource) -> io::Result<()> {
+pub(super) fn check_writable(resource: &ManagedResource) -> io::Result<()> {
     let path = match resource {
-        Resource::KernelParameter(path) => &Path::new(PARAMETERS).join(path),
-        Resource::File(path) => {
+        ManagedResource::KernelParameter(path) => &Path::new(PARAMETERS).join(path),
+        ManagedResource::File(path) => {
             path.ancestors().skip(1).find(|parent| parent.exists()).unwrap_or(path)
         }
     };
@@ -68,7 +71,7 @@ fn create_parents(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn read_parameter(path: &str) -> io::Result<Content> {
+fn read_parameter(path: &str) -> io::Result<ResourceContent> {
     let text = fs::read_to_string(Path::new(PARAMETERS).join(path)).map_err(|error| {
         if error.kind() == ErrorKind::NotFound {
             let why = "the kernel has no such parameter; a module may be missing";
@@ -79,10 +82,10 @@ fn read_parameter(path: &str) -> io::Result<Content> {
     })?;
     // The kernel separates values by tabs, and people by spaces.
     let words: Vec<_> = text.split_whitespace().collect();
-    Ok(Content::of_kernel_parameter(&words.join(" ")))
+    Ok(ResourceContent::of_kernel_parameter(&words.join(" ")))
 }
 
-fn write_parameter(path: &str, content: &Content) -> io::Result<()> {
+fn write_parameter(path: &str, content: &ResourceContent) -> io::Result<()> {
     // The kernel takes a value from one write.
     fs::write(Path::new(PARAMETERS).join(path), &content.bytes)?;
     let kept = read_parameter(path)?;
@@ -93,7 +96,7 @@ fn write_parameter(path: &str, content: &Content) -> io::Result<()> {
     Err(io::Error::other(format!("the kernel has the value {kept:?} instead")))
 }
 
-fn read_file(path: &Path) -> io::Result<Option<Content>> {
+fn read_file(path: &Path) -> io::Result<Option<ResourceContent>> {
     let meta = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         other => other?,
@@ -106,7 +109,7 @@ fn read_file(path: &Path) -> io::Result<Option<Content>> {
     if bytes.len() as u64 > MAX_ORIGINAL {
         return Err(io::Error::other("is larger than 1 MiB; remove it first"));
     }
-    Ok(Some(Content { bytes, mode: meta.permissions().mode() & 0o7777 }))
+    Ok(Some(ResourceContent { bytes, mode: meta.permissions().mode() & 0o7777 }))
 }
 
 #[cfg(test)]
@@ -117,7 +120,8 @@ mod tests {
     fn a_file_is_written_with_its_directories_and_removed() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b/file");
-        let (file, content) = (Resource::File(path.clone()), Content::of_file("x", 0o640));
+        let (file, content) =
+            (ManagedResource::File(path.clone()), ResourceContent::of_file("x", 0o640));
         assert_eq!(read(&file).unwrap(), None);
         write(&file, Some(&content)).unwrap();
         assert_eq!(read(&file).unwrap(), Some(content));
@@ -126,7 +130,7 @@ mod tests {
         write(&file, None).unwrap();
         write(&file, None).unwrap();
         assert_eq!(read(&file).unwrap(), None);
-        let directory = Resource::File(root.path().to_owned());
+        let directory = ManagedResource::File(root.path().to_owned());
         assert!(read(&directory).unwrap_err().to_string().contains("no regular file"));
     }
 
@@ -134,8 +138,8 @@ mod tests {
     fn only_the_file_of_a_registry_takes_its_empty_directory_with_it() {
         let root = tempfile::tempdir().unwrap();
         for (name, stays) in [("other.toml", true), ("hosts.toml", false)] {
-            let file = Resource::File(root.path().join("a").join(name));
-            write(&file, Some(&Content::of_file("x", 0o644))).unwrap();
+            let file = ManagedResource::File(root.path().join("a").join(name));
+            write(&file, Some(&ResourceContent::of_file("x", 0o644))).unwrap();
             write(&file, None).unwrap();
             assert_eq!(root.path().join("a").exists(), stays);
         }
@@ -143,9 +147,9 @@ mod tests {
 
     #[test]
     fn a_parameter_that_the_kernel_lacks_is_reported() {
-        let missing = Resource::KernelParameter("net/ipv4/no_such_parameter".to_owned());
+        let missing = ManagedResource::KernelParameter("net/ipv4/no_such_parameter".to_owned());
         assert!(read(&missing).unwrap_err().to_string().contains("no such parameter"));
-        let sizes = Resource::KernelParameter("net/ipv4/tcp_rmem".to_owned());
+        let sizes = ManagedResource::KernelParameter("net/ipv4/tcp_rmem".to_owned());
         let sizes = String::from_utf8(read(&sizes).unwrap().unwrap().bytes).unwrap();
         assert_eq!(sizes.split(' ').count(), 3);
     }

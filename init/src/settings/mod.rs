@@ -21,31 +21,31 @@ use muster_types::{ConfigVersion, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use claim::MachineClaim;
-pub use converge::{Converged, SettingsStore, foresee_problems};
+pub use converge::{ConvergenceOutcome, SettingsStore, foresee_problems};
 pub use record::RecordReadError;
 
 /// A thing of the machine that has content. Written as a path: a kernel parameter's is relative to
 /// `/proc/sys`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum Resource {
+pub enum ManagedResource {
     KernelParameter(String),
     File(PathBuf),
 }
 
-impl From<String> for Resource {
+impl From<String> for ManagedResource {
     fn from(path: String) -> Self {
         if path.starts_with('/') { Self::File(path.into()) } else { Self::KernelParameter(path) }
     }
 }
 
-impl From<Resource> for String {
-    fn from(resource: Resource) -> Self {
+impl From<ManagedResource> for String {
+    fn from(resource: ManagedResource) -> Self {
         resource.to_string()
     }
 }
 
-impl fmt::Display for Resource {
+impl fmt::Display for ManagedResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::KernelParameter(path) => f.write_str(path),
@@ -54,9 +54,9 @@ impl fmt::Display for Resource {
     }
 }
 
-/// Content of a [`Resource`].
+/// Content of a [`ManagedResource`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Content {
+pub struct ResourceContent {
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     bytes: Vec<u8>,
     /// Permission bits of a file; 0 for a kernel parameter.
@@ -64,7 +64,7 @@ pub struct Content {
     mode: u32,
 }
 
-impl Content {
+impl ResourceContent {
     pub fn of_kernel_parameter(value: &str) -> Self {
         Self { bytes: value.as_bytes().to_vec(), mode: 0 }
     }
@@ -75,7 +75,7 @@ impl Content {
 }
 
 /// Omits the bytes: a file may hold a secret.
-impl fmt::Debug for Content {
+impl fmt::Debug for ResourceContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes, mode {:04o}", self.bytes.len(), self.mode)
     }
@@ -91,24 +91,24 @@ fn from_base64<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<
 }
 
 /// Content of each resource that is managed.
-pub type Settings = BTreeMap<Resource, Content>;
+pub type MachineSettings = BTreeMap<ManagedResource, ResourceContent>;
 
 /// The settings that this machine must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredSettings {
     /// Version of the configuration that has them.
     pub version: ConfigVersion,
-    pub settings: Settings,
+    pub settings: MachineSettings,
     /// Present while the version is on trial.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fallback: Option<Fallback>,
+    pub fallback: Option<FallbackSettings>,
 }
 
 /// Settings that come back if this node hears of no confirmation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fallback {
+pub struct FallbackSettings {
     pub version: ConfigVersion,
-    pub settings: Settings,
+    pub settings: MachineSettings,
     /// End of the trial by this machine's clock.
     #[serde(rename = "at_ms")]
     pub at: UnixMillis,
@@ -116,7 +116,11 @@ pub struct Fallback {
 
 impl DesiredSettings {
     /// Returns the settings for a node that has heard from its cluster, or not, since the trial's end.
-    pub fn in_force(&self, is_connected: bool, now: UnixMillis) -> (ConfigVersion, &Settings) {
+    pub fn in_force(
+        &self,
+        is_connected: bool,
+        now: UnixMillis,
+    ) -> (ConfigVersion, &MachineSettings) {
         match &self.fallback {
             Some(fallback) if !is_connected && fallback.at <= now => {
                 (fallback.version, &fallback.settings)

@@ -3,24 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::record::{Managed, Record};
-use super::{Content, Resource, Settings};
+use super::{MachineSettings, ManagedResource, ResourceContent};
 
 /// Present content of each resource that matters; `None` if it does not exist. A resource that cannot be read
 /// is absent.
-pub(super) type Observed = BTreeMap<Resource, Option<Content>>;
+pub(super) type Observed = BTreeMap<ManagedResource, Option<ResourceContent>>;
 
 /// A write. `None` removes a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Write {
-    pub(super) resource: Resource,
-    pub(super) content: Option<Content>,
+    pub(super) resource: ManagedResource,
+    pub(super) content: Option<ResourceContent>,
     /// Something else has changed the resource since the node wrote it.
     pub(super) is_drift: bool,
 }
 
 /// Returns the writes that are needed. Enters each newly managed resource with its present content, its
 /// original, into the record, which must be on disk before the first write.
-pub(super) fn plan(desired: &Settings, record: &mut Record, observed: &Observed) -> Vec<Write> {
+pub(super) fn plan(
+    desired: &MachineSettings,
+    record: &mut Record,
+    observed: &Observed,
+) -> Vec<Write> {
     let mut writes = Vec::new();
     for (resource, content) in desired {
         let Some(present) = observed.get(resource) else { continue };
@@ -47,7 +51,11 @@ pub(super) fn plan(desired: &Settings, record: &mut Record, observed: &Observed)
 }
 
 /// Enters a write that has succeeded.
-pub(super) fn on_written(desired: &Settings, record: &mut Record, resource: &Resource) {
+pub(super) fn on_written(
+    desired: &MachineSettings,
+    record: &mut Record,
+    resource: &ManagedResource,
+) {
     if !desired.contains_key(resource) {
         record.managed.remove(resource);
     } else if let Some(managed) = record.managed.get_mut(resource) {
@@ -61,19 +69,19 @@ mod tests {
 
     use super::*;
 
-    fn file(name: &str) -> Resource {
-        Resource::File(format!("/etc/{name}").into())
+    fn file(name: &str) -> ManagedResource {
+        ManagedResource::File(format!("/etc/{name}").into())
     }
 
-    fn text(text: &str) -> Content {
-        Content::of_file(text, 0o644)
+    fn text(text: &str) -> ResourceContent {
+        ResourceContent::of_file(text, 0o644)
     }
 
     /// One pass. Writes fail, or the machine dies, after so many of them.
     fn pass(
-        desired: &Settings,
+        desired: &MachineSettings,
         record: &mut Record,
-        machine: &mut Settings,
+        machine: &mut MachineSettings,
         limit: usize,
     ) -> usize {
         let all = desired.keys().chain(record.managed.keys());
@@ -91,8 +99,8 @@ mod tests {
 
     #[test]
     fn what_something_else_changed_is_drift_and_a_new_version_is_not() {
-        let (mut record, mut machine) = (Record::default(), Settings::new());
-        let desired = |content: &str| Settings::from([(file("a"), text(content))]);
+        let (mut record, mut machine) = (Record::default(), MachineSettings::new());
+        let desired = |content: &str| MachineSettings::from([(file("a"), text(content))]);
         assert_eq!(pass(&desired("1"), &mut record, &mut machine, 9), 0);
         assert_eq!(pass(&desired("2"), &mut record, &mut machine, 9), 0);
         assert_eq!(machine, desired("2"));
@@ -104,7 +112,7 @@ mod tests {
         assert_eq!(pass(&desired("2"), &mut record, &mut machine, 9), 0);
     }
 
-    fn any_settings() -> impl Strategy<Value = Settings> {
+    fn any_settings() -> impl Strategy<Value = MachineSettings> {
         proptest::collection::btree_map((0..4_u8).prop_map(|n| file(&n.to_string())), "[ab]", 0..4)
             .prop_map(|all| all.into_iter().map(|(file, content)| (file, text(&content))).collect())
     }
@@ -129,7 +137,7 @@ mod tests {
             }
             prop_assert_eq!(machine.len(), originals.keys().chain(last.keys())
                 .collect::<std::collections::BTreeSet<_>>().len());
-            pass(&Settings::new(), &mut record, &mut machine, usize::MAX);
+            pass(&MachineSettings::new(), &mut record, &mut machine, usize::MAX);
             prop_assert_eq!(&machine, &originals);
             prop_assert!(record.managed.is_empty());
         }

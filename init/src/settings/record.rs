@@ -9,7 +9,7 @@ use muster_files::{PRIVATE_MODE, WriteError};
 use muster_types::format::{self, NewerFormat, RecordError};
 use serde::{Deserialize, Serialize};
 
-use super::{Content, DesiredSettings, Resource};
+use super::{DesiredSettings, ManagedResource, ResourceContent};
 
 /// Format of the record that this build writes, and the newest it reads.
 const FORMAT: u32 = 1;
@@ -22,7 +22,7 @@ pub(super) struct Record {
     /// The kernel's id of the boot in which the record was written. A boot resets kernel parameters.
     pub(super) boot_id: String,
     pub(super) desired: DesiredSettings,
-    pub(super) managed: BTreeMap<Resource, Managed>,
+    pub(super) managed: BTreeMap<ManagedResource, Managed>,
 }
 
 /// A resource that this node writes.
@@ -30,9 +30,9 @@ pub(super) struct Record {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Managed {
     /// The content that was desired last.
-    pub(super) content: Content,
+    pub(super) content: ResourceContent,
     /// The content before the first write; `None` if the resource did not exist.
-    pub(super) original: Option<Content>,
+    pub(super) original: Option<ResourceContent>,
     /// The resource had the content once it was desired.
     pub(super) is_written: bool,
 }
@@ -92,7 +92,7 @@ impl Record {
         if self.boot_id != boot_id {
             self.boot_id = boot_id;
             for (resource, managed) in &mut self.managed {
-                managed.is_written &= matches!(resource, Resource::File(_));
+                managed.is_written &= matches!(resource, ManagedResource::File(_));
             }
         }
     }

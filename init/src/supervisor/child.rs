@@ -25,8 +25,8 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::mpsc;
 
 use super::privileges::{Privileges, limit_writes};
-use super::step::Exit;
-use crate::logs::{LastLines, Log, LogWriter};
+use super::step::ProcessExit;
+use crate::logs::{LastLines, LogWriter, ProcessLog};
 
 /// Number of last output lines reported with an exit.
 const LAST_LINES: usize = 20;
@@ -85,7 +85,7 @@ pub(super) enum ChildEvent {
     Spawned(Child),
     NotSpawned(io::Error),
     Refused(StartRefusal),
-    Exited { exit: Exit, last_lines: Vec<String> },
+    Exited { exit: ProcessExit, last_lines: Vec<String> },
 }
 
 /// A running child. Dropping it kills the process.
@@ -118,7 +118,7 @@ impl fmt::Debug for Child {
 pub(super) fn launch(
     mut command: CommandSpec,
     start_check: Option<StartCheck>,
-    log: Log,
+    log: ProcessLog,
     events: mpsc::Sender<ChildEvent>,
 ) -> io::Result<()> {
     let body = move || {
@@ -150,7 +150,7 @@ struct Started {
     log: std::sync::mpsc::Receiver<Vec<String>>,
 }
 
-fn spawn(command: CommandSpec, log: &Log) -> io::Result<Started> {
+fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
     let log = log.writer().map_err(|e| {
         io::Error::new(e.kind(), format!("cannot open its log {}: {e}", log.path().display()))
     })?;
@@ -194,16 +194,16 @@ fn wait_for_exit(started: Started, events: &mpsc::Sender<ChildEvent>) {
     let Started { mut process, child, log } = started;
     // If undelivered, the handle is dropped, which kills the child: the wait below always ends.
     events.blocking_send(ChildEvent::Spawned(child)).ok();
-    let exit = process.wait().map_or(Exit::Unknown, exit_of);
+    let exit = process.wait().map_or(ProcessExit::Unknown, exit_of);
     let last_lines = log.recv_timeout(DRAIN_TIMEOUT).unwrap_or_default();
     events.blocking_send(ChildEvent::Exited { exit, last_lines }).ok();
 }
 
-fn exit_of(status: ExitStatus) -> Exit {
+fn exit_of(status: ExitStatus) -> ProcessExit {
     match (status.code(), status.signal()) {
-        (Some(code), _) => Exit::Code(code),
-        (None, Some(signal)) => Exit::Signal(signal),
-        (None, None) => Exit::Unknown,
+        (Some(code), _) => ProcessExit::Code(code),
+        (None, Some(signal)) => ProcessExit::Signal(signal),
+        (None, None) => ProcessExit::Unknown,
     }
 }
 

@@ -13,4 +13,4 @@ pub use privileges::Privileges;
 pub use run::{
     ProcessPhase, ProcessSpec, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
 };
-pub use step::{Exit, Policy};
+pub use step::{ProcessExit, SupervisionPolicy};

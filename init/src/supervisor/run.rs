@@ -11,9 +11,10 @@ use tracing::{info, warn};
 
 use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
 use super::step::{
-    CommandRevision, Exit, Policy, ProcessEffect, ProcessEvent, ProcessState, ProcessStateMachine,
+    CommandRevision, ProcessEffect, ProcessEvent, ProcessExit, ProcessState, ProcessStateMachine,
+    SupervisionPolicy,
 };
-use crate::logs::Log;
+use crate::logs::ProcessLog;
 
 /// Number of ineffective SIGKILLs after which a process counts as stuck in the kernel.
 const MAX_KILLS: u32 = 3;
@@ -42,7 +43,7 @@ pub struct ProcessStatus {
     pub restarts: u64,
     /// Number of those after a crash, a hang or a failed start.
     pub unplanned_restarts: u64,
-    pub last_exit: Option<Exit>,
+    pub last_exit: Option<ProcessExit>,
     /// The last exit was requested.
     pub is_exit_planned: bool,
     /// Last output lines of the process that exited most recently, oldest first.
@@ -79,7 +80,11 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Creates the handle and its task: the caller spawns [`SupervisorTask::run`].
-    pub fn new(name: &'static str, policy: Policy, log: Log) -> (Self, SupervisorTask) {
+    pub fn new(
+        name: &'static str,
+        policy: SupervisionPolicy,
+        log: ProcessLog,
+    ) -> (Self, SupervisorTask) {
         let (requests, inbox) = mpsc::channel(16);
         let (events, children) = mpsc::channel(4);
         let machine = ProcessStateMachine::new(policy);
@@ -149,7 +154,7 @@ impl Supervisor {
 #[derive(Debug)]
 pub struct SupervisorTask {
     name: &'static str,
-    log: Log,
+    log: ProcessLog,
     machine: ProcessStateMachine,
     desired: Option<ProcessSpec>,
     revision: CommandRevision,

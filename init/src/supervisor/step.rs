@@ -7,7 +7,7 @@ use muster_types::backoff::Backoff;
 
 /// Timing of restarts, stops and hang detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Policy {
+pub struct SupervisionPolicy {
     /// Longest delay before the first restart; doubles with every further consecutive failure.
     pub initial_backoff: Duration,
     /// Upper limit of the restart delay.
@@ -22,7 +22,7 @@ pub struct Policy {
     pub hang_timeout: Duration,
 }
 
-impl Default for Policy {
+impl Default for SupervisionPolicy {
     fn default() -> Self {
         Self {
             initial_backoff: Duration::from_millis(250),
@@ -41,14 +41,14 @@ const MIN_MISSED_PROBES: u32 = 3;
 
 /// Exit of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exit {
+pub enum ProcessExit {
     Code(i32),
     Signal(i32),
     /// The kernel did not report it.
     Unknown,
 }
 
-impl fmt::Display for Exit {
+impl fmt::Display for ProcessExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exit code {code}"),
@@ -116,7 +116,7 @@ pub enum ProcessEvent {
     Refused,
     /// `jitter` is random, 0.0 to 1.0.
     Exited {
-        exit: Exit,
+        exit: ProcessExit,
         jitter: f64,
     },
     /// A probe was answered in time, or was not.
@@ -140,18 +140,18 @@ pub enum ProcessEffect {
 /// State machine of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessStateMachine {
-    policy: Policy,
+    policy: SupervisionPolicy,
     desired: Option<CommandRevision>,
     state: ProcessState,
     failures: u32,
     restarts: u64,
     unplanned_restarts: u64,
-    last_exit: Option<Exit>,
+    last_exit: Option<ProcessExit>,
     is_exit_planned: bool,
 }
 
 impl ProcessStateMachine {
-    pub fn new(policy: Policy) -> Self {
+    pub fn new(policy: SupervisionPolicy) -> Self {
         Self {
             policy,
             desired: None,
@@ -178,7 +178,7 @@ impl ProcessStateMachine {
         self.unplanned_restarts
     }
 
-    pub fn last_exit(&self) -> Option<Exit> {
+    pub fn last_exit(&self) -> Option<ProcessExit> {
         self.last_exit
     }
 

@@ -6,9 +6,9 @@ mod version;
 
 use std::fmt;
 
-pub use version::Version;
+pub use version::ProgramVersion;
 
-use crate::supervisor::{Exit, ProcessPhase};
+use crate::supervisor::{ProcessExit, ProcessPhase};
 
 /// Name of a unit, as operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +42,7 @@ pub struct UnitStatus {
     /// Number of those after a crash, a hang or a failed start.
     pub unplanned_restarts: u64,
     /// `None` if no process of it has exited.
-    pub last_exit: Option<Exit>,
+    pub last_exit: Option<ProcessExit>,
     /// The last exit was requested.
     pub is_exit_planned: bool,
     /// Last error that the most recently exited process logged.

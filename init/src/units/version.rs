@@ -11,19 +11,19 @@ use serde::{Deserialize, Serialize};
 /// [`muster_release::Version`] the suffix counts: a release candidate is older than its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Version {
+pub struct ProgramVersion {
     pub major: u32,
     pub minor: u32,
     pub patch: u32,
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for ProgramVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
     }
 }
 
-impl FromStr for Version {
+impl FromStr for ProgramVersion {
     type Err = ();
 
     /// Parses three numbers; ignores a suffix (`-rc.1`, `+git`).
@@ -38,7 +38,7 @@ impl FromStr for Version {
     }
 }
 
-impl TryFrom<String> for Version {
+impl TryFrom<String> for ProgramVersion {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -47,7 +47,7 @@ impl TryFrom<String> for Version {
 }
 
 /// Drops the suffix. A number that does not fit becomes the largest one.
-impl From<&muster_release::Version> for Version {
+impl From<&muster_release::Version> for ProgramVersion {
     fn from(version: &muster_release::Version) -> Self {
         let [major, minor, patch] = [version.major, version.minor, version.patch]
             .map(|number| u32::try_from(number).unwrap_or(u32::MAX));
@@ -55,8 +55,8 @@ impl From<&muster_release::Version> for Version {
     }
 }
 
-impl From<Version> for String {
-    fn from(version: Version) -> Self {
+impl From<ProgramVersion> for String {
+    fn from(version: ProgramVersion) -> Self {
         version.to_string()
     }
 }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn versions_are_three_numbers_whatever_follows() {
-        let version = |text: &str| text.parse::<Version>().map(|v| v.to_string());
+        let version = |text: &str| text.parse::<ProgramVersion>().map(|v| v.to_string());
         assert_eq!(version("3.4.23").as_deref(), Ok("3.4.23"));
         assert_eq!(version("3.6.0-rc.1+git").as_deref(), Ok("3.6.0"));
         for wrong in ["", "3", "3.4", "x.y.z", "3.4.-1", "99999999999.1.1"] {
@@ -79,6 +79,6 @@ mod tests {
     fn a_version_in_a_manifest_equals_the_one_that_its_program_prints() {
         let text = "1.35.2-rc.1";
         let in_manifest: muster_release::Version = text.parse().unwrap();
-        assert_eq!(Version::from(&in_manifest), text.parse::<Version>().unwrap());
+        assert_eq!(ProgramVersion::from(&in_manifest), text.parse::<ProgramVersion>().unwrap());
     }
 }

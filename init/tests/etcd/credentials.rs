@@ -1,10 +1,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use muster_init::units::etcd::client::{CallErrorKind, Deadlines, EtcdTls, MemberClient};
+use muster_init::units::etcd::client::{CallErrorKind, EtcdCallTimeouts, EtcdTls, MemberClient};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{Authority, TestCluster, end_all, start_all, until};
+use crate::support::{TestAuthority, TestCluster, end_all, start_all, until};
 
 /// Lifetime of the first certificates: long enough to start a cluster on a busy machine.
 const SHORT: Duration = Duration::from_secs(12);
@@ -59,17 +59,18 @@ async fn a_stranger_is_refused_by_etcd_and_etcd_by_a_stranger() -> Result<()> {
     let mut cluster = TestCluster::new()?;
     let nodes = cluster.founders(1).await?;
     start_all(&nodes).await?;
-    let stranger = Authority::new();
+    let stranger = TestAuthority::new();
     let own = stranger.client("root")?;
     let trusting = EtcdTls::new(&cluster.authority.authorities(), &own)?;
-    let refused =
-        MemberClient::new(nodes[0].spec.client, &trusting, Deadlines::default()).health().await;
+    let refused = MemberClient::new(nodes[0].spec.client, &trusting, EtcdCallTimeouts::default())
+        .health()
+        .await;
     let refused = refused.err().context("no entry")?;
     assert_eq!(refused.kind, CallErrorKind::Unreachable, "{refused}");
     assert!(refused.to_string().contains("alert"), "{refused}");
     let good = cluster.authority.client("root")?;
     let distrusting = EtcdTls::new(&stranger.authorities(), &good)?;
-    let member = MemberClient::new(nodes[0].spec.client, &distrusting, Deadlines::default());
+    let member = MemberClient::new(nodes[0].spec.client, &distrusting, EtcdCallTimeouts::default());
     let refused = member.health().await.err().context("no trust")?;
     assert!(refused.to_string().contains("invalid peer certificate"), "{refused}");
     end_all(nodes).await

@@ -3,10 +3,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use muster_init::supervisor::Exit;
+use muster_init::supervisor::ProcessExit;
 use muster_init::units::etcd::EtcdStatus;
 use muster_init::units::{UnitHealth, UnitPhase};
-use muster_types::etcd::{DataState, EtcdGeneration, InitialClusterState};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration, InitialClusterState};
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{TestCluster, end_all, start_all, until};
@@ -25,7 +25,7 @@ async fn a_killed_etcd_comes_back_with_its_data() -> Result<()> {
             status.unit.restarts == 1 && status.unit.health.is_healthy()
         })
         .await?;
-    assert_eq!(back.unit.last_exit, Some(Exit::Signal(9)));
+    assert_eq!(back.unit.last_exit, Some(ProcessExit::Signal(9)));
     assert_ne!(nodes[0].pid()?, before);
     assert_eq!(nodes[0].member()?.get(b"a").await?.as_deref(), Some(b"1".as_slice()));
     end_all(nodes).await
@@ -85,7 +85,7 @@ async fn a_hung_etcd_is_killed_after_the_limit_and_comes_back() -> Result<()> {
         })
         .await?;
     assert!(since.elapsed() >= cluster.policy.hang_timeout, "{:?}", since.elapsed());
-    assert_eq!(back.unit.last_exit, Some(Exit::Signal(9)));
+    assert_eq!(back.unit.last_exit, Some(ProcessExit::Signal(9)));
     end_all(nodes).await
 }
 
@@ -127,7 +127,7 @@ async fn a_member_whose_data_is_deleted_is_lost_and_its_node_becomes_another_mem
 
     fs::remove_dir_all(nodes[0].data())?;
     let lost = nodes[0].until("the loss", |status| status.unit.phase == UnitPhase::Lost).await?;
-    assert_eq!(lost.data, DataState::Lost);
+    assert_eq!(lost.data, EtcdDataState::Lost);
     let problem = lost.unit.problem.context("a reason")?;
     assert!(problem.contains("must not start empty"), "{problem}");
     // Setting the same spec again changes nothing.
@@ -215,7 +215,11 @@ async fn a_leader_that_stops_hands_over_first() -> Result<()> {
     let leader = nodes.remove(leader.context("a leader")?);
     leader.handle.stop().await?;
     let ended = leader.handle.status().borrow().clone();
-    assert_ne!(ended.unit.last_exit, Some(Exit::Signal(9)), "killed at the deadline: {ended:?}");
+    assert_ne!(
+        ended.unit.last_exit,
+        Some(ProcessExit::Signal(9)),
+        "killed at the deadline: {ended:?}"
+    );
     assert_eq!((ended.unit.phase, ended.generation), (UnitPhase::Stopped, None));
     // No election was needed, so no election timeout passed.
     assert!(nodes[0].member()?.status().await?.leader.is_some());

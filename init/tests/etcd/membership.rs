@@ -2,15 +2,19 @@ use anyhow::{Context, Result, ensure};
 use muster_init::units::etcd::client::{AlarmKind, CallErrorKind, EtcdCallError};
 use muster_types::etcd::{EtcdMemberId, InitialClusterState};
 
-use crate::support::{Node, TestCluster, end_all, start_all, until};
+use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 
 /// Adds a node as a learner; does not start it.
-async fn join(cluster: &mut TestCluster, nodes: &[Node], number: u8) -> Result<Node> {
+async fn join(
+    cluster: &mut TestCluster,
+    nodes: &[TestEtcdNode],
+    number: u8,
+) -> Result<TestEtcdNode> {
     let mut node = cluster.node(number).await?;
     let client = cluster.client(nodes)?;
     client.add_learner(&format!("https://{}", node.spec.peer)).await?;
     node.spec.initial.state = InitialClusterState::Existing;
-    node.spec.initial.members = nodes.iter().map(Node::peer).collect();
+    node.spec.initial.members = nodes.iter().map(TestEtcdNode::peer).collect();
     node.spec.initial.members.push(node.peer());
     Ok(node)
 }

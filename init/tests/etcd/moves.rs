@@ -5,11 +5,11 @@ use muster_init::units::etcd::{PeerRoute, PeerRoutes};
 use muster_types::NodeId;
 use muster_types::etcd::EtcdPeer;
 
-use crate::support::{Node, TestCluster, end_all, start_all, until};
+use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 
 /// Gives the members the peer URLs that Muster gives them.
-fn name_peers(nodes: &mut [Node]) {
-    let peer = |(node, number): (&Node, u8)| {
+fn name_peers(nodes: &mut [TestEtcdNode]) {
+    let peer = |(node, number): (&TestEtcdNode, u8)| {
         let id = NodeId::from_bytes([number; 32]);
         EtcdPeer::new(node.spec.name.clone(), &id, node.spec.generation)
     };
@@ -20,7 +20,11 @@ fn name_peers(nodes: &mut [Node]) {
 }
 
 /// Puts each node at one of these pairs of peer and client address, and tells all of them.
-fn place(cluster: &TestCluster, nodes: &mut [Node], at: &[(SocketAddr, SocketAddr)]) -> Result<()> {
+fn place(
+    cluster: &TestCluster,
+    nodes: &mut [TestEtcdNode],
+    at: &[(SocketAddr, SocketAddr)],
+) -> Result<()> {
     let mut routes = PeerRoutes::default();
     let peers = nodes[0].spec.initial.members.clone();
     for ((node, peer), (address, client)) in nodes.iter_mut().zip(&peers).zip(at) {
@@ -47,7 +51,7 @@ async fn members_that_exchange_all_their_addresses_stay_the_same_members() -> Re
     place(&cluster, &mut nodes, &places)?;
     start_all(&nodes).await?;
     cluster.client(&nodes)?.put(b"kept", b"yes").await?;
-    let ids = async |nodes: &[Node]| {
+    let ids = async |nodes: &[TestEtcdNode]| {
         let mut ids = Vec::new();
         for node in nodes {
             ids.push(node.member()?.status().await?.id);

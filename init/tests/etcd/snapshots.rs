@@ -8,7 +8,7 @@ use muster_init::units::etcd::EtcdStatus;
 use muster_init::units::etcd::client::snapshot::{self, SnapshotDigest};
 use muster_init::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
 
-use crate::support::{Node, TestCluster, end_all, start_all, until};
+use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 
 #[tokio::test]
 async fn a_snapshot_is_whole_and_restored_into_a_new_cluster() -> Result<()> {
@@ -127,7 +127,7 @@ exec sleep 300
 
 /// Begins a restore with [`HANGING_TOOL`] and returns the process id of that. Like a killed process, the
 /// thread of the restore then ends without any cleanup.
-fn abandon_restore(node: &Node, file: &Path, tools: &Path) -> Result<u32> {
+fn abandon_restore(node: &TestEtcdNode, file: &Path, tools: &Path) -> Result<u32> {
     let tool = tools.join("etcdutl");
     fs::write(&tool, HANGING_TOOL)?;
     fs::set_permissions(&tool, fs::Permissions::from_mode(0o755))?;

@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow};
-use muster_init::supervisor::Policy;
-use muster_init::units::etcd::client::{Deadlines, EtcdClient, EtcdTls, MemberClient};
+use muster_init::supervisor::SupervisionPolicy;
+use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdClient, EtcdTls, MemberClient};
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
-    Credential, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster, Tool,
-    TrustedAuthorities, Tuning, credentials, locate, policy,
+    CertificateWithKey, EtcdCredentials, EtcdProgram, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
+    InitialCluster, TrustedAuthorities, credentials, locate, policy,
 };
 use muster_pki::authority::{self, AuthorityKind};
-use muster_pki::leaf::{self, KeyPair, Profile};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair};
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 use muster_types::{ClusterId, NodeName};
 use tempfile::TempDir;
@@ -27,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// A cluster's etcd authority.
-pub(crate) struct Authority(authority::Authority);
+pub(crate) struct TestAuthority(authority::Authority);
 
-impl Authority {
+impl TestAuthority {
     pub(crate) fn new() -> Self {
         let cluster_id = ClusterId::from_bytes([7; 32]);
         // Old enough to have issued certificates that expire now.
@@ -42,9 +42,9 @@ impl Authority {
     }
 
     /// Issues a client certificate.
-    pub(crate) fn client(&self, name: &str) -> Result<Credential> {
+    pub(crate) fn client(&self, name: &str) -> Result<CertificateWithKey> {
         let lifetime = Duration::from_hours(1);
-        self.leaf(&Profile::EtcdClient { common_name: name.to_owned(), lifetime }, now())
+        self.leaf(&CertificateProfile::EtcdClient { common_name: name.to_owned(), lifetime }, now())
     }
 
     /// Issues a member's credentials.
@@ -62,17 +62,20 @@ impl Authority {
         Ok(EtcdCredentials {
             authorities: self.authorities(),
             server: self.leaf(
-                &Profile::EtcdServer { name: name.clone(), addresses: addresses.clone() },
+                &CertificateProfile::EtcdServer {
+                    name: name.clone(),
+                    addresses: addresses.clone(),
+                },
                 at,
             )?,
-            peer: self.leaf(&Profile::EtcdPeer { name, addresses }, at)?,
+            peer: self.leaf(&CertificateProfile::EtcdPeer { name, addresses }, at)?,
             client: self.client("muster")?,
         })
     }
 
-    fn leaf(&self, profile: &Profile, at: SystemTime) -> Result<Credential> {
+    fn leaf(&self, profile: &CertificateProfile, at: SystemTime) -> Result<CertificateWithKey> {
         let key = KeyPair::generate();
-        Ok(Credential::from_leaf(&leaf::issue(&self.0, profile, &key.public(), at)?, &key))
+        Ok(CertificateWithKey::from_leaf(&leaf::issue(&self.0, profile, &key.public(), at)?, &key))
     }
 }
 
@@ -82,7 +85,7 @@ fn now() -> SystemTime {
 }
 
 /// One node's etcd.
-pub(crate) struct Node {
+pub(crate) struct TestEtcdNode {
     pub(crate) spec: EtcdSpec,
     pub(crate) dir: EtcdDir,
     pub(crate) handle: EtcdUnit,
@@ -90,7 +93,7 @@ pub(crate) struct Node {
     tasks: JoinSet<()>,
 }
 
-impl Node {
+impl TestEtcdNode {
     pub(crate) fn peer(&self) -> EtcdPeer {
         EtcdPeer { name: self.spec.name.clone(), url: url(self.spec.peer) }
     }
@@ -131,7 +134,7 @@ impl Node {
     pub(crate) fn member(&self) -> Result<MemberClient> {
         let credentials = &self.spec.credentials;
         let tls = EtcdTls::new(&credentials.authorities, &credentials.client)?;
-        Ok(MemberClient::new(self.spec.client, &tls, Deadlines::default()))
+        Ok(MemberClient::new(self.spec.client, &tls, EtcdCallTimeouts::default()))
     }
 
     /// Stops etcd and the unit.
@@ -144,11 +147,11 @@ impl Node {
 
 /// Factory for the nodes of one cluster.
 pub(crate) struct TestCluster {
-    pub(crate) authority: Authority,
+    pub(crate) authority: TestAuthority,
     pub(crate) directory: TempDir,
     network: u8,
-    pub(crate) policy: Policy,
-    pub(crate) tuning: Tuning,
+    pub(crate) policy: SupervisionPolicy,
+    pub(crate) tuning: EtcdTuning,
 }
 
 /// Next free network number. Tests share the loopback network, so each test and each process gets
@@ -158,11 +161,11 @@ static NEXT_NETWORK: AtomicU8 = AtomicU8::new(0);
 impl TestCluster {
     pub(crate) fn new() -> Result<Self> {
         Ok(Self {
-            authority: Authority::new(),
+            authority: TestAuthority::new(),
             directory: TempDir::new()?,
             network: NEXT_NETWORK.fetch_add(1, Ordering::Relaxed),
             policy: policy(),
-            tuning: Tuning::default(),
+            tuning: EtcdTuning::default(),
         })
     }
 
@@ -176,7 +179,7 @@ impl TestCluster {
     }
 
     /// Creates a node with free ports; does not start it.
-    pub(crate) async fn node(&mut self, number: u8) -> Result<Node> {
+    pub(crate) async fn node(&mut self, number: u8) -> Result<TestEtcdNode> {
         let address = self.address(number);
         let [peer, client] = [free_port(address, 10_000)?, free_port(address, 20_000)?];
         let dir = EtcdDir::new(self.directory.path().join(format!("{number}/etcd")));
@@ -184,7 +187,7 @@ impl TestCluster {
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         tasks.spawn(task.run(stop.clone()));
         let spec = EtcdSpec {
-            binary: locate(Tool::Etcd, None).await?,
+            binary: locate(EtcdProgram::Etcd, None).await?,
             agreed_version: None,
             generation: EtcdGeneration(1),
             name: Self::name(number),
@@ -200,30 +203,34 @@ impl TestCluster {
             tuning: self.tuning.clone(),
             credentials: self.authority.credentials(&[address])?,
         };
-        Ok(Node { spec, dir, handle, stop, tasks })
+        Ok(TestEtcdNode { spec, dir, handle, stop, tasks })
     }
 
     /// Creates founders that list each other; starts none.
-    pub(crate) async fn founders(&mut self, count: u8) -> Result<Vec<Node>> {
+    pub(crate) async fn founders(&mut self, count: u8) -> Result<Vec<TestEtcdNode>> {
         let mut nodes = Vec::new();
         for number in 1..=count {
             nodes.push(self.node(number).await?);
         }
-        let members: Vec<_> = nodes.iter().map(Node::peer).collect();
+        let members: Vec<_> = nodes.iter().map(TestEtcdNode::peer).collect();
         for node in &mut nodes {
             node.spec.initial.members.clone_from(&members);
         }
         Ok(nodes)
     }
 
-    pub(crate) fn client(&self, nodes: &[Node]) -> Result<EtcdClient> {
+    pub(crate) fn client(&self, nodes: &[TestEtcdNode]) -> Result<EtcdClient> {
         let tls = EtcdTls::new(&self.authority.authorities(), &self.authority.client("test")?)?;
         let endpoints: Vec<_> = nodes.iter().map(|node| node.spec.client).collect();
-        EtcdClient::new(&endpoints, &tls, Deadlines::default()).context("there are nodes")
+        EtcdClient::new(&endpoints, &tls, EtcdCallTimeouts::default()).context("there are nodes")
     }
 
     /// Runs a stock etcdctl with credentials in files, like an operator.
-    pub(crate) async fn etcdctl(&self, nodes: &[Node], arguments: &[&str]) -> Result<Output> {
+    pub(crate) async fn etcdctl(
+        &self,
+        nodes: &[TestEtcdNode],
+        arguments: &[&str],
+    ) -> Result<Output> {
         let ca = self.directory.path().join("ca.crt");
         let own = self.directory.path().join("etcdctl.pem");
         let leaf = self.authority.client("etcdctl")?;
@@ -232,7 +239,7 @@ impl TestCluster {
         std::fs::write(&own, leaf.to_pem().as_bytes())?;
         let endpoints: Vec<_> =
             nodes.iter().map(|n| format!("https://{}", n.spec.client)).collect();
-        let output = tokio::process::Command::new(locate(Tool::Etcdctl, None).await?.path)
+        let output = tokio::process::Command::new(locate(EtcdProgram::Etcdctl, None).await?.path)
             .env("ETCDCTL_API", "3")
             .args(["--cacert", &ca.to_string_lossy()])
             .args(["--cert", &own.to_string_lossy(), "--key", &own.to_string_lossy()])
@@ -244,7 +251,7 @@ impl TestCluster {
     }
 }
 
-pub(crate) async fn start_all(nodes: &[Node]) -> Result<()> {
+pub(crate) async fn start_all(nodes: &[TestEtcdNode]) -> Result<()> {
     for node in nodes {
         node.start().await?;
     }
@@ -254,7 +261,7 @@ pub(crate) async fn start_all(nodes: &[Node]) -> Result<()> {
     Ok(())
 }
 
-pub(crate) async fn end_all(nodes: Vec<Node>) -> Result<()> {
+pub(crate) async fn end_all(nodes: Vec<TestEtcdNode>) -> Result<()> {
     let mut ends = JoinSet::new();
     for node in nodes {
         ends.spawn(node.end());

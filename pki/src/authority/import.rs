@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use super::{Authority, AuthorityKind, ReadAuthorityError, StoredAuthority};
 use crate::bundle::TrustBundle;
-use crate::storage::{Public, Secret};
-use crate::validity::Validity;
+use crate::storage::{PublicBytes, SecretBytes};
+use crate::validity::ValidityPeriod;
 
 /// Validity that an authority must have left: longer than any leaf lasts.
 const MIN_LIFETIME: Duration = Duration::from_hours(90 * 24);
@@ -48,8 +48,11 @@ impl Authority {
         if key.len() == SEC1_LENGTH {
             key = Zeroizing::new([&P256_PKCS8[..], &key].concat());
         }
-        let stored =
-            StoredAuthority { kind, certificate: Public(certificate.to_vec()), key: Secret(key) };
+        let stored = StoredAuthority {
+            kind,
+            certificate: PublicBytes(certificate.to_vec()),
+            key: SecretBytes(key),
+        };
         let authority = Self::try_from(stored)?;
         let issues =
             rcgen::Issuer::from_ca_cert_der(&authority.certificate, authority.key.signer()).is_ok()
@@ -69,7 +72,7 @@ impl Authority {
 
     /// Checks that a new cluster can use it.
     pub fn check_lifetime(&self, now: SystemTime) -> Result<(), ImportError> {
-        let needed = Validity::new(now, Duration::ZERO, MIN_LIFETIME);
+        let needed = ValidityPeriod::new(now, Duration::ZERO, MIN_LIFETIME);
         if self.validity.contains_period(&needed) { Ok(()) } else { Err(ImportError::Validity) }
     }
 

@@ -7,13 +7,13 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::key::{Algorithm, KeyError, PrivateKey, pem};
-use crate::storage::Secret;
+use crate::key::{KeyAlgorithm, KeyError, PrivateKey, pem};
+use crate::storage::SecretBytes;
 
 /// Key that signs service-account tokens: ECDSA P-256 (ES256). Stored and redacted like an
 /// [`super::Authority`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Secret", into = "Secret")]
+#[serde(try_from = "SecretBytes", into = "SecretBytes")]
 pub struct ServiceAccountKey(PrivateKey);
 
 impl fmt::Debug for ServiceAccountKey {
@@ -25,7 +25,7 @@ impl fmt::Debug for ServiceAccountKey {
 impl ServiceAccountKey {
     /// A new key from the kernel's randomness.
     pub fn create() -> Self {
-        Self(PrivateKey::generate(Algorithm::P256))
+        Self(PrivateKey::generate(KeyAlgorithm::P256))
     }
 
     /// The private key as a PEM block `PRIVATE KEY` (PKCS#8).
@@ -48,17 +48,17 @@ impl ServiceAccountKey {
     }
 }
 
-impl From<ServiceAccountKey> for Secret {
+impl From<ServiceAccountKey> for SecretBytes {
     fn from(key: ServiceAccountKey) -> Self {
         Self(Zeroizing::new(key.0.pkcs8().to_vec()))
     }
 }
 
-impl TryFrom<Secret> for ServiceAccountKey {
+impl TryFrom<SecretBytes> for ServiceAccountKey {
     type Error = KeyError;
 
-    fn try_from(pkcs8: Secret) -> Result<Self, KeyError> {
-        PrivateKey::from_pkcs8(Algorithm::P256, &pkcs8.0).map(Self)
+    fn try_from(pkcs8: SecretBytes) -> Result<Self, KeyError> {
+        PrivateKey::from_pkcs8(KeyAlgorithm::P256, &pkcs8.0).map(Self)
     }
 }
 

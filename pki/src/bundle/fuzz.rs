@@ -1,6 +1,6 @@
 //! Fuzz target of trust bundles as PEM (see `muster_fuzz`).
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::{MAX_AUTHORITIES, TrustBundle};
 use crate::authority::AuthorityKind;
@@ -17,7 +17,7 @@ fn authorities_pem() {
             Ok(bundle) => {
                 assert!((1..=MAX_AUTHORITIES).contains(&bundle.certificates().len()));
                 assert_eq!(TrustBundle::from_pem(&bundle.to_pem()), Ok(bundle));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
-use super::{Profile, issue, public_key_of_request};
+use super::{CertificateProfile, issue, public_key_of_request};
 use crate::authority::AuthorityKind;
 use crate::testing::{authority, now};
 
@@ -16,9 +16,10 @@ fn certificate_request() {
             assert!(bytes.len() <= 4 << 10, "larger than the limit");
             // An accepted key can be certified.
             let lifetime = Duration::from_hours(1);
-            let profile = Profile::EtcdClient { common_name: "muster:a".to_owned(), lifetime };
+            let profile =
+                CertificateProfile::EtcdClient { common_name: "muster:a".to_owned(), lifetime };
             issue(&authority, &profile, &key, now()).expect("an accepted key can be certified");
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
         Err(error) => refused(error),
     });

@@ -19,7 +19,7 @@ pub fn node_dns_name(id: &NodeId) -> String {
 
 /// Purpose and content of a leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Profile {
+pub enum CertificateProfile {
     /// A member, as client and server of `muster-node/1`. A server shows its certificate before it knows the
     /// client. So this one contains only the key and the names that peers check: no node name, no address, no
     /// cluster.
@@ -47,7 +47,7 @@ pub enum Profile {
     FrontProxyClient,
 }
 
-impl Profile {
+impl CertificateProfile {
     /// Name of the profile in listings.
     pub const fn as_str(&self) -> &'static str {
         match self {

@@ -7,7 +7,7 @@ use x509_parser::oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ED25519};
 use x509_parser::prelude::FromDer as _;
 
 use super::SubjectKey;
-use crate::key::{Algorithm, RawPublicKey};
+use crate::key::{KeyAlgorithm, RawPublicKey};
 
 /// Largest request that is parsed, in bytes.
 const MAX_REQUEST: usize = 4 << 10;
@@ -36,8 +36,8 @@ pub fn public_key_of_request(request: &[u8]) -> Result<SubjectKey, CsrError> {
     let info = &request.certification_request_info;
     let key = RawPublicKey::of(&info.subject_pki).ok_or(CsrError::UnsupportedKey)?;
     let (signature, verification): (_, &dyn VerificationAlgorithm) = match key.algorithm {
-        Algorithm::Ed25519 => (OID_SIG_ED25519, &ED25519),
-        Algorithm::P256 => (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P256_SHA256_ASN1),
+        KeyAlgorithm::Ed25519 => (OID_SIG_ED25519, &ED25519),
+        KeyAlgorithm::P256 => (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P256_SHA256_ASN1),
     };
     if request.signature_algorithm.algorithm != signature {
         return Err(CsrError::UnsupportedKey);
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn an_ed25519_request_is_taken() {
-        let key = PrivateKey::generate(Algorithm::Ed25519);
+        let key = PrivateKey::generate(KeyAlgorithm::Ed25519);
         let request = rcgen::CertificateParams::new(vec!["admin.example".to_owned()])
             .unwrap()
             .serialize_request(&key.signer())

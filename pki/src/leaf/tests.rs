@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 use muster_types::{ClusterId, Role};
 
 use super::*;
-use crate::identity::Identity;
+use crate::identity::IdentityKey;
 use crate::inspect::describe;
 
 fn now() -> SystemTime {
@@ -15,12 +15,12 @@ fn authority(kind: AuthorityKind) -> Authority {
     Authority::create(kind, "demo", &ClusterId::from_bytes([3; 32]), now())
 }
 
-fn node(identity: &Identity, role: Role) -> Profile {
-    Profile::Node { id: identity.node_id(), role }
+fn node(identity: &IdentityKey, role: Role) -> CertificateProfile {
+    CertificateProfile::Node { id: identity.node_id(), role }
 }
 
-fn issue_node(role: Role, now: SystemTime) -> (Identity, Result<Leaf, IssueError>) {
-    let identity = Identity::generate();
+fn issue_node(role: Role, now: SystemTime) -> (IdentityKey, Result<LeafCertificate, IssueError>) {
+    let identity = IdentityKey::generate();
     let key = identity.public_key().into();
     let leaf = issue(&authority(AuthorityKind::Machine), &node(&identity, role), &key, now);
     (identity, leaf)
@@ -53,7 +53,7 @@ fn a_leaf_is_backdated_and_renewed_at_half_of_its_life() {
     assert_eq!(leaf.not_before, now() - Duration::from_hours(3));
     assert_eq!(leaf.not_after, now() + Duration::from_hours(24));
     assert_eq!(leaf.renew_at(), now() + Duration::from_hours(12));
-    assert_eq!(Leaf::from_chain(leaf.chain.clone()), Ok(leaf));
+    assert_eq!(LeafCertificate::from_chain(leaf.chain.clone()), Ok(leaf));
 }
 
 /// A clock was two days ahead for a moment. The certificates of that moment were kept after it was
@@ -77,7 +77,7 @@ fn a_leaf_is_due_when_it_is_old_and_when_it_is_not_valid_yet() {
 #[test]
 fn no_two_leaves_share_a_serial_number() {
     let authority = authority(AuthorityKind::Etcd);
-    let profile = Profile::EtcdPeer { name: "cp1".parse().unwrap(), addresses: vec![] };
+    let profile = CertificateProfile::EtcdPeer { name: "cp1".parse().unwrap(), addresses: vec![] };
     let key = KeyPair::generate().public();
     let serial = || {
         let leaf = issue(&authority, &profile, &key, now()).unwrap();
@@ -90,7 +90,7 @@ fn no_two_leaves_share_a_serial_number() {
 
 #[test]
 fn a_node_certificate_is_issued_only_over_the_nodes_own_key() {
-    let (one, two) = (Identity::generate(), Identity::generate());
+    let (one, two) = (IdentityKey::generate(), IdentityKey::generate());
     let authority = authority(AuthorityKind::Machine);
     for key in [two.public_key().into(), KeyPair::generate().public()] {
         let refused = issue(&authority, &node(&one, Role::Worker), &key, now());
@@ -100,7 +100,7 @@ fn a_node_certificate_is_issued_only_over_the_nodes_own_key() {
 
 #[test]
 fn a_leaf_comes_only_from_the_authority_of_its_profile() {
-    let identity = Identity::generate();
+    let identity = IdentityKey::generate();
     let profile = node(&identity, Role::Worker);
     let key = identity.public_key().into();
     let refused = issue(&authority(AuthorityKind::Etcd), &profile, &key, now());
@@ -122,14 +122,15 @@ fn addresses_and_common_names_are_bounded() {
     let key = KeyPair::generate().public();
     let with = |count: u8| {
         let addresses = (0..count).map(|i| Ipv4Addr::new(192, 0, 2, i).into()).collect();
-        let profile = Profile::EtcdServer { name: "cp1".parse().unwrap(), addresses };
+        let profile = CertificateProfile::EtcdServer { name: "cp1".parse().unwrap(), addresses };
         issue(&authority, &profile, &key, now())
     };
     // The loopback addresses come on top.
     assert!(with(16).is_ok());
     assert_eq!(with(17), Err(IssueError::TooManyAddresses { found: 17 }));
     for common_name in [String::new(), "a".repeat(65), "root\n".to_owned()] {
-        let profile = Profile::EtcdClient { common_name, lifetime: Duration::from_hours(1) };
+        let profile =
+            CertificateProfile::EtcdClient { common_name, lifetime: Duration::from_hours(1) };
         assert_eq!(issue(&authority, &profile, &key, now()), Err(IssueError::CommonName));
     }
 }

@@ -1,11 +1,11 @@
 //! Fuzz target of the types that the Raft log stores (see `muster_fuzz`).
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use crate::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use crate::bundle::TrustBundle;
 use crate::testing::authority;
-use crate::token::{TokenId, Verifier};
+use crate::token::{TokenId, TokenVerifier};
 
 /// Types of this crate that the Raft log stores, as MessagePack.
 #[test]
@@ -19,13 +19,13 @@ fn stored() {
                 $(if let Ok(value) = rmp_serde::from_slice::<$kind>(bytes) {
                     let again = rmp_serde::to_vec_named(&value).expect("it was read");
                     assert!(rmp_serde::from_slice::<$kind>(&again).expect("just serialized") == value);
-                    return Verdict::Accepted;
+                    return FuzzVerdict::Accepted;
                 })*
             };
         }
-        reads_back!(Authority, ServiceAccountKey, Verifier, TrustBundle, TokenId);
+        reads_back!(Authority, ServiceAccountKey, TokenVerifier, TrustBundle, TokenId);
         match rmp_serde::from_slice::<Authority>(bytes) {
-            Ok(_) => Verdict::Accepted,
+            Ok(_) => FuzzVerdict::Accepted,
             Err(error) => refused(error),
         }
     });

@@ -16,7 +16,7 @@ use rustls::sign::CertifiedKey;
 use super::PROVIDER;
 use super::verifier::{PeerError, PresentedChain};
 use crate::bundle::TrustBundle;
-use crate::identity::{Identity, ParseCertificateError, node_id, public_key_of};
+use crate::identity::{IdentityKey, ParseCertificateError, node_id, public_key_of};
 use crate::leaf::{CONTROL_PLANE_NAME, node_dns_name};
 
 /// Current membership and credentials of the node. Called within the handshake, so implementations
@@ -26,10 +26,10 @@ pub trait TrustSource: Send + Sync {
     fn is_member(&self, node: &NodeId) -> bool;
 
     /// This node's certificate and authorities; `None` at genesis.
-    fn credentials(&self) -> Option<Arc<Credentials>>;
+    fn credentials(&self) -> Option<Arc<NodeCredentials>>;
 }
 
-/// Error of building [`Credentials`].
+/// Error of building [`NodeCredentials`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialsError {
     #[error("the certificate chain is empty")]
@@ -42,23 +42,23 @@ pub enum CredentialsError {
 
 /// A node certificate with its key, and the authorities that verify peers, ready for handshakes.
 /// Create one per certificate, not one per handshake.
-pub struct Credentials {
+pub struct NodeCredentials {
     certified: Arc<CertifiedKey>,
     bundle: TrustBundle,
     roots: Arc<RootCertStore>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-impl fmt::Debug for Credentials {
+impl fmt::Debug for NodeCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Credentials({} authorities, key redacted)", self.bundle.certificates().len())
+        write!(f, "NodeCredentials({} authorities, key redacted)", self.bundle.certificates().len())
     }
 }
 
-impl Credentials {
+impl NodeCredentials {
     /// Combines a chain (leaf first) issued for `identity` with the authorities of its cluster.
     pub fn new(
-        identity: &Identity,
+        identity: &IdentityKey,
         chain: Vec<CertificateDer<'static>>,
         bundle: TrustBundle,
     ) -> Result<Self, CredentialsError> {
@@ -207,7 +207,7 @@ mod tests {
 
     use super::*;
     use crate::authority::{Authority, AuthorityKind};
-    use crate::leaf::{Profile, issue};
+    use crate::leaf::{CertificateProfile, issue};
 
     #[test]
     fn only_a_control_plane_certificate_of_the_same_cluster_stands_for_a_key() {
@@ -217,13 +217,13 @@ mod tests {
             Authority::create(AuthorityKind::Machine, "demo", &cluster, now)
         };
         let (ours, other) = (create(1), create(2));
-        let chain = |identity: &Identity, authority: &Authority, role| {
-            let profile = Profile::Node { id: identity.node_id(), role };
+        let chain = |identity: &IdentityKey, authority: &Authority, role| {
+            let profile = CertificateProfile::Node { id: identity.node_id(), role };
             issue(authority, &profile, &identity.public_key().into(), now).unwrap().chain
         };
-        let (me, peer) = (Identity::generate(), Identity::generate());
+        let (me, peer) = (IdentityKey::generate(), IdentityKey::generate());
         let bundle = TrustBundle::new(vec![ours.certificate().clone()]).unwrap();
-        let own = Credentials::new(&me, chain(&me, &ours, Role::Worker), bundle).unwrap();
+        let own = NodeCredentials::new(&me, chain(&me, &ours, Role::Worker), bundle).unwrap();
         let check = |chain: &[CertificateDer<'_>], key: &PublicKey| {
             own.check_control_plane(chain, key, now)
         };

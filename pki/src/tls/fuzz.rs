@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{NodeId, Role};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::{Credentials, PeerSide, TrustSource, authenticate};
+use super::{NodeCredentials, PeerSide, TrustSource, authenticate};
 use crate::authority::AuthorityKind;
 use crate::bundle::TrustBundle;
 use crate::identity::{MAX_CERTIFICATE, public_key_of};
 use crate::inspect::describe;
-use crate::leaf::{Leaf, Profile, issue};
+use crate::leaf::{CertificateProfile, LeafCertificate, issue};
 use crate::operator::operator_key_of;
 use crate::testing::{authority, identity, now};
 
 /// One member, with certificates under one authority.
 struct Registry {
     member: NodeId,
-    credentials: Arc<Credentials>,
+    credentials: Arc<NodeCredentials>,
 }
 
 impl TrustSource for Registry {
@@ -27,7 +27,7 @@ impl TrustSource for Registry {
         *node == self.member
     }
 
-    fn credentials(&self) -> Option<Arc<Credentials>> {
+    fn credentials(&self) -> Option<Arc<NodeCredentials>> {
         Some(Arc::clone(&self.credentials))
     }
 }
@@ -36,11 +36,11 @@ impl TrustSource for Registry {
 #[test]
 fn certificate() {
     let (authority, member) = (authority(AuthorityKind::Machine), identity(1));
-    let profile = Profile::Node { id: member.node_id(), role: Role::ControlPlane };
+    let profile = CertificateProfile::Node { id: member.node_id(), role: Role::ControlPlane };
     let leaf = issue(&authority, &profile, &member.public_key().into(), now()).expect("issued");
     let own = leaf.chain[0].to_vec();
     let bundle = TrustBundle::new(vec![authority.certificate().clone()]).expect("an authority");
-    let credentials = Credentials::new(&member, leaf.chain, bundle).expect("they match");
+    let credentials = NodeCredentials::new(&member, leaf.chain, bundle).expect("they match");
     let registry = Registry { member: member.node_id(), credentials: Arc::new(credentials) };
     let at = UnixTime::since_unix_epoch(now().duration_since(UNIX_EPOCH).expect("after 1970"));
     let self_signed_certificate = identity(2).self_signed(now()).cert[0].to_vec();
@@ -59,7 +59,7 @@ fn certificate() {
             assert_eq!(TrustBundle::from_pem(&bundle.to_pem()).as_ref(), Ok(bundle));
             bundle.roots();
         }
-        if let Ok(leaf) = Leaf::from_chain(vec![der.clone()]) {
+        if let Ok(leaf) = LeafCertificate::from_chain(vec![der.clone()]) {
             leaf.renew_at();
         }
         for side in [PeerSide::Client, PeerSide::Server] {
@@ -71,7 +71,7 @@ fn certificate() {
             }
         }
         match operator_key_of(&der) {
-            Ok(_) => Verdict::Accepted,
+            Ok(_) => FuzzVerdict::Accepted,
             Err(error) => refused(error),
         }
     });

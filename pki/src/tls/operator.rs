@@ -18,7 +18,9 @@ use super::server::server_config;
 use super::verifier::{CertVerifier, PeerError};
 use crate::authority::Authority;
 use crate::bundle::TrustBundle;
-use crate::leaf::{CONTROL_PLANE_NAME, IssueError, KeyPair, Leaf, Profile, issue};
+use crate::leaf::{
+    CONTROL_PLANE_NAME, CertificateProfile, IssueError, KeyPair, LeafCertificate, issue,
+};
 use crate::operator::operator_key_of;
 
 /// ALPN of the operator API: gRPC is HTTP/2.
@@ -27,7 +29,7 @@ pub const ALPN_OPERATOR: &[u8] = b"h2";
 /// The certificate of the operator API with its key. Each process has its own, in memory only.
 #[derive(Clone)]
 pub struct ServerCertificate {
-    leaf: Leaf,
+    leaf: LeafCertificate,
     certified: Arc<CertifiedKey>,
 }
 
@@ -41,7 +43,7 @@ impl ServerCertificate {
     /// Issues one for a new key.
     pub fn issue(machine: &Authority, now: SystemTime) -> Result<Self, IssueError> {
         let key = KeyPair::generate();
-        let leaf = issue(machine, &Profile::OperatorApi, &key.public(), now)?;
+        let leaf = issue(machine, &CertificateProfile::OperatorApi, &key.public(), now)?;
         let certified = key.certified(&leaf);
         Ok(Self { leaf, certified })
     }
@@ -58,7 +60,7 @@ impl ServerCertificate {
         &self.leaf.chain[0]
     }
 
-    /// Returns true if another one must replace it; see [`Leaf::is_due`].
+    /// Returns true if another one must replace it; see [`LeafCertificate::is_due`].
     pub fn is_due(&self, now: SystemTime) -> bool {
         self.leaf.is_due(now)
     }

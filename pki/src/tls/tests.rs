@@ -20,10 +20,10 @@ use rustls::{
 use super::*;
 use crate::authority::{Authority, AuthorityKind};
 use crate::bundle::TrustBundle;
-use crate::identity::{Identity, node_id, public_key_of};
-use crate::key::{Algorithm, PrivateKey};
-use crate::leaf::{self, KeyPair, Profile};
-use crate::proof::{EXPORTER_LABEL, Side, Transcript};
+use crate::identity::{IdentityKey, node_id, public_key_of};
+use crate::key::{KeyAlgorithm, PrivateKey};
+use crate::leaf::{self, CertificateProfile, KeyPair};
+use crate::proof::{EXPORTER_LABEL, HandshakeRole, ProofTranscript};
 use crate::token::Token;
 
 #[expect(clippy::disallowed_methods, reason = "rustls uses the real clock")]
@@ -33,7 +33,7 @@ fn now() -> SystemTime {
 
 /// Machine authority of a new cluster.
 fn machine_authority() -> Authority {
-    machine_authority_of(&ClusterId::from_bytes(*Identity::generate().node_id().as_bytes()))
+    machine_authority_of(&ClusterId::from_bytes(*IdentityKey::generate().node_id().as_bytes()))
 }
 
 fn machine_authority_of(cluster: &ClusterId) -> Authority {
@@ -44,7 +44,7 @@ fn machine_authority_of(cluster: &ClusterId) -> Authority {
 #[derive(Default)]
 struct State {
     members: BTreeSet<NodeId>,
-    credentials: Option<Arc<Credentials>>,
+    credentials: Option<Arc<NodeCredentials>>,
 }
 
 #[derive(Default)]
@@ -55,20 +55,20 @@ impl TrustSource for TestTrust {
         self.0.lock().unwrap().members.contains(node)
     }
 
-    fn credentials(&self) -> Option<Arc<Credentials>> {
+    fn credentials(&self) -> Option<Arc<NodeCredentials>> {
         self.0.lock().unwrap().credentials.clone()
     }
 }
 
 struct Node {
-    identity: Identity,
+    identity: IdentityKey,
     own: Arc<CertifiedKey>,
     trust: Arc<TestTrust>,
 }
 
 impl Node {
     fn new() -> Self {
-        let identity = Identity::generate();
+        let identity = IdentityKey::generate();
         let own = identity.self_signed(now());
         Self { identity, own, trust: Arc::default() }
     }
@@ -86,11 +86,11 @@ impl Node {
     }
 
     fn certify(&self, authority: &Authority, role: Role, issued: SystemTime) {
-        let profile = Profile::Node { id: self.id(), role };
+        let profile = CertificateProfile::Node { id: self.id(), role };
         let key = self.identity.public_key().into();
         let leaf = leaf::issue(authority, &profile, &key, issued).unwrap();
         let bundle = TrustBundle::new(vec![authority.certificate().clone()]).unwrap();
-        let credentials = Credentials::new(&self.identity, leaf.chain, bundle).unwrap();
+        let credentials = NodeCredentials::new(&self.identity, leaf.chain, bundle).unwrap();
         self.trust.0.lock().unwrap().credentials = Some(Arc::new(credentials));
     }
 
@@ -238,7 +238,7 @@ fn is_of_another_authority(error: &Error) -> bool {
 }
 
 /// A certificate with the key of another identity, as a thief of certificates could present it.
-fn stolen(chain: &[CertificateDer<'static>], thief: &Identity) -> Arc<CertifiedKey> {
+fn stolen(chain: &[CertificateDer<'static>], thief: &IdentityKey) -> Arc<CertifiedKey> {
     thief.certified(chain.to_vec())
 }
 
@@ -260,6 +260,6 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
 fn a_p256_leaf_of_the_machine_authority_is_no_identity() {
     let key = KeyPair::generate().public();
     let node = Node::new();
-    let profile = Profile::Node { id: node.id(), role: Role::Worker };
+    let profile = CertificateProfile::Node { id: node.id(), role: Role::Worker };
     assert!(leaf::issue(&machine_authority(), &profile, &key, now()).is_err());
 }

@@ -1,8 +1,8 @@
 //! Fuzz targets of tokens and their ids (see `muster_fuzz`).
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
-use super::{Token, TokenId, Verifier};
+use super::{Token, TokenId, TokenVerifier};
 
 /// Token of 32 distinct characters with a valid checksum.
 const TOKEN: &str = "abcdefghij.abcdefghijklmnopqrstuvwxyz234567d7zwmh";
@@ -15,11 +15,11 @@ fn token() {
             Ok(token) => {
                 assert_eq!(*token.expose(), text, "two spellings of one value");
                 assert_eq!(
-                    Verifier::from_bytes(&token.verifier().to_bytes()),
+                    TokenVerifier::from_bytes(&token.verifier().to_bytes()),
                     Ok(token.verifier())
                 );
                 assert_eq!(token.id().as_str().parse(), Ok(token.id().clone()));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => {
                 let shown = format!("{error} {error:?}");
@@ -45,7 +45,7 @@ fn token_id() {
         match text.parse::<TokenId>() {
             Ok(id) => {
                 assert_eq!((id.as_str(), text.len()), (text, 10));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }

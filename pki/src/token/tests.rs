@@ -131,8 +131,8 @@ fn a_verifier_is_stored_as_bytes_and_never_as_text() {
     let verifier = Token::generate().verifier();
     let stored = rmp_serde::to_vec_named(&verifier).unwrap();
     assert_eq!(stored.len(), 66, "64 bytes and the header of a byte string");
-    assert_eq!(rmp_serde::from_slice::<Verifier>(&stored).unwrap(), verifier);
+    assert_eq!(rmp_serde::from_slice::<TokenVerifier>(&stored).unwrap(), verifier);
     assert!(serde_json::to_string(&verifier).is_err());
-    assert!(Verifier::from_bytes(&verifier.to_bytes()[1..]).is_err());
-    assert_eq!(Verifier::from_bytes(&verifier.to_bytes()).unwrap(), verifier);
+    assert!(TokenVerifier::from_bytes(&verifier.to_bytes()[1..]).is_err());
+    assert_eq!(TokenVerifier::from_bytes(&verifier.to_bytes()).unwrap(), verifier);
 }

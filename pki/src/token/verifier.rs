@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::TokenId;
-use crate::storage::Secret;
+use crate::storage::SecretBytes;
 
 /// Side of the session: dialer or listener. Each has its own key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum HandshakeRole {
     /// The end that opened the session; it proves first.
     Dialer,
     /// The end that accepted it; it proves only after a valid proof of the dialer.
@@ -22,26 +22,26 @@ pub enum Side {
 /// proofs but do not reveal the secret. They serialize for the Raft log, into binary formats only.
 /// Wiped when dropped, never printed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Secret", into = "Secret")]
-pub struct Verifier {
+#[serde(try_from = "SecretBytes", into = "SecretBytes")]
+pub struct TokenVerifier {
     dialer: Zeroizing<[u8; 32]>,
     listener: Zeroizing<[u8; 32]>,
 }
 
-/// Error of reading a [`Verifier`]: wrong length.
+/// Error of reading a [`TokenVerifier`]: wrong length.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a token verifier has 64 bytes, not {found}")]
 pub struct VerifierError {
     found: usize,
 }
 
-impl fmt::Debug for Verifier {
+impl fmt::Debug for TokenVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Verifier(redacted)")
+        f.write_str("TokenVerifier(redacted)")
     }
 }
 
-impl Verifier {
+impl TokenVerifier {
     /// HKDF-SHA256 (RFC 5869) over the secret, with one label per direction and the token's id.
     pub(super) fn derive(secret: &[u8; 20], id: &TokenId) -> Self {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"muster token 1").extract(secret);
@@ -75,24 +75,24 @@ impl Verifier {
         Ok(Self { dialer: Zeroizing::new(*dialer), listener: Zeroizing::new(listener) })
     }
 
-    pub(crate) fn key(&self, side: Side) -> &[u8; 32] {
+    pub(crate) fn key(&self, side: HandshakeRole) -> &[u8; 32] {
         match side {
-            Side::Dialer => &self.dialer,
-            Side::Listener => &self.listener,
+            HandshakeRole::Dialer => &self.dialer,
+            HandshakeRole::Listener => &self.listener,
         }
     }
 }
 
-impl TryFrom<Secret> for Verifier {
+impl TryFrom<SecretBytes> for TokenVerifier {
     type Error = VerifierError;
 
-    fn try_from(bytes: Secret) -> Result<Self, VerifierError> {
+    fn try_from(bytes: SecretBytes) -> Result<Self, VerifierError> {
         Self::from_bytes(&bytes.0)
     }
 }
 
-impl From<Verifier> for Secret {
-    fn from(verifier: Verifier) -> Self {
+impl From<TokenVerifier> for SecretBytes {
+    fn from(verifier: TokenVerifier) -> Self {
         Self(verifier.to_bytes())
     }
 }

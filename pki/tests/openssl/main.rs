@@ -9,9 +9,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
 
 use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::inspect::describe;
-use muster_pki::leaf::{self, KeyPair, Leaf, Profile, SubjectKey};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate, SubjectKey};
 use muster_pki::operator::OperatorIdentity;
 use muster_types::{ClusterId, Role};
 use tempfile::TempDir;
@@ -77,29 +77,29 @@ fn addresses() -> Vec<IpAddr> {
 }
 
 /// Every profile with a matching key.
-fn profiles() -> Vec<(Profile, SubjectKey)> {
+fn profiles() -> Vec<(CertificateProfile, SubjectKey)> {
     let node = |role| {
-        let identity = Identity::generate();
+        let identity = IdentityKey::generate();
         let id = identity.node_id();
-        (Profile::Node { id, role }, SubjectKey::from(identity.public_key()))
+        (CertificateProfile::Node { id, role }, SubjectKey::from(identity.public_key()))
     };
     let name = || "cp1".parse().unwrap();
     let key = || KeyPair::generate().public();
     vec![
         node(Role::ControlPlane),
         node(Role::Worker),
-        (Profile::OperatorApi, key()),
-        (Profile::EtcdServer { name: name(), addresses: addresses() }, key()),
-        (Profile::EtcdPeer { name: name(), addresses: addresses() }, key()),
+        (CertificateProfile::OperatorApi, key()),
+        (CertificateProfile::EtcdServer { name: name(), addresses: addresses() }, key()),
+        (CertificateProfile::EtcdPeer { name: name(), addresses: addresses() }, key()),
         (
-            Profile::EtcdClient {
+            CertificateProfile::EtcdClient {
                 common_name: "root".to_owned(),
                 lifetime: Duration::from_hours(1),
             },
             key(),
         ),
         (
-            Profile::KubernetesServer {
+            CertificateProfile::KubernetesServer {
                 common_name: "kube-apiserver".to_owned(),
                 names: vec!["kubernetes".to_owned()],
                 addresses: vec![[10, 96, 0, 1].into()],
@@ -108,18 +108,18 @@ fn profiles() -> Vec<(Profile, SubjectKey)> {
             KeyPair::generate().public(),
         ),
         (
-            Profile::KubernetesClient {
+            CertificateProfile::KubernetesClient {
                 user: "system:node:cp1".to_owned(),
                 group: Some("system:nodes"),
                 lifetime: Duration::from_hours(1),
             },
             KeyPair::generate().public(),
         ),
-        (Profile::FrontProxyClient, KeyPair::generate().public()),
+        (CertificateProfile::FrontProxyClient, KeyPair::generate().public()),
     ]
 }
 
-fn issue(authority: &Authority, profile: &Profile, key: &SubjectKey) -> Leaf {
+fn issue(authority: &Authority, profile: &CertificateProfile, key: &SubjectKey) -> LeafCertificate {
     leaf::issue(authority, profile, key, now()).unwrap()
 }
 
@@ -154,7 +154,10 @@ fn openssl_accepts_every_leaf_for_its_purpose() {
         let leaf = issue(&authority, &profile, &key);
         let path = files.write("leaf.pem", &leaf.to_pem());
         let is_server = !profile.as_str().ends_with("-client");
-        let is_client = !matches!(profile, Profile::OperatorApi | Profile::KubernetesServer { .. });
+        let is_client = !matches!(
+            profile,
+            CertificateProfile::OperatorApi | CertificateProfile::KubernetesServer { .. }
+        );
         for (purpose, expected) in [("sslserver", is_server), ("sslclient", is_client)] {
             let verified = openssl(&verify(purpose, &anchor, &path)).status.success();
             assert_eq!(verified, expected, "{} as {purpose}", profile.as_str());
@@ -173,18 +176,22 @@ fn openssl_finds_the_names_and_addresses_of_a_leaf() {
         let path = files.write("leaf.pem", &issue(&authority, &profile, &key).to_pem());
         let text = text_of(&path);
         let wanted: &[&str] = match profile {
-            Profile::Node { role: Role::ControlPlane, .. } => {
+            CertificateProfile::Node { role: Role::ControlPlane, .. } => {
                 &[".nodes.muster.internal", "DNS:control-plane.muster.internal"]
             }
-            Profile::Node { role: Role::Worker, .. } => &[".nodes.muster.internal"],
-            Profile::OperatorApi => &["DNS:control-plane.muster.internal"],
-            Profile::EtcdServer { .. } | Profile::EtcdPeer { .. } => {
+            CertificateProfile::Node { role: Role::Worker, .. } => &[".nodes.muster.internal"],
+            CertificateProfile::OperatorApi => &["DNS:control-plane.muster.internal"],
+            CertificateProfile::EtcdServer { .. } | CertificateProfile::EtcdPeer { .. } => {
                 &["DNS:cp1, DNS:localhost", "IP Address:192.0.2.7", "IP Address:127.0.0.1"]
             }
-            Profile::EtcdClient { .. } => &["CN = root"],
-            Profile::KubernetesServer { .. } => &["DNS:kubernetes, IP Address:10.96.0.1"],
-            Profile::KubernetesClient { .. } => &["O = system:nodes, CN = system:node:cp1"],
-            Profile::FrontProxyClient => &["CN = front-proxy-client"],
+            CertificateProfile::EtcdClient { .. } => &["CN = root"],
+            CertificateProfile::KubernetesServer { .. } => {
+                &["DNS:kubernetes, IP Address:10.96.0.1"]
+            }
+            CertificateProfile::KubernetesClient { .. } => {
+                &["O = system:nodes, CN = system:node:cp1"]
+            }
+            CertificateProfile::FrontProxyClient => &["CN = front-proxy-client"],
         };
         for wanted in wanted {
             assert!(text.contains(wanted), "{wanted} in {text}");
@@ -267,8 +274,10 @@ fn openssl_accepts_a_certificate_request_and_makes_ones_that_are_taken() {
     let taken = leaf::public_key_of_request(&fs::read(&request).unwrap()).unwrap();
     assert_eq!(taken, pair.public());
 
-    let profile =
-        Profile::EtcdClient { common_name: "reader".to_owned(), lifetime: Duration::from_hours(1) };
+    let profile = CertificateProfile::EtcdClient {
+        common_name: "reader".to_owned(),
+        lifetime: Duration::from_hours(1),
+    };
     let leaf = issue(&authority(AuthorityKind::Etcd), &profile, &taken);
     let text = text_of(&files.write("leaf.pem", &leaf.to_pem()));
     assert!(text.contains("Subject: CN = reader"), "{text}");

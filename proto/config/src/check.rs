@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use super::field::{Content, Entry, Patchable};
+use super::field::{Content, FieldDefinition, PatchRule};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
 use super::problem::Problems;
-use super::schema::Schema;
+use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
 use super::tree::child_path;
 use super::tree::{Pair, Value, YamlNode};
@@ -23,7 +23,7 @@ pub(super) type CheckToken<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 /// each valid scalar by its parsed value.
 pub(super) fn document(
     root: &mut YamlNode,
-    schema: &'static Schema,
+    schema: &'static ConfigSchema,
     check_token: CheckToken<'_>,
     problems: &mut Problems,
 ) {
@@ -39,7 +39,7 @@ pub(super) fn document(
 }
 
 struct Checker<'a> {
-    schema: &'static Schema,
+    schema: &'static ConfigSchema,
     check_token: CheckToken<'a>,
     problems: &'a mut Problems,
 }
@@ -80,7 +80,7 @@ impl Checker<'_> {
         }
     }
 
-    fn value(&mut self, node: &mut YamlNode, entry: &Entry, path: &str) {
+    fn value(&mut self, node: &mut YamlNode, entry: &FieldDefinition, path: &str) {
         match (entry.content(), &mut node.value) {
             (Content::One(kind), _) => self.scalar(node, kind, path),
             (Content::Many { of, or_one: true, .. }, Value::Scalar { .. }) => {
@@ -130,7 +130,7 @@ impl Checker<'_> {
     }
 
     /// Checks a mapping that has only this field.
-    fn section(&mut self, node: &mut YamlNode, field: &Entry, path: &str) {
+    fn section(&mut self, node: &mut YamlNode, field: &FieldDefinition, path: &str) {
         let Value::Map(pairs) = &mut node.value else {
             self.wrong_type(node, &format!("a mapping with {}", field.path()), path);
             return;
@@ -354,13 +354,13 @@ impl Checker<'_> {
         self.schema.fields().find_map(|entry| {
             let below = entry.path().strip_prefix(&wanted)?;
             match entry.patchable() {
-                Patchable::Never(reason) if below.is_empty() || below.starts_with('.') => {
+                PatchRule::Never(reason) if below.is_empty() || below.starts_with('.') => {
                     Some(reason)
                 }
-                Patchable::Never(_)
-                | Patchable::ByName(_)
-                | Patchable::NotByLabel(_)
-                | Patchable::Always => None,
+                PatchRule::Never(_)
+                | PatchRule::ByName(_)
+                | PatchRule::NotByLabel(_)
+                | PatchRule::Always => None,
             }
         })
     }
@@ -404,7 +404,7 @@ mod tests {
         let text = String::from_utf8(sample("config-fields.txt")).unwrap();
         let listed: Vec<_> = text.lines().skip(1).collect();
         let fields: BTreeSet<_> =
-            NODE_FILE.fields().chain(CLUSTER_CONFIG.fields()).map(Entry::path).collect();
+            NODE_FILE.fields().chain(CLUSTER_CONFIG.fields()).map(FieldDefinition::path).collect();
         for path in &fields {
             if !listed.contains(path) {
                 append("config-fields.txt", path);

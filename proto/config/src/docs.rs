@@ -3,12 +3,15 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, RestartTarget, Schema};
+use super::{
+    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, PatchRule,
+    RestartTarget,
+};
 
 const GUIDE: &str = "../../docs/guide/config.md";
 const REGENERATE: &str = "MUSTER_BLESS=1 cargo test -p muster-config docs";
 
-fn table(schema: &Schema) -> String {
+fn table(schema: &ConfigSchema) -> String {
     let mut text = "| field | type | default | patch | a change | meaning |\n\
                     |---|---|---|---|---|---|\n"
         .to_owned();
@@ -30,28 +33,29 @@ fn table(schema: &Schema) -> String {
     text
 }
 
-fn patch(patchable: Patchable) -> &'static str {
+fn patch(patchable: PatchRule) -> &'static str {
     match patchable {
-        Patchable::Always | Patchable::NotByLabel(_) => "yes",
-        Patchable::ByName(_) => "by name",
-        Patchable::Never(_) => "no",
+        PatchRule::Always | PatchRule::NotByLabel(_) => "yes",
+        PatchRule::ByName(_) => "by name",
+        PatchRule::Never(_) => "no",
     }
 }
 
-fn change(disturbs: Disturbs) -> &'static str {
+fn change(disturbs: ChangeImpact) -> &'static str {
     match disturbs {
-        Disturbs::Nothing => "",
-        Disturbs::Live => "live",
-        Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
-        Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
-        Disturbs::Restart(RestartTarget::Kubernetes(_)) => "at the next start",
-        Disturbs::Reboot => "reboots",
-        Disturbs::BirthOnly => "fixed",
+        ChangeImpact::Nothing => "",
+        ChangeImpact::Live => "live",
+        ChangeImpact::Restart(RestartTarget::Musterd) => "restarts musterd",
+        ChangeImpact::Restart(RestartTarget::Etcd) => "restarts etcd",
+        ChangeImpact::Restart(RestartTarget::Kubernetes(_)) => "at the next start",
+        ChangeImpact::Reboot => "reboots",
+        ChangeImpact::BirthOnly => "fixed",
     }
 }
 
 fn birth_fields() -> String {
-    let birth = NODE_FILE.fields().filter(|entry| entry.is_birth_field()).map(Entry::path);
+    let birth =
+        NODE_FILE.fields().filter(|entry| entry.is_birth_field()).map(FieldDefinition::path);
     birth.fold(String::new(), |text, path| text + "- `" + path + "`\n")
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::check::{self, CheckToken};
-use super::effective::Config;
+use super::effective::NodeConfig;
 use super::fields::NODE_FILE;
 use super::fields::cluster::FOUNDERS;
 use super::fields::machine::{HOSTNAME, ROLE, TOKEN};
@@ -19,13 +19,13 @@ use muster_types::{NodeName, Role};
 /// A valid document: known fields, correct types and consistent values, also for each founder and
 /// each node that a patch names.
 #[derive(Clone)]
-pub struct Document {
+pub struct ConfigDocument {
     /// The document before any patch is applied.
     base: YamlNode,
     patches: Patches,
 }
 
-impl Document {
+impl ConfigDocument {
     /// Reads a document and reports every problem in it.
     ///
     /// `check_token` checks that a text is a token (parse it as `muster_pki::token::Token`). Its
@@ -82,12 +82,12 @@ impl Document {
     ///
     /// # Errors
     /// When the patches that select this name remove a required field or contradict each other.
-    pub fn effective(&self, name: &NodeName) -> Result<Config, ConfigError> {
+    pub fn effective(&self, name: &NodeName) -> Result<NodeConfig, ConfigError> {
         let mut problems = Problems::default();
         let patched = self.patched(name);
         rules::hostname(&patched, name, &mut problems);
         let checked = rules::check(&patched, &mut problems);
-        problems.finish(checked.map(|document| Config::read(document, name.clone())))
+        problems.finish(checked.map(|document| NodeConfig::read(document, name.clone())))
     }
 
     /// Names the part of the document that decides the role of the node with that name.
@@ -176,8 +176,10 @@ fn remove_tokens(root: &mut YamlNode) {
 }
 
 /// Omits the values: the token is among them.
-impl fmt::Debug for Document {
+impl fmt::Debug for ConfigDocument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Document").field("patches", &self.patches.len()).finish_non_exhaustive()
+        f.debug_struct("ConfigDocument")
+            .field("patches", &self.patches.len())
+            .finish_non_exhaustive()
     }
 }

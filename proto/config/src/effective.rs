@@ -4,7 +4,7 @@
 //! 1. The table in `fields` declares it: path, kind, default, patches, what a change disturbs.
 //! 2. `check` parses its value, `rules` compares it with other fields.
 //! 3. `patches` selects the patches of the node, `document` merges them.
-//! 4. [`Config`] has it as a typed value, with the default filled in. `musterd` reads it there: at the
+//! 4. [`NodeConfig`] has it as a typed value, with the default filled in. `musterd` reads it there: at the
 //!    start in daemon/src/prepare, then in daemon/src/compose.rs.
 //!
 //! Reads checked values only. It reports no problem, and it does not know how a value is written.
@@ -22,18 +22,18 @@ use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
 
 /// Effective configuration of one node: checked, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct NodeConfig {
     pub name: NodeName,
     pub role: Role,
     /// The shared bootstrap secret, `id.secret`.
     pub token: SecretText,
-    pub cluster: Cluster,
+    pub cluster: ClusterSection,
     pub network: NetworkConfig,
     pub discovery: DiscoveryConfig,
-    pub etcd: Etcd,
+    pub etcd: EtcdConfig,
     /// `None` for a node without Kubernetes.
     pub kubernetes: Option<KubernetesConfig>,
-    pub audit: Audit,
+    pub audit: AuditConfig,
     /// Port for the machine's updater; `None` for no server.
     pub fleet_lock_port: Option<u16>,
     /// Directory for everything that must survive a restart. `--state-dir` overrides it.
@@ -42,7 +42,7 @@ pub struct Config {
 
 /// Settings that are the same for every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterSection {
     pub name: String,
     /// Number of control-plane nodes that found the cluster: 1, 3, 5 or 7.
     pub expect: u8,
@@ -51,12 +51,12 @@ pub struct Cluster {
     /// Never empty; at least one is an admin.
     pub operators: Vec<OperatorConfig>,
     /// Those for machines, etcd, Kubernetes and the front proxy; `None` for one that is generated.
-    pub authorities: [Option<GivenAuthority>; 4],
+    pub authorities: [Option<ImportedAuthority>; 4],
 }
 
 /// An authority that the cluster is born with. Certificate and key are PEM texts in base64.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GivenAuthority {
+pub struct ImportedAuthority {
     /// Its path in the document.
     pub section: &'static str,
     pub certificate: SecretText,
@@ -86,14 +86,14 @@ pub struct NetworkConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoveryConfig {
     pub mdns: bool,
-    pub dns: Option<Dns>,
+    pub dns: Option<DnsDiscoveryConfig>,
     /// Static peers as `host:port`, an IPv6 address in brackets.
     pub static_peers: Vec<String>,
 }
 
 /// Discovery by DNS.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dns {
+pub struct DnsDiscoveryConfig {
     /// Queried for SRV `_muster._udp.DOMAIN`, and for A and AAAA.
     pub domain: String,
     /// DNS servers; if empty, the system's.
@@ -102,19 +102,19 @@ pub struct Dns {
 
 /// The etcd that a control-plane node runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Etcd {
+pub struct EtcdConfig {
     /// Path of the binary; `None` for `etcd` on the PATH.
     pub binary: Option<PathBuf>,
 }
 
 /// Copies of the audit log outside of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Audit {
+pub struct AuditConfig {
     /// File to which a control-plane node appends every entry; `None` for no file.
     pub file: Option<PathBuf>,
 }
 
-impl Config {
+impl NodeConfig {
     /// Reads the (patched) document of the node with that name.
     pub(super) fn read(document: CheckedDocument<'_>, name: NodeName) -> Self {
         let port = document.get(&machine::PORT);
@@ -122,16 +122,16 @@ impl Config {
             name,
             role: document.get(&machine::ROLE),
             token: document.get(&machine::TOKEN),
-            cluster: Cluster::read(document),
+            cluster: ClusterSection::read(document),
             network: NetworkConfig {
                 port,
                 subnets: document.get(&machine::SUBNETS),
                 addresses: document.get(&machine::ADDRESSES),
             },
             discovery: DiscoveryConfig::read(document, port),
-            etcd: Etcd { binary: document.get(&machine::ETCD_BINARY) },
+            etcd: EtcdConfig { binary: document.get(&machine::ETCD_BINARY) },
             kubernetes: KubernetesConfig::read(document),
-            audit: Audit { file: document.get(&machine::AUDIT_FILE) },
+            audit: AuditConfig { file: document.get(&machine::AUDIT_FILE) },
             fleet_lock_port: document.get(&machine::FLEET_LOCK_PORT),
             state_dir: document.get(&machine::STATE_DIR),
         }
@@ -140,7 +140,7 @@ impl Config {
     /// Settings that must be equal on every founder, keyed by their path in the document. Only
     /// public values; for the token, its id. At most 20 entries, each below 1,024 bytes.
     pub fn birth_fields(&self) -> BTreeMap<String, String> {
-        let Cluster { name, expect, founders, operators, .. } = &self.cluster;
+        let ClusterSection { name, expect, founders, operators, .. } = &self.cluster;
         let mut named: Vec<&str> = founders.iter().map(NodeName::as_str).collect();
         named.sort_unstable();
         let token_id = self.token.expose().split('.').next().unwrap_or_default();
@@ -157,7 +157,7 @@ impl Config {
     }
 }
 
-impl Cluster {
+impl ClusterSection {
     fn read(document: CheckedDocument<'_>) -> Self {
         let operator = |item: CheckedDocument<'_>| OperatorConfig {
             name: item.get(&cluster::OPERATOR_NAME),
@@ -170,7 +170,7 @@ impl Cluster {
             founders: document.get(&cluster::FOUNDERS),
             operators: document.items(&cluster::OPERATORS).map(operator).collect(),
             authorities: authorities::PAIRS.map(|[certificate, key]| {
-                Some(GivenAuthority {
+                Some(ImportedAuthority {
                     section: key.path().trim_end_matches(".key"),
                     certificate: document.get(certificate)?,
                     key: document.get(key)?,
@@ -186,9 +186,10 @@ impl DiscoveryConfig {
         let peer = |peer: HostPort| format!("{}:{}", peer.host, peer.port.unwrap_or(port));
         Self {
             mdns: document.get(&machine::MDNS),
-            dns: document
-                .get(&machine::DNS_DOMAIN)
-                .map(|domain| Dns { domain, servers: document.get(&machine::DNS_SERVERS) }),
+            dns: document.get(&machine::DNS_DOMAIN).map(|domain| DnsDiscoveryConfig {
+                domain,
+                servers: document.get(&machine::DNS_SERVERS),
+            }),
             static_peers: document.get(&machine::STATIC_PEERS).into_iter().map(peer).collect(),
         }
     }

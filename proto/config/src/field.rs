@@ -11,8 +11,8 @@ use super::tree::{Value, YamlNode};
 /// A field with a value of type `V`: `T` if the field is required or has a default, `Option<T>` if
 /// it can be absent, `Vec<T>` for a list.
 pub(super) struct Field<V> {
-    entry: Entry,
-    read: fn(&Entry, Option<&YamlNode>) -> Option<V>,
+    entry: FieldDefinition,
+    read: fn(&FieldDefinition, Option<&YamlNode>) -> Option<V>,
 }
 
 /// Marker type of a list of mappings. Their fields have paths such as `cluster.operators[].name`.
@@ -23,12 +23,12 @@ pub(super) struct PatchMapping;
 
 /// One field of `node.yaml`: everything but the Rust type of its value.
 #[derive(Debug)]
-pub struct Entry {
+pub struct FieldDefinition {
     path: &'static str,
     content: Content,
     presence: Presence,
-    patchable: Option<Patchable>,
-    disturbs: Option<Disturbs>,
+    patchable: Option<PatchRule>,
+    disturbs: Option<ChangeImpact>,
     is_birth_field: bool,
     doc: &'static str,
     note: &'static str,
@@ -64,7 +64,7 @@ pub(super) enum Content {
     /// Like `Table`, but each value is a mapping with this one field.
     Sections {
         key: &'static dyn AnyKind,
-        field: &'static Entry,
+        field: &'static FieldDefinition,
         max: usize,
     },
 }
@@ -84,7 +84,7 @@ pub(super) enum Presence {
 
 /// Rule for patches of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patchable {
+pub enum PatchRule {
     Always,
     /// Only by patches that do not select by role. The text is the message for others.
     ByName(&'static str),
@@ -96,7 +96,7 @@ pub enum Patchable {
 
 /// The most that a changed value disturbs on a running node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Disturbs {
+pub enum ChangeImpact {
     /// No unit uses the value.
     Nothing,
     /// Running units use the new value without a restart.
@@ -119,7 +119,7 @@ pub enum RestartTarget {
     Kubernetes(&'static str),
 }
 
-impl Entry {
+impl FieldDefinition {
     const fn new(path: &'static str, content: Content, presence: Presence) -> Self {
         Self {
             path,
@@ -199,11 +199,11 @@ impl Entry {
         }
     }
 
-    pub const fn patchable(&self) -> Patchable {
+    pub const fn patchable(&self) -> PatchRule {
         self.patchable.expect("`declared` has checked it")
     }
 
-    pub const fn disturbs(&self) -> Disturbs {
+    pub const fn disturbs(&self) -> ChangeImpact {
         self.disturbs.expect("`declared` has checked it")
     }
 
@@ -229,12 +229,12 @@ impl Entry {
 }
 
 impl<V> Field<V> {
-    pub(super) const fn patchable(mut self, patchable: Patchable) -> Self {
+    pub(super) const fn patchable(mut self, patchable: PatchRule) -> Self {
         self.entry.patchable = Some(patchable);
         self
     }
 
-    pub(super) const fn disturbs(mut self, disturbs: Disturbs) -> Self {
+    pub(super) const fn disturbs(mut self, disturbs: ChangeImpact) -> Self {
         self.entry.disturbs = Some(disturbs);
         self
     }
@@ -267,7 +267,7 @@ impl<V> Field<V> {
         self
     }
 
-    pub(super) const fn entry(&self) -> &Entry {
+    pub(super) const fn entry(&self) -> &FieldDefinition {
         &self.entry
     }
 
@@ -285,7 +285,7 @@ impl<V> Field<V> {
 impl<T: Any + Send + Sync + Clone> Field<T> {
     pub(super) const fn required(path: &'static str, kind: &'static Kind<T>) -> Self {
         let presence = Presence::Required("is missing");
-        Self { entry: Entry::new(path, Content::One(kind), presence), read: read_one }
+        Self { entry: FieldDefinition::new(path, Content::One(kind), presence), read: read_one }
     }
 
     /// Message for a required field that is missing.
@@ -301,7 +301,7 @@ impl<T: Any + Send + Sync + Clone> Field<T> {
         default: &'static str,
     ) -> Self {
         let presence = Presence::Default(default);
-        Self { entry: Entry::new(path, Content::One(kind), presence), read: read_one }
+        Self { entry: FieldDefinition::new(path, Content::One(kind), presence), read: read_one }
     }
 }
 
@@ -314,7 +314,7 @@ impl<T: Any + Send + Sync + Clone> Field<Option<T>> {
     ) -> Self {
         let presence = Presence::Optional(absent);
         Self {
-            entry: Entry::new(path, Content::One(kind), presence),
+            entry: FieldDefinition::new(path, Content::One(kind), presence),
             read: |_, node| Some(read_optional(node)),
         }
     }
@@ -323,7 +323,7 @@ impl<T: Any + Send + Sync + Clone> Field<Option<T>> {
     pub(super) const fn required_in_section(path: &'static str, kind: &'static Kind<T>) -> Self {
         let presence = Presence::RequiredInSection;
         Self {
-            entry: Entry::new(path, Content::One(kind), presence),
+            entry: FieldDefinition::new(path, Content::One(kind), presence),
             read: |_, node| Some(read_optional(node)),
         }
     }
@@ -339,7 +339,7 @@ impl<T: Any + Send + Sync + Clone> Field<Vec<T>> {
     ) -> Self {
         let content = Content::Many { of, max, is_set: false, or_one: false, if_empty: None };
         Self {
-            entry: Entry::new(path, content, Presence::Optional(absent)),
+            entry: FieldDefinition::new(path, content, Presence::Optional(absent)),
             read: |_, node| Some(read_list(node)),
         }
     }
@@ -384,7 +384,11 @@ impl<T: Any + Send + Sync + Clone> Field<BTreeMap<String, T>> {
         max: usize,
     ) -> Self {
         Self {
-            entry: Entry::new(path, Content::Table { key, value, max }, Presence::Optional("")),
+            entry: FieldDefinition::new(
+                path,
+                Content::Table { key, value, max },
+                Presence::Optional(""),
+            ),
             read: |_, node| Some(read_table(node)),
         }
     }
@@ -399,14 +403,18 @@ impl<T: Any + Send + Sync + Clone> Field<BTreeMap<String, Vec<T>>> {
         max: usize,
     ) -> Self {
         let content = Content::Sections { key, field: list.entry(), max };
-        Self { entry: Entry::new(path, content, Presence::Optional("")), read: read_sections }
+        Self {
+            entry: FieldDefinition::new(path, content, Presence::Optional("")),
+            read: read_sections,
+        }
     }
 }
 
 impl Field<MappingList> {
     /// A list of mappings, at most `max`.
     pub(super) const fn items(path: &'static str, max: usize) -> Self {
-        let entry = Entry::new(path, Content::MappingList { max }, Presence::Optional(""));
+        let entry =
+            FieldDefinition::new(path, Content::MappingList { max }, Presence::Optional(""));
         Self { entry, read: |_, _| Some(MappingList) }
     }
 
@@ -419,12 +427,13 @@ impl Field<MappingList> {
 
 impl Field<PatchMapping> {
     pub(super) const fn changes(path: &'static str) -> Self {
-        let entry = Entry::new(path, Content::PatchMapping, Presence::Required("is missing"));
+        let entry =
+            FieldDefinition::new(path, Content::PatchMapping, Presence::Required("is missing"));
         Self { entry, read: |_, _| Some(PatchMapping) }
     }
 }
 
-fn read_one<T: Any + Clone>(entry: &Entry, node: Option<&YamlNode>) -> Option<T> {
+fn read_one<T: Any + Clone>(entry: &FieldDefinition, node: Option<&YamlNode>) -> Option<T> {
     match (node, entry.presence, entry.content) {
         (Some(node), ..) => node.leaf().cloned(),
         (None, Presence::Default(text), Content::One(kind)) => {
@@ -452,7 +461,7 @@ fn read_table<T: Any + Clone>(node: Option<&YamlNode>) -> BTreeMap<String, T> {
 }
 
 fn read_sections<T: Any + Clone>(
-    entry: &Entry,
+    entry: &FieldDefinition,
     node: Option<&YamlNode>,
 ) -> Option<BTreeMap<String, Vec<T>>> {
     let (Content::Sections { field, .. }, Value::Map(pairs)) = (entry.content, &node?.value) else {

@@ -15,26 +15,26 @@ pub(super) mod machine;
 pub(super) mod patches;
 pub(super) mod settings;
 
-use super::schema::Schema;
+use super::schema::ConfigSchema;
 
 /// Declares the fields of a section, and lists their entries as `ALL` in this order.
 macro_rules! table {
     ($($name:ident: $type:ty = $field:expr;)+) => {
         $(pub(in super::super) static $name: Field<$type> = $field.declared();)+
 
-        pub(super) static ALL: &[&Entry] = &[$($name.entry()),+];
+        pub(super) static ALL: &[&FieldDefinition] = &[$($name.entry()),+];
     };
 }
 use table;
 
 /// `node.yaml`: what a machine must know before it can reach its cluster.
-pub static NODE_FILE: Schema = Schema::new(
+pub static NODE_FILE: ConfigSchema = ConfigSchema::new(
     "node.yaml",
     &[machine::ALL, cluster::ALL, kubernetes::ALL, authorities::ALL, patches::ALL],
 );
 
 /// The configuration that all nodes of a cluster agree on.
-pub static CLUSTER_CONFIG: Schema = Schema::new(
+pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     "the cluster's configuration",
     &[settings::ALL, kubernetes_settings::ALL, patches::ALL, patches::BY_LABEL],
 );

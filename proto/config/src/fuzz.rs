@@ -4,21 +4,21 @@ use std::cell::RefCell;
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
-use crate::{Config, ConfigError, Document, MAX_FOUNDING_OPERATORS, Template};
+use crate::{ConfigDocument, ConfigError, ConfigTemplate, MAX_FOUNDING_OPERATORS, NodeConfig};
 use muster_types::Subnet;
 use muster_types::{ClusterId, NodeId, NodeName, OperatorKey, OperatorRole, PublicKey, Role};
 
 /// Checks that a parsed value prints exactly as it was written.
-fn round_trip<T>(text: &str) -> Verdict
+fn round_trip<T>(text: &str) -> FuzzVerdict
 where
     T: FromStr<Err: Display> + Display + PartialEq + Debug,
 {
     match text.parse::<T>() {
         Ok(value) => {
             assert_eq!(value.to_string(), text, "two spellings of one value");
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
         Err(error) => refused(error),
     }
@@ -36,7 +36,11 @@ fn identifiers() {
                 round_trip::<OperatorKey>(text),
             ];
             assert_eq!(verdicts[0], verdicts[1]);
-            if verdicts.contains(&Verdict::Accepted) { Verdict::Accepted } else { verdicts[0] }
+            if verdicts.contains(&FuzzVerdict::Accepted) {
+                FuzzVerdict::Accepted
+            } else {
+                verdicts[0]
+            }
         },
     );
 }
@@ -48,7 +52,7 @@ fn words() {
         let Ok(text) = std::str::from_utf8(bytes) else { return refused("not text") };
         if let Ok(subnet) = text.parse::<Subnet>() {
             assert_eq!(subnet.to_string().parse(), Ok(subnet));
-            return Verdict::Accepted;
+            return FuzzVerdict::Accepted;
         }
         round_trip::<Role>(text);
         round_trip::<OperatorRole>(text);
@@ -73,7 +77,7 @@ fn config() {
     target("config").longest(8 << 10).memory(1 << 20, 512).run(|bytes| {
         let Ok(text) = std::str::from_utf8(bytes) else { return refused("not text") };
         let tokens = Tokens(RefCell::default());
-        let parsed = Document::parse(text, &|token| tokens.check(token));
+        let parsed = ConfigDocument::parse(text, &|token| tokens.check(token));
         let errors: Vec<ConfigError> = match &parsed {
             Err(error) => vec![error.clone()],
             Ok(document) => {
@@ -88,14 +92,14 @@ fn config() {
             check_redaction(error, text, &tokens.0.borrow());
         }
         match parsed {
-            Ok(_) => Verdict::Accepted,
+            Ok(_) => FuzzVerdict::Accepted,
             Err(error) => refused(error.in_file("node.yaml")),
         }
     });
 }
 
-/// Checks the guarantees of every `Config`.
-fn check_config(config: &Config) {
+/// Checks the guarantees of every `NodeConfig`.
+fn check_config(config: &NodeConfig) {
     let fields = config.birth_fields();
     assert!(fields.len() <= MAX_FOUNDING_OPERATORS + 4, "{} birth fields", fields.len());
     for (path, value) in &fields {
@@ -108,7 +112,7 @@ fn check_config(config: &Config) {
     assert!(cluster.operators.iter().any(|operator| operator.role == OperatorRole::Admin));
     assert!(config.state_dir.is_absolute());
     // A template can express these parts, so rendering and parsing must preserve them.
-    let template = Template {
+    let template = ConfigTemplate {
         cluster_name: cluster.name.clone(),
         expect: cluster.expect,
         founders: cluster.founders.clone(),
@@ -120,7 +124,7 @@ fn check_config(config: &Config) {
         etcd_binary: config.etcd.binary.clone(),
     };
     let text = template.render();
-    let printed = Document::parse(&text, &|_| Ok(()));
+    let printed = ConfigDocument::parse(&text, &|_| Ok(()));
     let printed = printed.unwrap_or_else(|error| panic!("{}\n{}", error.in_file("printed"), *text));
     let again =
         printed.effective(&"cp-1".parse().expect("a node name")).expect("it applies to any name");

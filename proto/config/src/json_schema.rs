@@ -5,13 +5,13 @@
 
 use serde_json::{Map as Object, Value, json};
 
-use super::field::{Content, Entry, Presence};
+use super::field::{Content, FieldDefinition, Presence};
 use super::kind::{AnyKind, Form};
-use super::schema::Schema;
+use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
 
 /// Returns the JSON Schema (draft 2020-12) of a kind of document.
-pub fn json_schema(of: &'static Schema) -> Value {
+pub fn json_schema(of: &'static ConfigSchema) -> Value {
     let mut schema = mapping(of.shape(), Place::Document);
     schema.insert("$schema".to_owned(), json!("https://json-schema.org/draft/2020-12/schema"));
     schema.insert("title".to_owned(), json!(format!("Muster: {}", of.name())));
@@ -48,7 +48,7 @@ fn mapping(map: &Map, place: Place) -> Object<String, Value> {
 
 /// Returns true if a mapping needs this key.
 fn is_required(shape: &Shape) -> bool {
-    let always = |entry: &Entry| matches!(entry.presence(), Presence::Required(_));
+    let always = |entry: &FieldDefinition| matches!(entry.presence(), Presence::Required(_));
     match shape {
         Shape::Map(map) => map.iter().any(|(_, below)| match below {
             // `RequiredInSection` needs no section.
@@ -78,7 +78,7 @@ fn property(shape: &Shape, place: Place) -> Object<String, Value> {
     }
 }
 
-fn value(entry: &Entry) -> Object<String, Value> {
+fn value(entry: &FieldDefinition) -> Object<String, Value> {
     match entry.content() {
         Content::One(kind) => scalar(kind),
         Content::Many { of, max, is_set, or_one, if_empty } => {
@@ -131,7 +131,7 @@ fn scalar(kind: &dyn AnyKind) -> Object<String, Value> {
     })
 }
 
-fn described(mut schema: Object<String, Value>, entry: &Entry) -> Object<String, Value> {
+fn described(mut schema: Object<String, Value>, entry: &FieldDefinition) -> Object<String, Value> {
     let text = [entry.doc(), entry.note()].join(" ");
     schema.insert("description".to_owned(), json!(text.trim_end()));
     if let Presence::Default(text) = entry.presence() {

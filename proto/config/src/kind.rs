@@ -35,7 +35,7 @@ pub(super) enum Form {
     },
     /// Text that no message may repeat.
     Secret {
-        /// The function given to `Document::parse` checks it too.
+        /// The function given to `ConfigDocument::parse` checks it too.
         is_token: bool,
     },
     /// One of a few words.

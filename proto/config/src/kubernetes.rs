@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use muster_types::kubernetes::{ClusterNetwork, Flags, SecondarySubnets};
+use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, SecondarySubnets};
 
 use super::SecretText;
 use super::checked::CheckedDocument;
@@ -51,7 +51,7 @@ impl KubernetesConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KubernetesSettings {
     /// Additional flags by the name of their unit. Units without any are absent.
-    pub flags: BTreeMap<&'static str, Flags>,
+    pub flags: BTreeMap<&'static str, CommandLineFlags>,
     /// Additional DNS names and IP addresses of the API servers.
     pub cert_sans: Vec<String>,
     pub taints_control_plane: bool,

@@ -48,26 +48,26 @@ pub use cluster_config::{
     ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,
 };
 pub use difference::as_patch;
-pub use document::Document;
+pub use document::ConfigDocument;
 pub use edit::merge_patch;
 pub use effective::{
-    Audit, Cluster, Config, DiscoveryConfig, Dns, Etcd, GivenAuthority, NetworkConfig,
-    OperatorConfig,
+    AuditConfig, ClusterSection, DiscoveryConfig, DnsDiscoveryConfig, EtcdConfig,
+    ImportedAuthority, NetworkConfig, NodeConfig, OperatorConfig,
 };
-pub use field::{Disturbs, Entry, Patchable, RestartTarget};
+pub use field::{ChangeImpact, FieldDefinition, PatchRule, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};
-pub use problem::{ConfigError, Problem};
+pub use problem::{ConfigError, ConfigProblem};
 pub use redact::redact;
 pub use registries::ANY_REGISTRY;
-pub use schema::Schema;
+pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;
-pub use template::Template;
+pub use template::ConfigTemplate;
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

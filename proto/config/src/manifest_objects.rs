@@ -127,7 +127,7 @@ fn check_name(object: &ObjectName) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use muster_fuzz::{Verdict, refused, target};
+    use muster_fuzz::{FuzzVerdict, refused, target};
 
     use super::*;
 
@@ -184,7 +184,7 @@ metadata:
                 match split_manifest(text) {
                     Ok(objects) => {
                         assert!(objects.iter().all(|object| text.contains(&object.text)));
-                        Verdict::Accepted
+                        FuzzVerdict::Accepted
                     }
                     Err(error) => refused(error),
                 }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::field::Patchable;
+use super::field::PatchRule;
 use super::fields::patches::{MATCH_LABELS, MATCH_NAME, MATCH_ROLE, PATCH, PATCHES};
 use super::pattern::Pattern;
 use super::problem::Problems;
 use super::rules;
-use super::schema::Schema;
+use super::schema::ConfigSchema;
 use super::tree::YamlNode;
 use muster_types::{NodeName, Role};
 
@@ -47,7 +47,7 @@ impl Patch {
 
 impl Patches {
     /// Reads the patches of a document. Invalid ones are reported and skipped.
-    pub(super) fn read(root: &YamlNode, schema: &Schema, problems: &mut Problems) -> Self {
+    pub(super) fn read(root: &YamlNode, schema: &ConfigSchema, problems: &mut Problems) -> Self {
         let mut found = Self::default();
         let items = root.at(PATCHES.path()).map_or(&[][..], YamlNode::items);
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.is_map()) {
@@ -68,8 +68,8 @@ impl Patches {
             let Some(change) = item.at(PATCH.entry().local_path()) else { continue };
             for entry in schema.fields() {
                 let message = match entry.patchable() {
-                    Patchable::ByName(message) if has_role => message,
-                    Patchable::NotByLabel(message) if !labels.is_empty() => message,
+                    PatchRule::ByName(message) if has_role => message,
+                    PatchRule::NotByLabel(message) if !labels.is_empty() => message,
                     _ => continue,
                 };
                 if let Some(node) = change.at(entry.path()) {

@@ -7,7 +7,7 @@ const MAX_REPORTED: usize = 50;
 
 /// One problem of a document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
+pub struct ConfigProblem {
     /// Line in the file, from 1.
     pub line: usize,
     /// Dotted path of the field (`patches[0].match.name`); empty for the file as a whole.
@@ -16,7 +16,7 @@ pub struct Problem {
     pub message: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.path.is_empty() {
             write!(f, "{}: {}", self.line, self.message)
@@ -30,7 +30,7 @@ impl fmt::Display for Problem {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the configuration has {}:\n{}", count(problems.len()), self.render("line "))]
 pub struct ConfigError {
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ConfigProblem>,
 }
 
 impl ConfigError {
@@ -55,11 +55,11 @@ fn count(problems: usize) -> String {
 
 /// Collects problems while a document is checked.
 #[derive(Debug, Default)]
-pub(super) struct Problems(Vec<Problem>);
+pub(super) struct Problems(Vec<ConfigProblem>);
 
 impl Problems {
     pub(super) fn add(&mut self, line: usize, path: &str, message: impl Into<String>) {
-        self.0.push(Problem { line, path: path.to_owned(), message: message.into() });
+        self.0.push(ConfigProblem { line, path: path.to_owned(), message: message.into() });
     }
 
     pub(super) fn extend(&mut self, error: ConfigError) {

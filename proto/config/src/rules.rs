@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::checked::CheckedDocument;
-use super::field::{Content, Entry, Presence};
+use super::field::{Content, FieldDefinition, Presence};
 use super::fields::NODE_FILE;
 use super::fields::cluster::{
     EXPECT, FOUNDERS, OPERATOR_KEY, OPERATOR_NAME, OPERATOR_ROLE, OPERATORS,
@@ -14,7 +14,7 @@ use super::fields::kubernetes::{POD_SUBNET, SERVICE_SUBNET};
 use super::fields::machine::HOSTNAME;
 use super::fields::settings::{FILE_PATH, FILES, RELEASE_KEYS, RELEASE_THRESHOLD};
 use super::problem::Problems;
-use super::schema::Schema;
+use super::schema::ConfigSchema;
 use super::tree::YamlNode;
 use super::tree::child_path;
 use muster_types::text::counted;
@@ -35,7 +35,7 @@ pub(super) fn check<'a>(
 /// Reports the required fields that are missing in the document, or in an item of a list. `path` is
 /// the item's own path.
 fn missing(
-    schema: &Schema,
+    schema: &ConfigSchema,
     scope: &YamlNode,
     list_path: &str,
     path: &str,
@@ -53,7 +53,7 @@ fn missing(
 /// Reports the required fields that are missing in the items of lists. In a patch, only these are
 /// required.
 pub(super) fn missing_in_items(
-    schema: &Schema,
+    schema: &ConfigSchema,
     scope: &YamlNode,
     list_path: &str,
     path: &str,
@@ -70,7 +70,7 @@ pub(super) fn missing_in_items(
 
 /// The message if the field is required and missing. None if a parent is no mapping: the check has
 /// reported that.
-fn missing_message(scope: &YamlNode, entry: &Entry) -> Option<&'static str> {
+fn missing_message(scope: &YamlNode, entry: &FieldDefinition) -> Option<&'static str> {
     let path = entry.local_path();
     let is_empty = match scope.at(path) {
         None => scope.can_contain(path),

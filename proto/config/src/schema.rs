@@ -2,21 +2,21 @@
 
 use std::sync::OnceLock;
 
-use super::field::Entry;
+use super::field::FieldDefinition;
 use super::shape::Map;
 
 /// A kind of document.
 #[derive(Debug)]
-pub struct Schema {
+pub struct ConfigSchema {
     name: &'static str,
-    sections: &'static [&'static [&'static Entry]],
+    sections: &'static [&'static [&'static FieldDefinition]],
     shape: OnceLock<Map>,
 }
 
-impl Schema {
+impl ConfigSchema {
     pub(super) const fn new(
         name: &'static str,
-        sections: &'static [&'static [&'static Entry]],
+        sections: &'static [&'static [&'static FieldDefinition]],
     ) -> Self {
         Self { name, sections, shape: OnceLock::new() }
     }
@@ -27,7 +27,7 @@ impl Schema {
     }
 
     /// Returns every field, in the order of the guide.
-    pub fn fields(&self) -> impl Iterator<Item = &'static Entry> + use<> {
+    pub fn fields(&self) -> impl Iterator<Item = &'static FieldDefinition> + use<> {
         self.sections.iter().copied().flatten().copied()
     }
 

@@ -1,6 +1,6 @@
 //! The nesting of the document's mappings and lists, derived from the paths of the table of fields.
 
-use super::field::{Content, Entry, Patchable};
+use super::field::{Content, FieldDefinition, PatchRule};
 use super::tree::child_path;
 
 /// Shape of a value in the document.
@@ -9,17 +9,17 @@ pub(super) enum Shape {
     Map(Map),
     /// A list of mappings.
     MappingList {
-        entry: &'static Entry,
+        entry: &'static FieldDefinition,
         max: usize,
         of: Map,
     },
     /// The document's patchable fields.
     PatchMapping {
-        entry: &'static Entry,
+        entry: &'static FieldDefinition,
         map: Map,
     },
     /// A scalar, or a list or table of scalars.
-    Value(&'static Entry),
+    Value(&'static FieldDefinition),
 }
 
 /// Known keys of a mapping, in the order of the table.
@@ -28,13 +28,17 @@ pub(super) struct Map(Vec<(&'static str, Shape)>);
 
 impl Map {
     /// The nesting of a document's fields.
-    pub(super) fn of(fields: &[&'static Entry]) -> Self {
-        let is_patchable = |entry: &&&Entry| !matches!(entry.patchable(), Patchable::Never(_));
+    pub(super) fn of(fields: &[&'static FieldDefinition]) -> Self {
+        let is_patchable =
+            |entry: &&&FieldDefinition| !matches!(entry.patchable(), PatchRule::Never(_));
         let patchable: Vec<_> = fields.iter().filter(is_patchable).copied().collect();
         Self::with_patches(fields, &patchable)
     }
 
-    fn with_patches(fields: &[&'static Entry], patchable: &[&'static Entry]) -> Self {
+    fn with_patches(
+        fields: &[&'static FieldDefinition],
+        patchable: &[&'static FieldDefinition],
+    ) -> Self {
         let mut map = Self::default();
         for entry in fields {
             map.insert(entry.path(), entry, patchable);
@@ -42,7 +46,12 @@ impl Map {
         map
     }
 
-    fn insert(&mut self, path: &'static str, entry: &'static Entry, patchable: &[&'static Entry]) {
+    fn insert(
+        &mut self,
+        path: &'static str,
+        entry: &'static FieldDefinition,
+        patchable: &[&'static FieldDefinition],
+    ) {
         match path.split_once('.') {
             Some((name, below)) => self.below(name).insert(below, entry, patchable),
             None => self.0.push((path, Shape::of(entry, patchable))),
@@ -91,7 +100,7 @@ impl Map {
 }
 
 impl Shape {
-    fn of(entry: &'static Entry, patchable: &[&'static Entry]) -> Self {
+    fn of(entry: &'static FieldDefinition, patchable: &[&'static FieldDefinition]) -> Self {
         match entry.content() {
             Content::One(_)
             | Content::Many { .. }

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use muster_types::NodeName;
 use zeroize::Zeroizing;
 
-use super::field::Entry;
+use super::field::FieldDefinition;
 use super::fields::NODE_FILE;
 use super::fields::{cluster, kubernetes, machine, patches};
 use super::shape::{Map, Shape};
 use super::{OperatorConfig, SecretText};
 
-/// Contents of a new document. [`render`](Self::render) returns text that `Document::parse`
+/// Contents of a new document. [`render`](Self::render) returns text that `ConfigDocument::parse`
 /// accepts if each part is valid.
 #[derive(Debug, Clone)]
-pub struct Template {
+pub struct ConfigTemplate {
     pub cluster_name: String,
     /// 1, 3, 5 or 7.
     pub expect: u8,
@@ -34,7 +34,7 @@ pub struct Template {
     pub kubernetes: Option<(PathBuf, SecretText)>,
 }
 
-impl Template {
+impl ConfigTemplate {
     /// Returns the document. It contains the token: write it to a file of mode 0600.
     ///
     /// # Panics
@@ -106,7 +106,7 @@ impl Template {
     }
 
     /// The value that a new document has for the field.
-    fn value(&self, entry: &Entry) -> Option<Given<'_>> {
+    fn value(&self, entry: &FieldDefinition) -> Option<Given<'_>> {
         let is = |path: &str| entry.path() == path;
         if is(machine::ROLE.path()) {
             Some(Given::Word("control-plane"))
@@ -208,7 +208,12 @@ fn write_example_section(out: &mut String, prefix: &str, name: &str, map: &Map) 
 }
 
 /// Writes `# name: example   # doc`, if the field has an example.
-fn write_example(out: &mut String, prefix: &str, name: &str, entry: &Entry) -> fmt::Result {
+fn write_example(
+    out: &mut String,
+    prefix: &str,
+    name: &str,
+    entry: &FieldDefinition,
+) -> fmt::Result {
     if entry.example().is_empty() {
         return Ok(());
     }

@@ -13,8 +13,8 @@ fn check_token(text: &str) -> Result<(), String> {
     if text.starts_with("abcdef.") { Ok(()) } else { Err("is not a token".to_owned()) }
 }
 
-pub(super) fn parse(text: &str) -> Result<Document, ConfigError> {
-    Document::parse(text, &check_token)
+pub(super) fn parse(text: &str) -> Result<ConfigDocument, ConfigError> {
+    ConfigDocument::parse(text, &check_token)
 }
 
 fn problems_in(text: &str) -> String {
@@ -29,8 +29,8 @@ pub(super) fn key(byte: u8) -> OperatorKey {
     muster_types::PublicKey::from_bytes([byte; 32]).into()
 }
 
-pub(super) fn template() -> Template {
-    Template {
+pub(super) fn template() -> ConfigTemplate {
+    ConfigTemplate {
         cluster_name: "demo".to_owned(),
         expect: 3,
         founders: Vec::new(),
@@ -471,15 +471,15 @@ fn a_member_reads_its_document_without_a_usable_token() {
         for text in [replaced.clone(), replaced.replace("\npatches:\n", &format!("\n{patch}"))] {
             let Err(refused) = parse(&text) else { panic!("accepted: {text}") };
             assert!(refused.concerns_only_tokens(), "{refused}");
-            let document = Document::parse_without_token(&text).unwrap();
+            let document = ConfigDocument::parse_without_token(&text).unwrap();
             let config = document.effective(&name("db-2")).unwrap();
             assert_eq!(config.token.expose(), "");
         }
     }
     let two = template_with(&token, "  tokn: x\n");
     assert!(!parse(&two).unwrap_err().concerns_only_tokens());
-    assert!(Document::parse_without_token(&two).is_err());
+    assert!(ConfigDocument::parse_without_token(&two).is_err());
     for text in ["", "machine: x", "[]", "patches: x"] {
-        assert!(Document::parse_without_token(text).is_err(), "{text}");
+        assert!(ConfigDocument::parse_without_token(text).is_err(), "{text}");
     }
 }

@@ -22,7 +22,7 @@ struct Held<K> {
 /// One permit, released on drop.
 #[derive(Debug)]
 #[must_use = "the permit is released when it is dropped"]
-pub struct Permit<K: Ord> {
+pub struct ConcurrencyPermit<K: Ord> {
     key: K,
     held: Arc<Mutex<Held<K>>>,
 }
@@ -39,7 +39,7 @@ impl<K: Ord + Clone> ConcurrencyLimiter<K> {
     }
 
     /// Acquires a permit for this key. `None` if none is left, in total or for this key.
-    pub fn try_acquire(&self, key: K) -> Option<Permit<K>> {
+    pub fn try_acquire(&self, key: K) -> Option<ConcurrencyPermit<K>> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let count = held.by_key.get(&key).copied().unwrap_or(0);
         if held.total >= self.max_total || count >= self.max_per_key {
@@ -47,7 +47,7 @@ impl<K: Ord + Clone> ConcurrencyLimiter<K> {
         }
         held.total += 1;
         held.by_key.insert(key.clone(), count + 1);
-        Some(Permit { key, held: Arc::clone(&self.held) })
+        Some(ConcurrencyPermit { key, held: Arc::clone(&self.held) })
     }
 
     /// Returns the number of permits that this key holds.
@@ -64,7 +64,7 @@ impl<K> Clone for ConcurrencyLimiter<K> {
     }
 }
 
-impl<K: Ord> Drop for Permit<K> {
+impl<K: Ord> Drop for ConcurrencyPermit<K> {
     fn drop(&mut self) {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.total -= 1;

@@ -79,7 +79,7 @@ pub enum InitialClusterState {
 
 /// State of the data directory of one generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum DataState {
+pub enum EtcdDataState {
     /// Never started on this node.
     Absent,
     /// Started at least once, and still there.

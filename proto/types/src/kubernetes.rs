@@ -23,7 +23,7 @@ macro_rules! units {
         )+
 
         /// All units of Kubernetes.
-        pub const UNITS: &[UnitRow] = &[$($row,)+];
+        pub const UNITS: &[UnitDescriptor] = &[$($row,)+];
 
         /// Passes the names of the units' modules to the macro `$callback`, in the order of `UNITS`.
         #[macro_export]
@@ -38,22 +38,22 @@ macro_rules! units {
 // CONTRIBUTING.md has the steps for a new one.
 units! {
     api_server API_SERVER =
-        UnitRow::control_plane("kube-apiserver", UpgradeStage::ApiServers, FIRST_USER);
+        UnitDescriptor::control_plane("kube-apiserver", UpgradeStage::ApiServers, FIRST_USER);
     controller_manager CONTROLLER_MANAGER =
-        UnitRow::control_plane("kube-controller-manager", UpgradeStage::Controllers, FIRST_USER + 1)
+        UnitDescriptor::control_plane("kube-controller-manager", UpgradeStage::Controllers, FIRST_USER + 1)
             .controller(
                 "system:kube-controller-manager",
                 "controller-manager-server",
                 "controller-manager-client",
             );
     scheduler SCHEDULER =
-        UnitRow::control_plane("kube-scheduler", UpgradeStage::Controllers, FIRST_USER + 2)
+        UnitDescriptor::control_plane("kube-scheduler", UpgradeStage::Controllers, FIRST_USER + 2)
             .controller("system:kube-scheduler", "scheduler-server", "scheduler-client");
-    containerd CONTAINERD = UnitRow::every_node("containerd", None);
-    kubelet KUBELET = UnitRow::every_node("kubelet", Some(UpgradeStage::Kubelets));
-    proxy PROXY = UnitRow {
+    containerd CONTAINERD = UnitDescriptor::every_node("containerd", None);
+    kubelet KUBELET = UnitDescriptor::every_node("kubelet", Some(UpgradeStage::Kubelets));
+    proxy PROXY = UnitDescriptor {
         user: Some(FIRST_USER + 3),
-        ..UnitRow::every_node("kube-proxy", Some(UpgradeStage::Kubelets))
+        ..UnitDescriptor::every_node("kube-proxy", Some(UpgradeStage::Kubelets))
     };
 }
 
@@ -83,7 +83,7 @@ const fn program_count() -> usize {
 
 /// The properties of a unit that several crates need. Its flags and probes are in `muster-kubernetes`.
 #[derive(Debug, Clone, Copy)]
-pub struct UnitRow {
+pub struct UnitDescriptor {
     pub name: &'static str,
     /// Workers run it too.
     pub is_on_workers: bool,
@@ -104,7 +104,7 @@ pub struct ControllerIdentity {
     pub client_file: &'static str,
 }
 
-impl UnitRow {
+impl UnitDescriptor {
     const fn every_node(name: &'static str, stage: Option<UpgradeStage>) -> Self {
         Self { name, is_on_workers: true, stage, user: None, identity: None }
     }
@@ -151,7 +151,7 @@ const fn is_same(one: &[u8], other: &[u8]) -> bool {
 
 /// Returns true for a unit that workers run too.
 pub fn is_worker_unit(name: &str) -> bool {
-    UnitRow::find(name).is_some_and(|row| row.is_on_workers)
+    UnitDescriptor::find(name).is_some_and(|row| row.is_on_workers)
 }
 
 /// Time limit for a node to pull an image: some gigabytes on a slow link.
@@ -186,7 +186,7 @@ impl UpgradeStage {
 
     /// Returns the stage that changes the program of this unit.
     pub fn of_unit(unit: &str) -> Self {
-        UnitRow::find(unit).and_then(|row| row.stage).unwrap_or(Self::ApiServers)
+        UnitDescriptor::find(unit).and_then(|row| row.stage).unwrap_or(Self::ApiServers)
     }
 
     /// Its name in files.
@@ -205,7 +205,7 @@ impl UpgradeStage {
 }
 
 /// Values of command-line flags, by their names without `--`.
-pub type Flags = BTreeMap<String, String>;
+pub type CommandLineFlags = BTreeMap<String, String>;
 
 /// Networks of a cluster, and the parts of them that Muster runs. Fixed when Kubernetes is enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

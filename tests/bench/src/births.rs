@@ -8,12 +8,12 @@ use futures::future::{join_all, try_join};
 use tokio::time::{sleep, timeout};
 
 use super::measurement::{Measurement, Samples};
-use super::member_view::Tail;
-use super::peers::etcd::{self, Etcd};
-use super::{Bench, say};
+use super::member_view::LogFollower;
+use super::peers::etcd::{self, EtcdCluster};
+use super::{BenchRun, say};
 use muster_tests::lab::inside;
-use muster_tests::lab::{Host, Lab};
-use muster_tests::{Cluster, Plan};
+use muster_tests::lab::{Lab, LabHost};
+use muster_tests::{ClusterPlan, LabCluster};
 
 /// Timeout of one birth.
 const LIMIT: Duration = Duration::from_mins(1);
@@ -28,7 +28,7 @@ struct Birth {
     healthy: Duration,
 }
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     for nodes in [3, 5] {
         let times = bench.amount(10, 2);
         let (mut born, mut led) = (Samples::default(), Samples::default());
@@ -61,10 +61,10 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
 
 fn muster(nodes: u8) -> Result<Birth> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(nodes))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(nodes))?;
     cluster.start_all()?;
     let start = Instant::now();
-    let hosts: Vec<Host> = cluster.nodes.values().map(|node| node.host.clone()).collect();
+    let hosts: Vec<LabHost> = cluster.nodes.values().map(|node| node.host.clone()).collect();
     let found = inside(&cluster.operator, || async {
         let healthy = async {
             timeout(LIMIT, join_all(hosts.iter().map(healthy)))
@@ -81,9 +81,9 @@ fn muster(nodes: u8) -> Result<Birth> {
 
 /// Returns the time at which the last node logged its birth, and the time at which the first logged
 /// that its command is committed.
-async fn logged(hosts: &[Host], start: Instant) -> Result<(Instant, Instant)> {
+async fn logged(hosts: &[LabHost], start: Instant) -> Result<(Instant, Instant)> {
     let mut tails: Vec<_> =
-        hosts.iter().map(|host| Tail::of(&host.dir().join("musterd.log"))).collect();
+        hosts.iter().map(|host| LogFollower::of(&host.dir().join("musterd.log"))).collect();
     let mut born = 0;
     let (mut all_born, mut led) = (None, None);
     loop {
@@ -109,7 +109,7 @@ async fn logged(hosts: &[Host], start: Instant) -> Result<(Instant, Instant)> {
 }
 
 /// Returns the time at which this node's etcd first served.
-async fn healthy(host: &Host) -> Result<Instant> {
+async fn healthy(host: &LabHost) -> Result<Instant> {
     loop {
         if let Some(tls) = etcd::tls_of(host)? {
             return Ok(etcd::until_serving(etcd::endpoint_of(host), &tls).await);
@@ -121,7 +121,7 @@ async fn healthy(host: &Host) -> Result<Instant> {
 fn etcd_alone(nodes: u8) -> Result<Duration> {
     let lab = Lab::new()?;
     let operator = lab.host("operator")?;
-    let mut alone = Etcd::plan(&lab, nodes)?;
+    let mut alone = EtcdCluster::plan(&lab, nodes)?;
     let tls = alone.tls()?;
     alone.start_all()?;
     let start = Instant::now();

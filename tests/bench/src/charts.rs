@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use super::measurement::{Measurement, Report};
+use super::measurement::{BenchReport, Measurement};
 
 /// Chart with horizontal bars of measurements in one unit.
 struct Chart {
@@ -75,7 +75,7 @@ const CHARTS: &[Chart] = &[
 ];
 
 /// Draws a chart for every group of measurements in the report.
-pub fn draw(report: &Report, directory: &Path) -> Result<()> {
+pub fn draw(report: &BenchReport, directory: &Path) -> Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
     for chart in CHARTS {
         let shown = |measurement: &&Measurement| {

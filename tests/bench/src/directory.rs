@@ -4,15 +4,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use musterd::membership::Membership;
+use musterd::membership::NodeMembership;
 
 use super::joins::{admit, client_hosts};
 use super::measurement::Measurement;
-use super::usage::{Memory, pid_of};
-use super::{Bench, say};
+use super::usage::{ResidentMemory, pid_of};
+use super::{BenchRun, say};
 use muster_tests::cluster::eventually;
-use muster_tests::lab::{Host, Lab};
-use muster_tests::{Cluster, Plan};
+use muster_tests::lab::{Lab, LabHost};
+use muster_tests::{ClusterPlan, LabCluster};
 
 const WORKER: &str = "worker-1";
 
@@ -25,10 +25,10 @@ const SETTLE: Duration = Duration::from_secs(10);
 /// Target for the anonymous memory of a worker, in MiB. The rest of its resident memory is its program.
 const TARGET: f64 = 24.0;
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let sizes: &[u32] = if bench.quick { &[200] } else { &[1000, 10_000] };
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3).workers(1))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3).workers(1))?;
     let hosts = client_hosts(&lab)?;
     cluster.start_all()?;
     cluster.until_complete()?;
@@ -39,7 +39,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
         grow(&cluster, &hosts, *size, &mut next_number)?;
         let file = cluster.node(WORKER).host.dir().join("state/membership.json");
         eventually("the worker to store all members", || {
-            let stored = Membership::load(&file)?.context("a membership")?.member_count();
+            let stored = NodeMembership::load(&file)?.context("a membership")?.member_count();
             ensure!(stored >= *size as usize, "{stored} members");
             Ok(())
         })?;
@@ -51,7 +51,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
 }
 
 /// Admits workers until the cluster has `size` members. Continues after a join that an election interrupts.
-fn grow(cluster: &Cluster, hosts: &[Host], size: u32, next_number: &mut u32) -> Result<()> {
+fn grow(cluster: &LabCluster, hosts: &[LabHost], size: u32, next_number: &mut u32) -> Result<()> {
     let end = Instant::now() + LIMIT;
     loop {
         let members = eventually("the number of members", || {
@@ -70,9 +70,9 @@ fn grow(cluster: &Cluster, hosts: &[Host], size: u32, next_number: &mut u32) -> 
     }
 }
 
-fn measure(bench: &mut Bench, cluster: &Cluster, size: &str) -> Result<()> {
+fn measure(bench: &mut BenchRun, cluster: &LabCluster, size: &str) -> Result<()> {
     std::thread::sleep(SETTLE);
-    let memory = Memory::of(pid_of(&cluster.node(WORKER).host, "musterd")?)?;
+    let memory = ResidentMemory::of(pid_of(&cluster.node(WORKER).host, "musterd")?)?;
     let measurement = |kind: &str, value: f64| {
         Measurement::one((format!("{size}: {kind} memory"), "musterd, worker"), "MiB", value, 1)
     };

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use futures::future::BoxFuture;
-use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient};
+use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
 use super::measurement::{Measurement, Samples};
-use super::peers::etcd::{self, Etcd};
-use super::{Bench, say};
+use super::peers::etcd::{self, EtcdCluster};
+use super::{BenchRun, say};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::Lab;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::wait::until;
 use muster_tests::write_request::write_request;
-use muster_tests::{Cluster, Plan};
+use muster_tests::{ClusterPlan, LabCluster};
 
 /// Timeout for a group to accept writes again.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Interval between the starts of two writes.
 const APART: Duration = Duration::from_millis(20);
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let times = bench.amount(10, 2);
     let ours = muster(times)?;
     let theirs = etcd_alone(times)?;
@@ -43,7 +43,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
 
 fn muster(times: u32) -> Result<Samples> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     let operator = OperatorCredentials::of(&cluster)?;
@@ -76,7 +76,7 @@ fn muster(times: u32) -> Result<Samples> {
 fn etcd_alone(times: u32) -> Result<Samples> {
     let lab = Lab::new()?;
     let operator = lab.host("operator")?;
-    let mut alone = Etcd::plan(&lab, 3)?;
+    let mut alone = EtcdCluster::plan(&lab, 3)?;
     let tls = alone.tls()?;
     alone.start_all()?;
     let endpoints = alone.endpoints();
@@ -89,8 +89,11 @@ fn etcd_alone(times: u32) -> Result<Samples> {
         let (_, other) =
             endpoints.iter().find(|(name, _)| **name != leader).context("another member")?;
         took.push_seconds(inside(&operator, || async {
-            let member =
-                MemberClient::new(*other, &tls, Deadlines { call: LIMIT, ..Deadlines::default() });
+            let member = MemberClient::new(
+                *other,
+                &tls,
+                EtcdCallTimeouts { call: LIMIT, ..EtcdCallTimeouts::default() },
+            );
             member.health().await?;
             first_write(
                 || alone.kill(at),
@@ -108,7 +111,7 @@ fn etcd_alone(times: u32) -> Result<Samples> {
 
 /// Returns the leader of a cluster in which every member serves.
 fn settled_leader(
-    operator: &muster_tests::lab::Host,
+    operator: &muster_tests::lab::LabHost,
     endpoints: &BTreeMap<String, SocketAddr>,
     tls: &EtcdTls,
 ) -> Result<String> {

@@ -12,15 +12,15 @@ use super::measurement::{Measurement, Samples};
 use super::member_view::{MemberView, until_all};
 use super::members::views;
 use super::usage::{CostMeter, TrafficMeter, pid_of};
-use super::{Bench, healthy, say};
+use super::{BenchRun, healthy, say};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::Lab;
-use muster_tests::{Cluster, Plan};
+use muster_tests::{ClusterPlan, LabCluster};
 
 /// Timeout for all nodes to see all nodes that were started.
 const LIMIT: Duration = Duration::from_mins(3);
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     if let Ok(workers) = std::env::var("MUSTER_BENCH_WORKERS") {
         let workers = workers.parse().context("MUSTER_BENCH_WORKERS is a number of workers")?;
         let lab = Lab::new()?;
@@ -38,10 +38,10 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
     })
 }
 
-fn one(bench: &mut Bench, lab: &Lab, control_planes: u8, workers: u8) -> Result<()> {
+fn one(bench: &mut BenchRun, lab: &Lab, control_planes: u8, workers: u8) -> Result<()> {
     let size = format!("{control_planes} control-plane nodes, {workers} workers");
     say(&format!("growth: {size}"));
-    let mut cluster = Cluster::plan(lab, &Plan::of(control_planes).workers(workers))?;
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(control_planes).workers(workers))?;
     let mut views = views(&cluster);
     // The control plane comes first in this order.
     let start = Instant::now();
@@ -58,7 +58,7 @@ fn one(bench: &mut Bench, lab: &Lab, control_planes: u8, workers: u8) -> Result<
     at_rest(bench, (lab, &cluster), &size)
 }
 
-fn at_rest(bench: &mut Bench, (lab, cluster): (&Lab, &Cluster), size: &str) -> Result<()> {
+fn at_rest(bench: &mut BenchRun, (lab, cluster): (&Lab, &LabCluster), size: &str) -> Result<()> {
     let span = Duration::from_secs(bench.amount(10, 3).into());
     let nodes: Vec<_> = cluster.nodes.iter().collect();
     let hosts: Vec<_> = nodes.iter().map(|(_, node)| &node.host).collect();

@@ -6,11 +6,11 @@ use anyhow::Result;
 
 use super::measurement::{Measurement, Samples};
 use super::member_view::until_all;
-use super::peers::serf::Serf;
-use super::usage::{Cost, CostMeter, pid_of};
-use super::{Bench, say};
+use super::peers::serf::SerfCluster;
+use super::usage::{CostMeter, IdleCost, pid_of};
+use super::{BenchRun, say};
 use muster_tests::lab::Lab;
-use muster_tests::{Cluster, Plan};
+use muster_tests::{ClusterPlan, LabCluster};
 
 /// Time for daemons to settle before they are measured.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -19,15 +19,15 @@ const SETTLE: Duration = Duration::from_secs(5);
 const MEMORY: f64 = 25.0;
 const PROCESSOR: f64 = 0.5;
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let span = Duration::from_secs(bench.amount(30, 5).into());
     muster(bench, span)?;
     serf(bench, span)
 }
 
-fn muster(bench: &mut Bench, span: Duration) -> Result<()> {
+fn muster(bench: &mut BenchRun, span: Duration) -> Result<()> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3).workers(1))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3).workers(1))?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     std::thread::sleep(SETTLE);
@@ -50,9 +50,9 @@ fn muster(bench: &mut Bench, span: Duration) -> Result<()> {
     Ok(())
 }
 
-fn serf(bench: &mut Bench, span: Duration) -> Result<()> {
+fn serf(bench: &mut BenchRun, span: Duration) -> Result<()> {
     let lab = Lab::new()?;
-    let mut serf = Serf::plan(&lab, 4)?;
+    let mut serf = SerfCluster::plan(&lab, 4)?;
     serf.start_all()?;
     let mut views = serf.views();
     until_all("four serf agents to see each other", SETTLE * 4, &mut views, |one| {
@@ -68,7 +68,7 @@ fn serf(bench: &mut Bench, span: Duration) -> Result<()> {
     Ok(())
 }
 
-fn add(bench: &mut Bench, subject: &str, costs: &[Cost], has_aim: bool) {
+fn add(bench: &mut BenchRun, subject: &str, costs: &[IdleCost], has_aim: bool) {
     let (mut resident, mut processor) = (Samples::default(), Samples::default());
     let mut anonymous = Samples::default();
     for cost in costs {

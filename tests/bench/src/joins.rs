@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use futures::future::try_join_all;
 use muster_messages::hello::{Candidate, JoinRequest, candidate, join_reply};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_transport::endpoint::{Bind, Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
 use muster_types::DEFAULT_PORT;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::measurement::{Measurement, Samples};
-use super::usage::{Memory, pid_of};
-use super::{Bench, say};
+use super::usage::{ResidentMemory, pid_of};
+use super::{BenchRun, say};
 use muster_tests::lab::inside;
-use muster_tests::lab::{Host, Lab};
-use muster_tests::{Cluster, Plan};
+use muster_tests::lab::{Lab, LabHost};
+use muster_tests::{ClusterPlan, LabCluster};
 
 /// Number of client hosts, and of concurrent joins on each: fewer than a node's limit per source.
 const HOSTS: usize = 4;
@@ -40,9 +40,9 @@ struct Joining {
     most: u32,
 }
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
     let hosts = client_hosts(&lab)?;
     cluster.start_all()?;
     cluster.until_healthy()?;
@@ -65,7 +65,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
     bench.report.add(Measurement::spread(("one join among them", subject), "ms", &each, 99));
     let mut memory = Samples::default();
     for node in cluster.nodes.values() {
-        memory.push(Memory::of(pid_of(&node.host, "musterd")?)?.resident);
+        memory.push(ResidentMemory::of(pid_of(&node.host, "musterd")?)?.resident);
     }
     let what = format!("resident memory after {} joins", each.len());
     bench.report.add(Measurement::spread((what, subject), "MiB", &memory, 95));
@@ -73,14 +73,14 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
 }
 
 /// Makes the hosts of the clients.
-pub(super) fn client_hosts(lab: &Lab) -> Result<Vec<Host>> {
+pub(super) fn client_hosts(lab: &Lab) -> Result<Vec<LabHost>> {
     (1..=HOSTS).map(|n| lab.host(&format!("joiners-{n}"))).collect()
 }
 
 /// Admits the workers with these numbers, until `end` at the latest. Returns the milliseconds of each join.
 pub(super) fn admit(
-    cluster: &Cluster,
-    hosts: &[Host],
+    cluster: &LabCluster,
+    hosts: &[LabHost],
     numbers: Range<u32>,
     end: Instant,
 ) -> Result<Samples> {
@@ -91,7 +91,7 @@ pub(super) fn admit(
     all_hosts(hosts, &Joining { token, nodes, next, end, most })
 }
 
-fn all_hosts(hosts: &[Host], joining: &Joining) -> Result<Samples> {
+fn all_hosts(hosts: &[LabHost], joining: &Joining) -> Result<Samples> {
     let mut each = Samples::default();
     std::thread::scope(|scope| {
         let threads: Vec<_> = hosts
@@ -109,7 +109,7 @@ fn all_hosts(hosts: &[Host], joining: &Joining) -> Result<Samples> {
 }
 
 /// Joins members until the end, several at a time.
-async fn clients(host: &Host, joining: &Joining) -> Result<Vec<Duration>> {
+async fn clients(host: &LabHost, joining: &Joining) -> Result<Vec<Duration>> {
     let one_after_the_other = || async {
         let mut took = Vec::new();
         while Instant::now() < joining.end {
@@ -128,11 +128,11 @@ async fn clients(host: &Host, joining: &Joining) -> Result<Vec<Duration>> {
     Ok(all.into_iter().flatten().collect())
 }
 
-async fn join(host: &Host, joining: &Joining, number: u32) -> Result<()> {
-    let identity = Arc::new(Identity::generate());
-    let trust = watch::Sender::new(Arc::new(Trust::default()));
+async fn join(host: &LabHost, joining: &Joining, number: u32) -> Result<()> {
+    let identity = Arc::new(IdentityKey::generate());
+    let trust = watch::Sender::new(Arc::new(ClusterTrust::default()));
     let address = SocketAddr::new(host.address().into(), 0);
-    let bind = Bind { address, identity, trust: trust.subscribe() };
+    let bind = EndpointOptions { address, identity, trust: trust.subscribe() };
     let (endpoint, _listener) = Endpoint::bind(bind)?;
     let node = joining.nodes[number as usize % joining.nodes.len()];
     let session = endpoint.dial_hello(SocketAddr::new(node.into(), DEFAULT_PORT)).await?;

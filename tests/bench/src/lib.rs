@@ -1,7 +1,7 @@
 //! Benchmarks of Muster next to etcd, serf and kubeadm, taken in one run on one machine, with real processes
 //! in the lab. They measure and report; they judge nothing and no test depends on them.
 //!
-//! A section is a file here with a `run`. Its measurements go into the [`Report`]. Clients run in
+//! A section is a file here with a `run`. Its measurements go into the [`BenchReport`]. Clients run in
 //! the lab's network namespaces ([`muster_tests::lab::inside`]), and every load is bounded in
 //! number and time.
 
@@ -29,70 +29,74 @@ mod writes;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use measurement::Report;
+use measurement::BenchReport;
 
-use muster_tests::Cluster;
+use muster_tests::LabCluster;
 use muster_tests::wait::until;
 
 /// Group of measurements, selected by its name.
 #[derive(Debug, Clone, Copy)]
-pub struct Section {
+pub struct BenchSection {
     pub name: &'static str,
     pub about: &'static str,
-    run: fn(&mut Bench) -> Result<()>,
+    run: fn(&mut BenchRun) -> Result<()>,
 }
 
 /// All sections, in the order in which they run.
-pub const SECTIONS: &[Section] = &[
-    Section { name: "births", about: "from the last start to a healthy etcd", run: births::run },
-    Section {
+pub const SECTIONS: &[BenchSection] = &[
+    BenchSection {
+        name: "births",
+        about: "from the last start to a healthy etcd",
+        run: births::run,
+    },
+    BenchSection {
         name: "writes",
         about: "committed writes, one by one and from 64 clients",
         run: writes::run,
     },
-    Section {
+    BenchSection {
         name: "failover",
         about: "leader killed to the next committed write",
         run: failover::run,
     },
-    Section {
+    BenchSection {
         name: "idle",
         about: "memory and processor time of each daemon at rest",
         run: idle::run,
     },
-    Section {
+    BenchSection {
         name: "members",
         about: "40 members: seen, missed, false alarms, traffic",
         run: members::run,
     },
-    Section { name: "growth", about: "cost by the number of nodes", run: growth::run },
-    Section {
+    BenchSection { name: "growth", about: "cost by the number of nodes", run: growth::run },
+    BenchSection {
         name: "kubernetes",
         about: "power-on to ready nodes next to kubeadm; API endpoint, DNS, memory",
         run: kubernetes::run,
     },
-    Section {
+    BenchSection {
         name: "operators",
         about: "configuration, calls, logs and events",
         run: operators::run,
     },
-    Section {
+    BenchSection {
         name: "rollouts",
         about: "duration, gaps in writes, spreading of a release",
         run: rollouts::run,
     },
-    Section { name: "joins", about: "joins per second", run: joins::run },
-    Section {
+    BenchSection { name: "joins", about: "joins per second", run: joins::run },
+    BenchSection {
         name: "directory",
         about: "memory of a worker among 1,000 and 10,000 members",
         run: directory::run,
     },
-    Section {
+    BenchSection {
         name: "state",
         about: "size and snapshot of a state with 1,000 members",
         run: state::run,
     },
-    Section {
+    BenchSection {
         name: "scale",
         about: "gossip of 1,000 and 10,000 members, simulated",
         run: scale::run,
@@ -101,15 +105,15 @@ pub const SECTIONS: &[Section] = &[
 
 /// One benchmark run.
 #[derive(Debug)]
-pub struct Bench {
+pub struct BenchRun {
     /// Fewer repetitions and shorter times, to test the benchmarks themselves.
     pub quick: bool,
-    pub report: Report,
+    pub report: BenchReport,
 }
 
-impl Bench {
+impl BenchRun {
     /// Runs one section. A failure goes into the report, and the next sections run.
-    pub fn run(&mut self, section: Section) {
+    pub fn run(&mut self, section: BenchSection) {
         let start = Instant::now();
         self.report.begin(section.name);
         let outcome = (section.run)(self);
@@ -134,7 +138,7 @@ const HEALTHY: Duration = Duration::from_mins(4);
 
 /// Waits until a cluster of many nodes is healthy. Retries when the call itself times out, as it
 /// may while all of them start.
-fn healthy(cluster: &Cluster) -> Result<()> {
+fn healthy(cluster: &LabCluster) -> Result<()> {
     until("`musterctl health` to succeed", HEALTHY, || match cluster.ctl(&["health"]) {
         Ok(output) if output.code == Some(0) => Ok(()),
         Ok(output) => Err(format!("{}{}", output.out, output.err)),

@@ -11,7 +11,7 @@ use muster_tests::ctl::binary;
 
 /// Context of all measurements.
 #[derive(Debug, Clone, Serialize)]
-pub struct Machine {
+pub struct BenchMachine {
     pub cores: usize,
     pub processor: String,
     pub memory_gib: f64,
@@ -27,7 +27,7 @@ pub struct Machine {
     pub build: &'static str,
 }
 
-impl Machine {
+impl BenchMachine {
     /// Describes this machine. Fails if etcd or serf is not installed.
     pub fn describe() -> Result<Self> {
         let information = read("/proc/cpuinfo")?;
@@ -56,7 +56,7 @@ impl Machine {
     }
 }
 
-impl fmt::Display for Machine {
+impl fmt::Display for BenchMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,

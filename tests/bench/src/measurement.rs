@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::machine::Machine;
+use super::machine::BenchMachine;
 
 /// Several samples of one quantity.
 #[derive(Debug, Clone, Default)]
@@ -60,7 +60,7 @@ impl Samples {
 
 /// Target of a measurement, and whether it is met.
 #[derive(Debug, Clone, Serialize)]
-pub struct Target {
+pub struct MeasurementTarget {
     pub text: String,
     pub met: bool,
 }
@@ -79,7 +79,7 @@ pub struct Measurement {
     /// `p50`, `p95`, … or the one `value`.
     pub values: BTreeMap<String, f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<Target>,
+    pub target: Option<MeasurementTarget>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -126,14 +126,14 @@ impl Measurement {
     #[must_use]
     pub fn at_most(self, limit: f64, text: impl Into<String>) -> Self {
         let met = self.main() <= limit;
-        Self { target: Some(Target { text: text.into(), met }), ..self }
+        Self { target: Some(MeasurementTarget { text: text.into(), met }), ..self }
     }
 
     /// Sets a target: every sample is below this value.
     #[must_use]
     pub fn all_below(self, limit: f64, text: impl Into<String>) -> Self {
         let met = self.values.values().all(|value| *value < limit);
-        Self { target: Some(Target { text: text.into(), met }), ..self }
+        Self { target: Some(MeasurementTarget { text: text.into(), met }), ..self }
     }
 
     #[must_use]
@@ -144,8 +144,8 @@ impl Measurement {
 
 /// All measurements of a run, and a description of the machine.
 #[derive(Debug, Serialize)]
-pub struct Report {
-    pub machine: Machine,
+pub struct BenchReport {
+    pub machine: BenchMachine,
     pub quick: bool,
     pub measurements: Vec<Measurement>,
     /// Sections that failed, with their errors.
@@ -156,8 +156,8 @@ pub struct Report {
     section: &'static str,
 }
 
-impl Report {
-    pub fn new(machine: Machine, quick: bool) -> Self {
+impl BenchReport {
+    pub fn new(machine: BenchMachine, quick: bool) -> Self {
         let (measurements, failed, others) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         Self { machine, quick, measurements, failed, others, section: "" }
     }
@@ -225,7 +225,7 @@ fn row(measurement: &Measurement) -> String {
         })
         .collect();
     let mut text = format!("  {subject:<26} {} {unit}  (n={n})", numbers.join("  "));
-    if let Some(Target { text: target, met }) = target {
+    if let Some(MeasurementTarget { text: target, met }) = target {
         let met = if *met { "met" } else { "NOT met" };
         write!(text, "  target: {target}: {met}").expect("writing to a string cannot fail");
     }

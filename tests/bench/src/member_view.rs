@@ -16,13 +16,13 @@ const LOGS_PER_POLL: usize = 40;
 
 /// Reader that follows a growing log.
 #[derive(Debug)]
-pub struct Tail {
+pub struct LogFollower {
     path: PathBuf,
     offset: u64,
     partial: String,
 }
 
-impl Tail {
+impl LogFollower {
     /// Starts at the beginning. The file may be created later.
     pub fn of(path: &Path) -> Self {
         Self { path: path.to_owned(), offset: 0, partial: String::new() }
@@ -51,21 +51,21 @@ pub enum MemberEvent {
 }
 
 /// Parser of a daemon's log lines.
-pub type Reader = fn(&str) -> Option<MemberEvent>;
+pub type MemberLogParser = fn(&str) -> Option<MemberEvent>;
 
 /// Members that one node sees, by its log.
 #[derive(Debug)]
 pub struct MemberView {
-    tail: Tail,
-    read: Reader,
+    tail: LogFollower,
+    read: MemberLogParser,
     pub seen: BTreeSet<String>,
     /// Number of members that disappeared.
     pub losses: usize,
 }
 
 impl MemberView {
-    pub fn of(log: &Path, read: Reader) -> Self {
-        Self { tail: Tail::of(log), read, seen: BTreeSet::new(), losses: 0 }
+    pub fn of(log: &Path, read: MemberLogParser) -> Self {
+        Self { tail: LogFollower::of(log), read, seen: BTreeSet::new(), losses: 0 }
     }
 
     /// Reads new lines.
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn half_a_line_waits_for_its_end() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        let mut tail = Tail::of(file.path());
+        let mut tail = LogFollower::of(file.path());
         file.write_all(b"one\ntw").unwrap();
         assert_eq!(tail.lines().unwrap(), ["one"]);
         file.write_all(b"o\n").unwrap();

@@ -8,11 +8,11 @@ use anyhow::{Context as _, Result};
 
 use super::measurement::{Measurement, Samples};
 use super::member_view::{MemberEvent, MemberView, until_all};
-use super::peers::serf::Serf;
+use super::peers::serf::SerfCluster;
 use super::usage::TrafficMeter;
-use super::{Bench, healthy, say};
-use muster_tests::lab::{Host, Lab};
-use muster_tests::{Cluster, Plan};
+use super::{BenchRun, healthy, say};
+use muster_tests::lab::{Lab, LabHost};
+use muster_tests::{ClusterPlan, LabCluster};
 
 const MEMBERS: usize = 40;
 const CONTROL_PLANES: u8 = 3;
@@ -27,7 +27,7 @@ const SETTLE: Duration = Duration::from_secs(10);
 /// Percentage of lost frames while false alarms are counted.
 const LOSS: u8 = 20;
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     muster(bench)?;
     serf(bench)
 }
@@ -46,14 +46,14 @@ pub(super) fn read(line: &str) -> Option<MemberEvent> {
 }
 
 /// Returns a view per node of a cluster.
-pub(super) fn views(cluster: &Cluster) -> Vec<MemberView> {
-    let log = |host: &Host| host.dir().join("musterd.log");
+pub(super) fn views(cluster: &LabCluster) -> Vec<MemberView> {
+    let log = |host: &LabHost| host.dir().join("musterd.log");
     cluster.nodes.values().map(|node| MemberView::of(&log(&node.host), read)).collect()
 }
 
-fn muster(bench: &mut Bench) -> Result<()> {
+fn muster(bench: &mut BenchRun) -> Result<()> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(CONTROL_PLANES).workers(WORKERS))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(CONTROL_PLANES).workers(WORKERS))?;
     let mut views = views(&cluster);
     let all = |one: &MemberView| one.seen.len() == MEMBERS - 1;
     say("members: starting 40 musterd");
@@ -109,7 +109,7 @@ fn muster(bench: &mut Bench) -> Result<()> {
     std::thread::sleep(SETTLE);
     let (control_planes, workers): (Vec<_>, Vec<_>) =
         cluster.nodes.iter().partition(|(name, _)| name.starts_with("cp-"));
-    let hosts = |nodes: &[(&String, &muster_tests::cluster::Node)]| -> Vec<Host> {
+    let hosts = |nodes: &[(&String, &muster_tests::cluster::ClusterNode)]| -> Vec<LabHost> {
         nodes.iter().map(|(_, node)| node.host.clone()).collect()
     };
     traffic(bench, &lab, "musterd, worker", &hosts(&workers))?;
@@ -117,9 +117,9 @@ fn muster(bench: &mut Bench) -> Result<()> {
     false_alarms(bench, &lab, "musterd", &mut views)
 }
 
-fn serf(bench: &mut Bench) -> Result<()> {
+fn serf(bench: &mut BenchRun) -> Result<()> {
     let lab = Lab::new()?;
-    let mut serf = Serf::plan(&lab, u8::try_from(MEMBERS)?)?;
+    let mut serf = SerfCluster::plan(&lab, u8::try_from(MEMBERS)?)?;
     let mut views = serf.views();
     let all = |one: &MemberView| one.seen.len() == MEMBERS;
     let mut seen = Samples::default();
@@ -166,7 +166,7 @@ fn serf(bench: &mut Bench) -> Result<()> {
 }
 
 /// Measures the bytes per second that one member sends at rest.
-fn traffic(bench: &mut Bench, lab: &Lab, subject: &str, hosts: &[Host]) -> Result<()> {
+fn traffic(bench: &mut BenchRun, lab: &Lab, subject: &str, hosts: &[LabHost]) -> Result<()> {
     let span = Duration::from_secs(bench.amount(15, 3).into());
     let traffic_meter = TrafficMeter::begin(lab, hosts.iter().collect())?;
     std::thread::sleep(span);
@@ -180,7 +180,7 @@ fn traffic(bench: &mut Bench, lab: &Lab, subject: &str, hosts: &[Host]) -> Resul
 }
 
 fn false_alarms(
-    bench: &mut Bench,
+    bench: &mut BenchRun,
     lab: &Lab,
     subject: &str,
     views: &mut [MemberView],
@@ -208,12 +208,12 @@ fn false_alarms(
     Ok(())
 }
 
-fn stop_all(cluster: &mut Cluster) -> Result<()> {
+fn stop_all(cluster: &mut LabCluster) -> Result<()> {
     cluster.names().iter().try_for_each(|name| cluster.kill(name))
 }
 
 /// Returns a node's full id, from the beginning of its log.
-fn id_of(cluster: &Cluster, name: &str) -> Result<String> {
+fn id_of(cluster: &LabCluster, name: &str) -> Result<String> {
     let log = std::fs::read_to_string(cluster.node(name).host.dir().join("musterd.log"))?;
     let (_, rest) = log.split_once(" id=").context("a log begins with the node's id")?;
     Ok(rest.split_whitespace().next().context("an id")?.to_owned())

@@ -9,23 +9,23 @@ use futures::future::try_join_all;
 use muster_messages::operator as wire;
 use muster_pki::leaf::KeyPair;
 use muster_tests::lab::inside;
-use muster_tests::operator::{Client, OperatorCredentials};
-use muster_tests::{Cluster, Lab, Plan};
+use muster_tests::operator::{OperatorCredentials, OperatorGrpcClient};
+use muster_tests::{ClusterPlan, Lab, LabCluster};
 use tokio::time::sleep;
 
 use super::measurement::{Measurement, Samples};
-use super::usage::{Memory, pid_of};
-use super::{Bench, HEALTHY, say};
+use super::usage::{ResidentMemory, pid_of};
+use super::{BenchRun, HEALTHY, say};
 
 /// Output of the flood, in MB.
 const FLOOD: u32 = 250;
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     for (workers, target) in [(37, 1.5), (0, 0.5)] {
         let nodes = 3 + workers;
         say(&format!("operators: {nodes} nodes"));
         let lab = Lab::new()?;
-        let mut cluster = Cluster::plan(&lab, &Plan::of(3).workers(workers))?;
+        let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3).workers(workers))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let follower = &cluster
@@ -54,7 +54,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
 }
 
 /// Applies a configuration of 2 KiB. Returns its version.
-async fn apply(client: &mut Client, number: u32) -> Result<u64> {
+async fn apply(client: &mut OperatorGrpcClient, number: u32) -> Result<u64> {
     let text =
         format!("machine: {{sysctls: {{net.core.somaxconn: {}}}}} # {:2000}", 1000 + number, "");
     let files = vec![wire::ConfigFile { name: "cluster.yaml".to_owned(), text }];
@@ -65,7 +65,7 @@ async fn apply(client: &mut Client, number: u32) -> Result<u64> {
         .version)
 }
 
-async fn convergence(client: &mut Client, times: u32) -> Result<Samples> {
+async fn convergence(client: &mut OperatorGrpcClient, times: u32) -> Result<Samples> {
     let mut samples = Samples::default();
     for number in 0..times {
         sleep(Duration::from_secs(1)).await;
@@ -87,7 +87,7 @@ async fn convergence(client: &mut Client, times: u32) -> Result<Samples> {
 }
 
 /// Returns the bytes of etcd's log.
-async fn read_log(client: &mut Client, tail: Option<u32>) -> Result<u32> {
+async fn read_log(client: &mut OperatorGrpcClient, tail: Option<u32>) -> Result<u32> {
     let mut replies = client
         .logs(wire::LogsRequest { unit: "etcd".to_owned(), tail, ..Default::default() })
         .await?
@@ -99,7 +99,11 @@ async fn read_log(client: &mut Client, tail: Option<u32>) -> Result<u32> {
     Ok(bytes.try_into()?)
 }
 
-async fn latencies(bench: &mut Bench, client: &mut Client, condition: &str) -> Result<()> {
+async fn latencies(
+    bench: &mut BenchRun,
+    client: &mut OperatorGrpcClient,
+    condition: &str,
+) -> Result<()> {
     for call in ["members", "status", "logs --tail 100"] {
         let mut samples = Samples::default();
         for _ in 0..200 {
@@ -121,7 +125,11 @@ async fn latencies(bench: &mut Bench, client: &mut Client, condition: &str) -> R
 }
 
 /// Doubles the callers until the 99th percentile exceeds 50 ms.
-async fn rate(bench: &mut Bench, credentials: &OperatorCredentials, node: Ipv4Addr) -> Result<()> {
+async fn rate(
+    bench: &mut BenchRun,
+    credentials: &OperatorCredentials,
+    node: Ipv4Addr,
+) -> Result<()> {
     let clients = try_join_all((0..16).map(|_| credentials.connect(node))).await?;
     let mut last = None;
     for callers in (0..=10).map(|power| 1 << power) {
@@ -159,7 +167,7 @@ async fn rate(bench: &mut Bench, credentials: &OperatorCredentials, node: Ipv4Ad
 }
 
 /// Writes 5 MB each tenth of a second into the pipe of a unit.
-async fn flood(bench: &mut Bench, client: &mut Client, unit: u32) -> Result<()> {
+async fn flood(bench: &mut BenchRun, client: &mut OperatorGrpcClient, unit: u32) -> Result<()> {
     let script = format!(
         "for _ in $(seq {}); do sleep 0.095 & yes {:099} | head -c 5000000; wait; done >/proc/{unit}/fd/2",
         FLOOD / 5,
@@ -185,13 +193,13 @@ async fn flood(bench: &mut Bench, client: &mut Client, unit: u32) -> Result<()> 
 
 /// Each certificate for etcd is an event.
 async fn long_life(
-    bench: &mut Bench,
-    mut client: Client,
-    mut watcher: Client,
+    bench: &mut BenchRun,
+    mut client: OperatorGrpcClient,
+    mut watcher: OperatorGrpcClient,
     pid: u32,
 ) -> Result<()> {
     let (versions, events, before) =
-        (bench.amount(1_000, 50), bench.amount(100_000, 1_000), Memory::of(pid)?);
+        (bench.amount(1_000, 50), bench.amount(100_000, 1_000), ResidentMemory::of(pid)?);
     let mut watchers = tokio::task::JoinSet::new();
     for _ in 0..40 {
         let mut events = watcher
@@ -218,7 +226,7 @@ async fn long_life(
     let what =
         format!("resident memory after {versions} versions and {events} events, with 40 watchers");
     bench.report.add(
-        Measurement::one((what, "musterd"), "MiB", Memory::of(pid)?.resident, 1)
+        Measurement::one((what, "musterd"), "MiB", ResidentMemory::of(pid)?.resident, 1)
             .note(format!("{:.0} MiB before", before.resident)),
     );
     Ok(())

@@ -9,29 +9,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::releases::{import, start_with_slots, trust_releases};
-use muster_tests::writers::Writers;
-use muster_tests::{Cluster, Lab, Plan, Version, eventually};
+use muster_tests::writers::BackgroundWriters;
+use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster, eventually};
 
 use super::measurement::{Measurement, Samples};
-use super::{Bench, say};
+use super::{BenchRun, say};
 
 const NODES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
-const WRITERS: Writers =
-    Writers { pause: Duration::from_millis(5), timeout: Duration::from_millis(250) };
+const WRITERS: BackgroundWriters =
+    BackgroundWriters { pause: Duration::from_millis(5), timeout: Duration::from_millis(250) };
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     upgrades(bench)?;
     spreading(bench)
 }
 
-fn upgrades(bench: &mut Bench) -> Result<()> {
+fn upgrades(bench: &mut BenchRun) -> Result<()> {
     say("rollouts: upgrades");
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
     start_with_slots(&mut cluster)?;
-    import(&cluster, "0.2.0", &Version::Current.musterd()?)?;
-    import(&cluster, "0.3.0", &Version::Current.musterd()?)?;
+    import(&cluster, "0.2.0", &DaemonVersion::Current.musterd()?)?;
+    import(&cluster, "0.3.0", &DaemonVersion::Current.musterd()?)?;
     import(&cluster, "0.4.0", Path::new("/bin/false"))?;
     let mut minor = 3;
     compare(bench, &mut cluster, "musterctl upgrade", |cluster| {
@@ -47,7 +47,7 @@ fn upgrades(bench: &mut Bench) -> Result<()> {
         fs::remove_file(snapshot)?;
         by_hand(cluster, |cluster, name| {
             let copy = cluster.node(name).host.dir().join("musterd");
-            fs::copy(Version::Current.musterd()?, &copy)?;
+            fs::copy(DaemonVersion::Current.musterd()?, &copy)?;
             Ok(File::open(copy)?.sync_all()?)
         })
     })?;
@@ -68,7 +68,10 @@ fn upgrades(bench: &mut Bench) -> Result<()> {
 }
 
 /// Does what a careful script does with each node: prepare, restart, wait for health, wait a second more.
-fn by_hand(cluster: &mut Cluster, prepare: impl Fn(&Cluster, &str) -> Result<()>) -> Result<()> {
+fn by_hand(
+    cluster: &mut LabCluster,
+    prepare: impl Fn(&LabCluster, &str) -> Result<()>,
+) -> Result<()> {
     NODES.into_iter().try_for_each(|name| {
         prepare(cluster, name)?;
         cluster.stop(name)?;
@@ -79,10 +82,10 @@ fn by_hand(cluster: &mut Cluster, prepare: impl Fn(&Cluster, &str) -> Result<()>
 
 /// Measures one way to take all three nodes through a restart, while two clients write. Returns its durations.
 fn compare(
-    bench: &mut Bench,
-    cluster: &mut Cluster,
+    bench: &mut BenchRun,
+    cluster: &mut LabCluster,
     subject: &str,
-    mut way: impl FnMut(&mut Cluster) -> Result<()>,
+    mut way: impl FnMut(&mut LabCluster) -> Result<()>,
 ) -> Result<Samples> {
     let [mut took, mut to_etcd, mut to_muster] = [(); 3].map(|()| Samples::default());
     let (runs, mut failed) = (bench.amount(5, 1), 0);
@@ -110,11 +113,11 @@ fn compare(
     Ok(took)
 }
 
-fn spreading(bench: &mut Bench) -> Result<()> {
+fn spreading(bench: &mut BenchRun) -> Result<()> {
     let size = bench.amount(500, 20);
     say(&format!("rollouts: {size} MB to 10 nodes"));
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(1).workers(10))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(1).workers(10))?;
     cluster.start_all()?;
     cluster.until_complete()?;
     trust_releases(&cluster)?;
@@ -149,7 +152,7 @@ fn spreading(bench: &mut Bench) -> Result<()> {
 }
 
 /// Serves the same file by plain HTTP. Each worker downloads it, syncs it and computes its digest.
-fn from_one_server(bench: &mut Bench, lab: &Lab, cluster: &Cluster, size: u32) -> Result<()> {
+fn from_one_server(bench: &mut BenchRun, lab: &Lab, cluster: &LabCluster, size: u32) -> Result<()> {
     let server = &cluster.node("cp-1").host;
     let mut httpd = server.command("busybox");
     httpd.args(["httpd", "-f", "-h"]).arg(cluster.operator.dir());

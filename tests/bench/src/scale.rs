@@ -6,10 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Bench, say};
+use super::{BenchRun, say};
 use muster_tests::ctl::{binary, output_of};
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let program = binary("gossip-scale")?;
     say("scale: simulating");
     let members: &[&str] = if bench.quick { &["40"] } else { &["40", "200", "1000", "10000"] };

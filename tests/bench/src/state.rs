@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use muster_pki::identity::{Identity, node_id};
+use muster_pki::identity::{IdentityKey, node_id};
 use muster_pki::token::Token;
-use muster_state::command::{Admit, FoundCluster, Founder, Report, StartRollout, StepRollout};
+use muster_state::command::{
+    AdmitMember, FoundCluster, Founder, MemberReport, StartRollout, StepRollout,
+};
 use muster_state::feature_level::SUPPORTED;
 use muster_state::rollout::{
     Disruption, NodeHealth, RolloutDecision, RolloutObservation, RolloutOptions, next_step,
 };
-use muster_state::{Actor, Command, Outcome, QuorumEvidence, TimestampedCommand};
+use muster_state::{AuditActor, Command, CommandOutcome, QuorumEvidence, TimestampedCommand};
 use muster_storage::{self, SLED, StoreIdentity};
 use muster_types::{
     ClusterId, ConfigVersion, DurationMillis, FeatureLevel, NodeId, NodeName, Role, UnixMillis,
@@ -23,14 +25,14 @@ use openraft::storage::{RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftSnapshotBuilder as _};
 
 use super::measurement::{Measurement, Samples};
-use super::{Bench, say};
+use super::{BenchRun, say};
 
 const MEMBERS: u16 = 1000;
 
 /// Number of entries appended at once, as openraft sends them to a lagging node.
 const BATCH: usize = 100;
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     say("state: 1,000 members");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build()?;
     let found = runtime.block_on(fill_and_snapshot(bench.amount(20, 3)))?;
@@ -78,7 +80,7 @@ async fn fill_and_snapshot(times: u32) -> Result<StateMeasurements> {
         let start = Instant::now();
         let outcomes = machine.apply(batch.to_vec()).await?;
         applying += start.elapsed().as_secs_f64();
-        let refused = outcomes.iter().find(|outcome| matches!(outcome, Outcome::Refused(_)));
+        let refused = outcomes.iter().find(|outcome| matches!(outcome, CommandOutcome::Refused(_)));
         ensure!(refused.is_none(), "a command was refused: {refused:?}");
     }
     let members = state.borrow().members().count();
@@ -139,14 +141,14 @@ async fn roll_out(RaftStorage { mut log, mut machine, state }: RaftStorage) -> R
         Disruption::RestartNode,
         options,
         workers,
-        Actor::Node(leader),
+        AuditActor::Node(leader),
     )));
     let (start, mut count) = (Instant::now(), 0_u32);
     loop {
         let entry = entry(usize::try_from(first.index().0 + u64::from(count))?, command);
         log.blocking_append([entry.clone()]).await?;
         let outcomes = machine.apply([entry]).await?;
-        ensure!(outcomes == [Outcome::Done], "{outcomes:?}");
+        ensure!(outcomes == [CommandOutcome::Done], "{outcomes:?}");
         count += 1;
         let state = state.borrow();
         let Some(rollout) = state.rollout() else {
@@ -173,7 +175,7 @@ async fn roll_out(RaftStorage { mut log, mut machine, state }: RaftStorage) -> R
 fn commands() -> Result<Vec<Command>> {
     let token = Token::generate();
     let (id, verifier) = (token.id().clone(), token.verifier());
-    let keys: Vec<_> = (0..MEMBERS).map(|_| Identity::generate().public_key()).collect();
+    let keys: Vec<_> = (0..MEMBERS).map(|_| IdentityKey::generate().public_key()).collect();
     let founder = |number: u16| -> Result<Founder> {
         let public_key = keys[usize::from(number)];
         Ok(Founder { public_key, name: name(number)?, addresses: vec![address(number)] })
@@ -189,7 +191,7 @@ fn commands() -> Result<Vec<Command>> {
         config_digest: [5; 32],
     }))];
     commands.extend((0..3).map(|number| {
-        Command::Report(Report {
+        Command::Report(MemberReport {
             node: node_id(&keys[usize::from(number)]),
             addresses: vec![address(number)],
             version: muster_types::VERSION.into(),
@@ -201,7 +203,7 @@ fn commands() -> Result<Vec<Command>> {
         })
     }));
     for number in 3..MEMBERS {
-        commands.push(Command::Admit(Admit {
+        commands.push(Command::Admit(AdmitMember {
             public_key: keys[usize::from(number)],
             name: name(number)?,
             role: Role::Worker,

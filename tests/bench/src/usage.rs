@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use muster_tests::lab::{Host, Lab};
+use muster_tests::lab::{Lab, LabHost};
 
 /// The kernel's unit of processor time.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Resident memory of a process in MiB: total, and its anonymous part.
 #[derive(Debug, Clone, Copy)]
-pub struct Memory {
+pub struct ResidentMemory {
     pub resident: f64,
     pub anonymous: f64,
 }
 
-impl Memory {
+impl ResidentMemory {
     pub fn of(pid: u32) -> Result<Self> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let mib = |name: &str| -> Result<f64> {
@@ -37,7 +37,7 @@ pub fn processor_time(pid: u32) -> Result<Duration> {
 }
 
 /// Returns a process on a host by the name of its program.
-pub fn pid_of(host: &Host, program: &str) -> Result<u32> {
+pub fn pid_of(host: &LabHost, program: &str) -> Result<u32> {
     for pid in host.pids()? {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         if name.trim() == program {
@@ -49,8 +49,8 @@ pub fn pid_of(host: &Host, program: &str) -> Result<u32> {
 
 /// Cost of one process at rest.
 #[derive(Debug, Clone, Copy)]
-pub struct Cost {
-    pub memory: Memory,
+pub struct IdleCost {
+    pub memory: ResidentMemory,
     /// Percentage of one core.
     pub processor: f64,
 }
@@ -70,12 +70,12 @@ impl CostMeter {
     }
 
     /// Returns the cost of each process since the beginning.
-    pub fn end(self) -> Result<Vec<Cost>> {
+    pub fn end(self) -> Result<Vec<IdleCost>> {
         let took = self.start.elapsed().as_secs_f64();
         let each = self.pids.iter().zip(self.before);
         each.map(|(pid, before)| {
             let spent = processor_time(*pid)?.saturating_sub(before).as_secs_f64();
-            Ok(Cost { memory: Memory::of(*pid)?, processor: spent / took * 100.0 })
+            Ok(IdleCost { memory: ResidentMemory::of(*pid)?, processor: spent / took * 100.0 })
         })
         .collect()
     }
@@ -85,13 +85,13 @@ impl CostMeter {
 #[derive(Debug)]
 pub struct TrafficMeter<'a> {
     lab: &'a Lab,
-    hosts: Vec<&'a Host>,
+    hosts: Vec<&'a LabHost>,
     start: Instant,
     before: Vec<u64>,
 }
 
 impl<'a> TrafficMeter<'a> {
-    pub fn begin(lab: &'a Lab, hosts: Vec<&'a Host>) -> Result<Self> {
+    pub fn begin(lab: &'a Lab, hosts: Vec<&'a LabHost>) -> Result<Self> {
         let before = lab.sent(&hosts)?;
         Ok(Self { lab, hosts, start: Instant::now(), before })
     }

@@ -13,12 +13,12 @@ use tokio::task::JoinSet;
 
 use super::measurement::{Measurement, Samples};
 use super::peers::etcd;
-use super::{Bench, say};
+use super::{BenchRun, say};
 use muster_tests::lab::Lab;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::write_request::{WRITE_BYTES, write_request};
-use muster_tests::{Cluster, Plan};
+use muster_tests::{ClusterPlan, LabCluster};
 
 const CLIENTS: u32 = 64;
 
@@ -37,9 +37,9 @@ struct LeaderAndFollower {
     follower: Ipv4Addr,
 }
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let lab = Lab::new()?;
-    let mut cluster = Cluster::plan(&lab, &Plan::of(3))?;
+    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     let targets = targets(&cluster)?;
@@ -47,7 +47,7 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
     parallel(bench, &cluster, &targets)
 }
 
-fn targets(cluster: &Cluster) -> Result<Targets> {
+fn targets(cluster: &LabCluster) -> Result<Targets> {
     let operator = OperatorCredentials::of(cluster)?;
     let host = &cluster.node("cp-1").host;
     let tls = etcd::tls_of(host)?.context("a healthy node has etcd's certificates")?;
@@ -66,7 +66,7 @@ fn targets(cluster: &Cluster) -> Result<Targets> {
     Ok(Targets { operator, muster: addresses_of(&muster), etcd: addresses_of(&led), tls })
 }
 
-fn sequential(bench: &mut Bench, cluster: &Cluster, targets: &Targets) -> Result<()> {
+fn sequential(bench: &mut BenchRun, cluster: &LabCluster, targets: &Targets) -> Result<()> {
     let writes = bench.amount(300, 50);
     for through in ["leader", "follower"] {
         say(&format!("writes: {writes} through the {through}"));
@@ -111,7 +111,7 @@ async fn one_by_one(
     Ok((ours, theirs))
 }
 
-fn parallel(bench: &mut Bench, cluster: &Cluster, targets: &Targets) -> Result<()> {
+fn parallel(bench: &mut BenchRun, cluster: &LabCluster, targets: &Targets) -> Result<()> {
     let span = Duration::from_secs(bench.amount(8, 2).into());
     say(&format!("writes: {CLIENTS} clients for {span:?} each"));
     let (ours, our_n) = inside(&cluster.operator, || many_muster(targets, span))?;

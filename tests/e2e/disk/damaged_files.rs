@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use muster_tests::ctl::output_of;
 use muster_tests::documented_steps::commands_under;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use ring::digest::{SHA256, digest};
 
 /// Timeout on a loaded machine; normally it takes a second.
@@ -209,7 +209,7 @@ struct ExitReport {
 }
 
 /// Starts `cp-2`, which must exit by itself, and calls it with reads and writes until then.
-fn run_until_exit(cluster: &mut Cluster) -> Result<ExitReport> {
+fn run_until_exit(cluster: &mut LabCluster) -> Result<ExitReport> {
     let log = cluster.node("cp-2").host.dir().join("musterd.log");
     let before = fs::metadata(&log)?.len();
     cluster.start("cp-2")?;
@@ -251,14 +251,14 @@ fn exit_message(log: &str) -> &str {
 const READ: &[&str] = &["token", "list", "-o", "json"];
 const WRITE: &[&str] = &["token", "create", "--role", "worker", "--description", "damaged"];
 
-fn write(cluster: &Cluster, description: &str) -> Result<()> {
+fn write(cluster: &LabCluster, description: &str) -> Result<()> {
     let args = ["token", "create", "--role", "worker", "--description", description];
     cluster.ctl(&args)?.success().map(|_| ())
 }
 
 /// Returns all problems in the node's reaction to one kind of damage.
 fn check_damage(
-    cluster: &mut Cluster,
+    cluster: &mut LabCluster,
     damage: &Damage,
     state: &Path,
     intact: &Path,
@@ -296,7 +296,7 @@ fn check_damage(
 #[test]
 fn a_node_whose_files_are_damaged_serves_nothing_and_says_what_to_do() {
     scenario("rotten-files", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         write(&cluster, "before")?;
@@ -344,7 +344,7 @@ fn a_node_whose_files_are_damaged_serves_nothing_and_says_what_to_do() {
 #[test]
 fn remembered_peers_that_are_garbled_are_set_aside() {
     scenario("rotten-peers", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let peers = cluster.node("cp-2").host.dir().join("state/peers.json");

@@ -12,10 +12,10 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::documented_steps::commands_under;
-use muster_tests::{Cluster, Plan, report, scenario};
+use muster_tests::{ClusterPlan, LabCluster, report, scenario};
 
 use super::damaged_files::{flip_bit, newest_byte};
 use super::disk_faults::leader;
@@ -77,7 +77,7 @@ fn apply(path: &Path, file: File, fault: Fault) -> Result<()> {
 }
 
 /// Stops a node unless it has ended by itself. Returns its exit status.
-fn stop(cluster: &mut Cluster, node: &str) -> Result<ExitStatus> {
+fn stop(cluster: &mut LabCluster, node: &str) -> Result<ExitStatus> {
     let mut process = cluster.node_mut(node).process.take().context("a process")?;
     if process.is_running() { process.stop(TIMEOUT) } else { process.wait_exit(TIMEOUT) }
 }
@@ -85,8 +85,8 @@ fn stop(cluster: &mut Cluster, node: &str) -> Result<ExitStatus> {
 /// Damages a file under a running node, lets the others continue, and restarts the node, which must not
 /// serve. Then brings it back.
 fn damage(
-    cluster: &mut Cluster,
-    clients: &Clients,
+    cluster: &mut LabCluster,
+    clients: &WorkloadClients,
     node: &str,
     (file, fault): (File, Fault),
 ) -> Result<()> {
@@ -120,10 +120,10 @@ fn damage(
 
 fn check(cases: &[Case]) {
     scenario("damaged-while-running", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(5))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let clients = Clients::of(&cluster)?;
+        let clients = WorkloadClients::of(&cluster)?;
         let mut untouched = cluster.names();
         for &(file, fault, victim) in cases {
             let leader = leader(&cluster)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use muster_tests::attack::stolen_state::{run_attacker, steal_identity};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::Value;
 
 /// Timeout of slow steps on a loaded machine.
@@ -16,25 +16,25 @@ const TIMEOUT: Duration = Duration::from_mins(3);
 /// Size of a disk in MiB: enough for musterd and for the log that etcd preallocates.
 const DISK: u64 = 256;
 
-pub(super) fn leader(cluster: &Cluster) -> Result<String> {
+pub(super) fn leader(cluster: &LabCluster) -> Result<String> {
     until("a leader", HEALTHY, || {
         let members = cluster.members().map_err(|e| format!("{e:#}"))?;
         members["leader"].as_str().map(str::to_owned).ok_or_else(|| members.to_string())
     })
 }
 
-fn another(cluster: &Cluster, than: &str) -> String {
+fn another(cluster: &LabCluster, than: &str) -> String {
     cluster.names().into_iter().find(|name| name != than).expect("there are three")
 }
 
 /// Makes one acknowledged write through any node.
-fn write(cluster: &Cluster, description: &str) -> Result<()> {
+fn write(cluster: &LabCluster, description: &str) -> Result<()> {
     let args = ["token", "create", "--role", "worker", "--description", description];
     cluster.ctl(&args)?.success().map(|_| ())
 }
 
 /// Makes a write of 16 KiB. The store needs space only after a segment of 512 KiB, which takes hundreds of tokens.
-fn write_much(cluster: &Cluster, number: usize) -> Result<()> {
+fn write_much(cluster: &LabCluster, number: usize) -> Result<()> {
     let file = cluster.operator.dir().join("large.yaml");
     std::fs::write(
         &file,
@@ -45,7 +45,7 @@ fn write_much(cluster: &Cluster, number: usize) -> Result<()> {
 
 /// Writes until `victim` has exited. Returns its exit code and the acknowledged writes.
 fn write_until_it_ends(
-    cluster: &mut Cluster,
+    cluster: &mut LabCluster,
     victim: &str,
     prefix: &str,
 ) -> Result<(Option<i32>, Vec<String>)> {
@@ -69,16 +69,16 @@ fn write_until_it_ends(
 }
 
 /// Returns the log of `node`.
-fn log(cluster: &Cluster, node: &str) -> Result<String> {
+fn log(cluster: &LabCluster, node: &str) -> Result<String> {
     Ok(std::fs::read_to_string(cluster.node(node).host.dir().join("musterd.log"))?)
 }
 
 /// Returns the tokens, as `node` alone knows them.
-fn descriptions(cluster: &Cluster, node: &str) -> Result<String> {
+fn descriptions(cluster: &LabCluster, node: &str) -> Result<String> {
     cluster.ctl_at(node, &["token", "list", "-o", "json"])?.success()
 }
 
-fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
+fn status_of(cluster: &LabCluster, node: &str) -> Result<Value> {
     let status = cluster.ctl(&["status", "-o", "json"])?.json()?;
     let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     nodes.into_iter().find(|n| n["name"] == node).with_context(|| format!("no {node}: {status}"))
@@ -86,8 +86,8 @@ fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
 
 pub(super) fn three_nodes_with_disks(
     lab: &muster_tests::Lab,
-) -> Result<(Cluster, Vec<muster_tests::lab::Disk>)> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+) -> Result<(LabCluster, Vec<muster_tests::lab::LabDisk>)> {
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
     let mut disks = Vec::new();
     for name in cluster.names() {
         let host = &mut cluster.node_mut(&name).host;
@@ -231,7 +231,7 @@ fn a_leader_whose_disk_hangs_is_replaced_reports_it_and_continues_when_it_answer
                 .node_mut(&victim)
                 .process
                 .as_mut()
-                .is_some_and(muster_tests::lab::Process::is_running),
+                .is_some_and(muster_tests::lab::LabProcess::is_running),
             "{victim} ended"
         );
         for name in cluster.names() {
@@ -247,10 +247,10 @@ fn a_leader_whose_disk_hangs_is_replaced_reports_it_and_continues_when_it_answer
 #[test]
 fn a_hung_etcd_is_noticed_reported_and_replaced() {
     scenario("etcd-hung", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let pid = |cluster: &Cluster| -> Result<u64> {
+        let pid = |cluster: &LabCluster| -> Result<u64> {
             status_of(cluster, "cp-2")?["units"][0]["pid"].as_u64().context("no pid")
         };
         let hung = pid(&cluster)?;
@@ -281,7 +281,7 @@ fn a_hung_etcd_is_noticed_reported_and_replaced() {
 #[test]
 fn an_etcd_without_space_is_reported_and_continues_once_there_is_some() {
     scenario("etcd-disk-full", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         // From now on etcd has a separate disk.
@@ -327,7 +327,7 @@ fn an_etcd_without_space_is_reported_and_continues_once_there_is_some() {
 
 /// Raises the alarm of a full database for etcd's member on `cp-2`, as etcd itself does at 8 GiB.
 /// Uses etcd's API, because `etcdctl` has no command for it.
-fn raise_nospace(cluster: &Cluster) -> Result<()> {
+fn raise_nospace(cluster: &LabCluster) -> Result<()> {
     let members = cluster.ctl(&["etcd", "members", "-o", "json"])?.json()?;
     let members = members["members"].as_array().cloned().unwrap_or_default();
     let member = members.iter().find(|m| m["name"] == "cp-2").context("no member on cp-2")?;
@@ -358,7 +358,7 @@ fn raise_nospace(cluster: &Cluster) -> Result<()> {
 #[test]
 fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
     scenario("etcd-nospace", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.etcd_put("before", "yes")?;

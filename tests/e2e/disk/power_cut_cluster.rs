@@ -2,7 +2,7 @@
 //! synced. `MUSTER_POWER_CUTS=20 cargo test --workspace --test disk power_cut_cluster` makes that many cuts.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::scenario;
 
@@ -23,7 +23,7 @@ fn cuts() -> Result<usize> {
 fn nothing_acknowledged_is_lost_if_all_machines_lose_power() {
     scenario("power-cut", |lab| {
         let (mut cluster, disks) = three_nodes_with_disks(lab)?;
-        let clients = Clients::of(&cluster)?;
+        let clients = WorkloadClients::of(&cluster)?;
         for _ in 0..cuts()? {
             clients.until_more_writes(WRITES)?;
             std::thread::scope(|scope| {
@@ -39,7 +39,7 @@ fn nothing_acknowledged_is_lost_if_all_machines_lose_power() {
             for name in cluster.names() {
                 cluster.kill(&name)?;
             }
-            disks.iter().try_for_each(muster_tests::lab::Disk::check_and_mount)?;
+            disks.iter().try_for_each(muster_tests::lab::LabDisk::check_and_mount)?;
             cluster.start_all()?;
             cluster.until_healthy()?;
         }

@@ -16,9 +16,11 @@ use muster_tests::exclusive::MachineLock;
 use muster_tests::first_seconds::{
     credentials, last_uncommitted, member, membership, peers, record, snapshot,
 };
-use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
+use muster_tests::power_cut::{
+    DurabilityMutation, SimulatedDisk, SyscallEvent, SyscallTrace, scratch,
+};
 use muster_tests::secrets::if_exists;
-use musterd::membership::Membership;
+use musterd::membership::NodeMembership;
 use musterd::state_dir::StateDir;
 use musterd::{prepare, restore};
 use rand::rngs::StdRng;
@@ -86,7 +88,7 @@ impl Observed {
         );
         self.epoch("bind", |epoch| Ok(record(epoch, &identity)? == promises.record))?;
         self.check_restore(&state, &promises.record)?;
-        let found = Membership::load(&state.membership())?;
+        let found = NodeMembership::load(&state.membership())?;
         let is_of = |epoch| Ok(found == (epoch > 0).then(|| membership(epoch)).transpose()?);
         if self.epoch("save", is_of)? > 0 {
             // Otherwise a member would start with an empty store and vote again.
@@ -165,8 +167,8 @@ impl Observed {
 
 /// Plays `trace` on `disk` and cuts with chance one in `rarity` per event. Returns the failures.
 fn check_cuts(
-    disk: &mut Disk,
-    trace: &Trace,
+    disk: &mut SimulatedDisk,
+    trace: &SyscallTrace,
     mut observed: Observed,
     rarity: u32,
     (cuts, seed): (&mut usize, u64),
@@ -184,7 +186,7 @@ fn check_cuts(
         }
         if let Some(event) = trace.events.get(at) {
             disk.play(event)?;
-            if let Event::Line(line) = event {
+            if let SyscallEvent::Line(line) = event {
                 observed.on_line(line)?;
             }
         }
@@ -192,8 +194,8 @@ fn check_cuts(
     Ok(failures)
 }
 
-fn recorded(dir: &Path) -> Result<Trace> {
-    let mut trace = Trace::default();
+fn recorded(dir: &Path) -> Result<SyscallTrace> {
+    let mut trace = SyscallTrace::default();
     trace.record(dir, Command::new(env!("CARGO_BIN_EXE_power-cut-first-seconds")).arg(dir))?;
     Ok(trace)
 }
@@ -205,7 +207,7 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
     let soak = std::env::var("MUSTER_CUTS").ok().map(|n| n.parse::<u64>()).transpose()?;
     let dir = scratch()?;
     fs::create_dir(dir.path().join("var"))?;
-    let first_disk = Disk::load(dir.path())?.with_names_in_any_order();
+    let first_disk = SimulatedDisk::load(dir.path())?.with_names_in_any_order();
     let trace = recorded(dir.path())?;
     let (mut cuts, mut failures) = (0, Vec::new());
     for seed in 0..soak.map_or(5, |cuts| cuts / 100 + 5) {
@@ -231,7 +233,7 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
             );
         }
         disk.play(event)?;
-        if let Event::Line(line) = event {
+        if let SyscallEvent::Line(line) = event {
             observed.on_line(line)?;
         }
     }
@@ -246,10 +248,10 @@ fn every_part_of_the_discipline_that_is_left_out_is_caught() -> Result<()> {
     let _shared = MachineLock::shared()?;
     let dir = scratch()?;
     fs::create_dir(dir.path().join("var"))?;
-    let first_disk = Disk::load(dir.path())?.with_names_in_any_order();
+    let first_disk = SimulatedDisk::load(dir.path())?.with_names_in_any_order();
     let trace = recorded(dir.path())?;
     let is_acknowledgement = |line: &str| line.starts_with("is ") || line.starts_with("did ");
-    for mutation in Mutation::ALL {
+    for mutation in DurabilityMutation::ALL {
         let mutated = trace.mutated(mutation, is_acknowledgement);
         let (mut cuts, mut failures) = (0, Vec::new());
         for seed in 0..2 {
@@ -274,7 +276,7 @@ fn each_file_that_is_not_synced_is_caught() -> Result<()> {
     let _shared = MachineLock::shared()?;
     let dir = scratch()?;
     fs::create_dir(dir.path().join("var"))?;
-    let first_disk = Disk::load(dir.path())?.with_names_in_any_order();
+    let first_disk = SimulatedDisk::load(dir.path())?.with_names_in_any_order();
     let trace = recorded(dir.path())?;
     let names = [
         "birth",
@@ -291,8 +293,8 @@ fn each_file_that_is_not_synced_is_caught() -> Result<()> {
         for event in &mut mutated.events {
             // Under its name before the rename.
             let is_it = |path: &Path| path.to_string_lossy().contains(name);
-            if matches!(event, Event::Sync { path, .. } if is_it(path)) {
-                *event = Event::Nothing;
+            if matches!(event, SyscallEvent::Sync { path, .. } if is_it(path)) {
+                *event = SyscallEvent::Nothing;
             }
         }
         let (mut cuts, mut disk) = (0, first_disk.clone());

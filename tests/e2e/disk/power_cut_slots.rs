@@ -8,11 +8,13 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, BootSlot, BootSlots, Digest, Environment, MUSTERD, SlotDirectory, Status,
+    BootPhase, BootSlot, BootSlots, BootStatus, Digest, InitEnvironment, MUSTERD, SlotDirectory,
     TrialLimits,
 };
 use muster_tests::exclusive::MachineLock;
-use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
+use muster_tests::power_cut::{
+    DurabilityMutation, SimulatedDisk, SyscallEvent, SyscallTrace, scratch,
+};
 use muster_types::FeatureLevel;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -86,15 +88,19 @@ impl Observed {
     }
 }
 
-fn status(dir: &Path, slot: BootSlot) -> Result<Status> {
+fn status(dir: &Path, slot: BootSlot) -> Result<BootStatus> {
     let state_dir = dir.join("state");
     let environment =
-        Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
+        InitEnvironment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
     Ok(BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?.status()?)
 }
 
 /// Cuts the power before each event of the trace. Returns the failures, and the number of cuts.
-fn cut_everywhere(first: &Disk, trace: &Trace, seed: u64) -> Result<(Vec<String>, usize)> {
+fn cut_everywhere(
+    first: &SimulatedDisk,
+    trace: &SyscallTrace,
+    seed: u64,
+) -> Result<(Vec<String>, usize)> {
     let (mut disk, mut observed) = (first.clone(), Observed::default());
     let (mut rng, mut failures) = (StdRng::seed_from_u64(seed), Vec::new());
     for at in 0..=trace.events.len() {
@@ -105,7 +111,7 @@ fn cut_everywhere(first: &Disk, trace: &Trace, seed: u64) -> Result<(Vec<String>
         }
         if let Some(event) = trace.events.get(at) {
             disk.play(event)?;
-            if let Event::Line(line) = event {
+            if let SyscallEvent::Line(line) = event {
                 observed.on_line(line)?;
             }
         }
@@ -119,8 +125,8 @@ fn a_node_that_switches_releases_survives_a_cut_at_any_point() -> Result<()> {
     let dir = scratch()?;
     fs::create_dir(dir.path().join("state"))?;
     fs::write(dir.path().join(MUSTERD), "the installed program")?;
-    let first = Disk::load(dir.path())?.with_names_in_any_order();
-    let mut trace = Trace::default();
+    let first = SimulatedDisk::load(dir.path())?.with_names_in_any_order();
+    let mut trace = SyscallTrace::default();
     trace
         .record(dir.path(), Command::new(env!("CARGO_BIN_EXE_power-cut-slots")).arg(dir.path()))?;
     for seed in 0..10 {
@@ -130,7 +136,7 @@ fn a_node_that_switches_releases_survives_a_cut_at_any_point() -> Result<()> {
     // The check notices each part of the discipline that is left out.
     let is_acknowledgement =
         |line: &str| !line.starts_with("switch") && !line.starts_with("confirm ");
-    for mutation in Mutation::ALL {
+    for mutation in DurabilityMutation::ALL {
         let mutated = trace.mutated(mutation, is_acknowledgement);
         let mut noticed = 0;
         for seed in 0..10 {

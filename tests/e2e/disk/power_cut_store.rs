@@ -12,10 +12,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use muster_storage::StorageEngine;
 use muster_tests::exclusive::MachineLock;
-use muster_tests::power_cut::{Disk, Event, Mutation, Trace, scratch};
+use muster_tests::power_cut::{
+    DurabilityMutation, SimulatedDisk, SyscallEvent, SyscallTrace, scratch,
+};
 use muster_tests::store::engines::{FLUSH_ONLY, MUSTER, REDB};
-use muster_tests::store::script::{OPS_PER_PROCESS, Op, StoreContents, script};
-use muster_tests::store::{Node, raft};
+use muster_tests::store::script::{OPS_PER_PROCESS, StoreContents, StoreOperation, script};
+use muster_tests::store::{StoreNode, raft};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -28,7 +30,7 @@ struct Known {
 }
 
 impl Known {
-    fn on_line(&mut self, line: &str, ops: &[Op]) {
+    fn on_line(&mut self, line: &str, ops: &[StoreOperation]) {
         if let Some(number) = line.strip_prefix("has ").and_then(|n| n.parse().ok()) {
             // openraft acts on what it finds at its start, so that must last from then on.
             *self = Self { log: number, snapshots: number, begun: number };
@@ -40,7 +42,9 @@ impl Known {
         {
             match ops[number] {
                 // It was applied, so its own disk has it and everything before.
-                Op::Commit { to } => self.log = self.log.max(appended(&ops[..number], to) + 1),
+                StoreOperation::Commit { to } => {
+                    self.log = self.log.max(appended(&ops[..number], to) + 1);
+                }
                 ref op if op.acknowledges_snapshot() => self.snapshots = number + 1,
                 ref op if op.acknowledges_log() => self.log = number + 1,
                 _ => {}
@@ -50,10 +54,10 @@ impl Known {
 }
 
 /// Returns the number of the last operation that wrote the entry at `index`.
-fn appended(ops: &[Op], index: u64) -> usize {
-    let brings = |op: &Op| match op {
-        Op::Append { first, count, .. } => (*first..first + count).contains(&index),
-        Op::Install { to } => *to >= index,
+fn appended(ops: &[StoreOperation], index: u64) -> usize {
+    let brings = |op: &StoreOperation| match op {
+        StoreOperation::Append { first, count, .. } => (*first..first + count).contains(&index),
+        StoreOperation::Install { to } => *to >= index,
         _ => false,
     };
     ops.iter().rposition(brings).expect("what is committed was appended or installed")
@@ -63,8 +67,8 @@ fn appended(ops: &[Op], index: u64) -> usize {
 struct Run {
     engine: StorageEngine,
     seed: u64,
-    ops: Vec<Op>,
-    trace: Trace,
+    ops: Vec<StoreOperation>,
+    trace: SyscallTrace,
     /// Contents after the first n operations.
     contents: Vec<StoreContents>,
     _shared: MachineLock,
@@ -74,7 +78,7 @@ impl Run {
     fn record(engine: StorageEngine, seed: u64, length: usize) -> Result<Self> {
         let shared = MachineLock::shared()?;
         let dir = scratch()?;
-        let mut trace = Trace::default();
+        let mut trace = SyscallTrace::default();
         for from in (0..length).step_by(OPS_PER_PROCESS) {
             trace.record(
                 dir.path(),
@@ -88,7 +92,7 @@ impl Run {
             next.perform(op);
             contents.push(next);
         }
-        let mut disk = Disk::default();
+        let mut disk = SimulatedDisk::default();
         for event in &trace.events {
             disk.play(event)?;
         }
@@ -116,7 +120,11 @@ impl Run {
     }
 
     /// Cuts the power at the points where this mutation must show.
-    async fn check_mutation(&self, mutation: Mutation, summary: &mut Summary) -> Result<()> {
+    async fn check_mutation(
+        &self,
+        mutation: DurabilityMutation,
+        summary: &mut Summary,
+    ) -> Result<()> {
         let is_acknowledgement = |line: &str| {
             let number = line.strip_prefix("did ").and_then(|n| n.parse::<usize>().ok());
             number.is_some_and(|n| {
@@ -127,7 +135,7 @@ impl Run {
         let points = trace.cut_points(mutation, is_acknowledgement);
         let cuts_per_point = (160 / points.len().max(1)).max(1) as u64;
         let mut points = points.into_iter().peekable();
-        let (mut disk, mut known) = (Disk::default(), Known::default());
+        let (mut disk, mut known) = (SimulatedDisk::default(), Known::default());
         for (at, event) in trace.events.iter().enumerate() {
             while points.next_if_eq(&at).is_some() {
                 for fate in 0..cuts_per_point {
@@ -138,7 +146,7 @@ impl Run {
                 }
             }
             disk.play(event)?;
-            if let Event::Line(line) = event {
+            if let SyscallEvent::Line(line) = event {
                 known.on_line(line, &self.ops);
             }
         }
@@ -167,7 +175,7 @@ impl Run {
                         let dir = scratch()?;
                         disk.cut(dir.path(), &mut StdRng::seed_from_u64(fate))?;
                         let branch = Branch {
-                            disk: Disk::load(dir.path())?,
+                            disk: SimulatedDisk::load(dir.path())?,
                             trace: self.record_successor(dir.path(), contents)?,
                             known: Known { log: contents, snapshots: contents, begun: contents },
                             label: format!("{cut_label}, cut"),
@@ -184,7 +192,7 @@ impl Run {
             }
             if let Some(event) = trace.events.get(at) {
                 disk.play(event)?;
-                if let Event::Line(line) = event {
+                if let SyscallEvent::Line(line) = event {
                     known.on_line(line, &self.ops);
                 }
             }
@@ -195,7 +203,7 @@ impl Run {
     /// Checks one cut. Returns the number of operations that the store is after, if log and
     /// snapshots are after the same one. Starts openraft from one in ten, and from every store
     /// whose log and snapshots differ.
-    async fn cut(&self, disk: &Disk, known: Known, fate: u64) -> Result<Option<usize>> {
+    async fn cut(&self, disk: &SimulatedDisk, known: Known, fate: u64) -> Result<Option<usize>> {
         let dir = scratch()?;
         disk.cut(dir.path(), &mut StdRng::seed_from_u64(fate))?;
         let (contents, found) = self.check(dir.path(), known).await?;
@@ -206,7 +214,7 @@ impl Run {
             "the second time the contents differ"
         );
         if fate.is_multiple_of(10) || contents.is_none() {
-            let node = Node::open(dir.path(), self.engine)?;
+            let node = StoreNode::open(dir.path(), self.engine)?;
             raft::check_start(node, &found).await?;
         }
         Ok(contents)
@@ -216,7 +224,7 @@ impl Run {
     /// acts on must last from then on. `None` if the killed node was between its files.
     async fn kill(
         &self,
-        disk: &Disk,
+        disk: &SimulatedDisk,
         known: Known,
         (label, generation): (String, u64),
     ) -> Result<Option<Branch>> {
@@ -233,8 +241,8 @@ impl Run {
     }
 
     /// Records a node that starts on `dir`, continues after `contents` operations, and dies.
-    fn record_successor(&self, dir: &Path, contents: usize) -> Result<Trace> {
-        let mut trace = Trace::default();
+    fn record_successor(&self, dir: &Path, contents: usize) -> Result<SyscallTrace> {
+        let mut trace = SyscallTrace::default();
         let end = (contents + OPS_PER_PROCESS / 4).min(self.ops.len());
         trace.record(dir, &mut victim(dir, self.engine, self.seed, (contents, end)))?;
         Ok(trace)
@@ -242,7 +250,7 @@ impl Run {
 
     /// Returns the store's contents, and the operation after which they are expected.
     async fn check(&self, dir: &Path, known: Known) -> Result<(Option<usize>, StoreContents)> {
-        let mut node = Node::open(dir, self.engine)?;
+        let mut node = StoreNode::open(dir, self.engine)?;
         let found = node.read().await?;
         let logs = known.log..=known.begun;
         ensure!(
@@ -265,8 +273,8 @@ impl Run {
 
 /// A directory, the events that follow, and the number of cuts.
 struct Branch {
-    disk: Disk,
-    trace: Trace,
+    disk: SimulatedDisk,
+    trace: SyscallTrace,
     known: Known,
     label: String,
     cuts: usize,
@@ -311,9 +319,13 @@ fn victim(dir: &Path, engine: StorageEngine, seed: u64, ops: (usize, usize)) -> 
 }
 
 /// Makes a disk.
-fn new_disk() -> Disk {
+fn new_disk() -> SimulatedDisk {
     let keeps_order = std::env::var_os("MUSTER_NAMES").is_none_or(|begun| begun != "any");
-    if keeps_order { Disk::default() } else { Disk::default().with_names_in_any_order() }
+    if keeps_order {
+        SimulatedDisk::default()
+    } else {
+        SimulatedDisk::default().with_names_in_any_order()
+    }
 }
 
 /// Returns the number of cuts: a few, or as many as a soak requests.
@@ -380,9 +392,9 @@ async fn no_cut_loses_what_musters_store_acknowledged() -> Result<()> {
 async fn a_store_whose_creation_was_interrupted_loses_nothing_later() -> Result<()> {
     let run = Run::record(MUSTER, 1, OPS_PER_PROCESS)?;
     let mut summary = Summary::empty(MUSTER);
-    let mut disk = Disk::default();
+    let mut disk = SimulatedDisk::default();
     for (at, event) in run.trace.events.iter().enumerate() {
-        if *event == Event::Line("did 0".to_owned()) {
+        if *event == SyscallEvent::Line("did 0".to_owned()) {
             break;
         }
         let label = (format!("event {at}"), 1);
@@ -410,7 +422,7 @@ async fn a_store_that_does_not_sync_is_caught() -> Result<()> {
 #[tokio::test]
 async fn every_part_of_the_discipline_that_is_left_out_is_caught() -> Result<()> {
     let run = Run::record(MUSTER, 3, OPS_PER_PROCESS)?;
-    for mutation in Mutation::ALL {
+    for mutation in DurabilityMutation::ALL {
         let mut summary = Summary::empty(MUSTER);
         run.check_mutation(mutation, &mut summary).await?;
         writeln!(
@@ -438,15 +450,15 @@ fn every_acknowledgement_waits_for_a_sync_of_the_data() -> Result<()> {
     let mut acknowledged = 0;
     for event in &run.trace.events {
         match event {
-            Event::Line(line) if !line.starts_with("did ") => synced = false,
-            Event::Line(line) => {
+            SyscallEvent::Line(line) if !line.starts_with("did ") => synced = false,
+            SyscallEvent::Line(line) => {
                 let number: usize = line.strip_prefix("did ").context("an odd line")?.parse()?;
                 if run.ops[number].acknowledges_log() {
                     ensure!(synced, "operation {number} was acknowledged without a sync");
                     acknowledged += 1;
                 }
             }
-            Event::Sync { path, .. } => synced |= path == Path::new("raft/data/db"),
+            SyscallEvent::Sync { path, .. } => synced |= path == Path::new("raft/data/db"),
             _ => {}
         }
     }

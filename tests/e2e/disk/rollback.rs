@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::remove_dir_all(to).ok();
@@ -13,7 +13,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-fn until_it_writes(cluster: &Cluster, node: &str, description: &str) -> Result<()> {
+fn until_it_writes(cluster: &LabCluster, node: &str, description: &str) -> Result<()> {
     let args = ["token", "create", "--role", "worker", "--description", description];
     until(&format!("a write through {node}"), HEALTHY, || {
         let output = cluster.ctl_at(node, &args).map_err(|e| format!("{e:#}"))?;
@@ -37,10 +37,10 @@ fn the_same_holds_if_the_others_have_written_more_since() {
 
 fn check(name: &str, writes_after: usize) {
     scenario(name, |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let disks = |cluster: &Cluster, name: &str| {
+        let disks = |cluster: &LabCluster, name: &str| {
             let dir = cluster.node(name).host.dir().to_owned();
             (dir.join("state"), dir.join("image"))
         };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
-use muster_tests::store::Node;
+use muster_tests::store::StoreNode;
 use muster_tests::store::engines::MUSTER;
 use muster_tests::store::raft::single_voter;
 use muster_tests::store::script::{OPS_PER_PROCESS, StoreContents, script};
@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 /// Makes a directory with a store after one script, and returns its contents.
 async fn store(seed: u64) -> Result<(tempfile::TempDir, StoreContents)> {
     let dir = tempfile::tempdir()?;
-    let mut node = Node::open(dir.path(), MUSTER)?;
+    let mut node = StoreNode::open(dir.path(), MUSTER)?;
     let mut contents = StoreContents::default();
     for op in script(seed, OPS_PER_PROCESS) {
         node.perform(&op, &contents).await?;
@@ -28,7 +28,7 @@ async fn store(seed: u64) -> Result<(tempfile::TempDir, StoreContents)> {
 }
 
 async fn read(dir: &Path) -> Result<StoreContents> {
-    Node::open(dir, MUSTER)?.read().await
+    StoreNode::open(dir, MUSTER)?.read().await
 }
 
 /// Returns true if the log is unchanged, and so is the state, or it is that of the snapshot before,
@@ -266,7 +266,7 @@ async fn a_restarted_leader_does_not_continue_to_lead_in_its_term() -> Result<()
     let dir = tempfile::tempdir()?;
     let mut terms = BTreeSet::new();
     for _ in 0..3 {
-        let raft = single_voter(Node::open(dir.path(), MUSTER)?).await?;
+        let raft = single_voter(StoreNode::open(dir.path(), MUSTER)?).await?;
         let term = raft.metrics().borrow().vote.leader_id.term;
         ensure!(terms.insert(term), "it led in term {term} before");
         raft.shutdown().await?;

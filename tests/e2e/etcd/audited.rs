@@ -1,14 +1,14 @@
 //! Actions on etcd without a majority: none is done that the audit log cannot record.
 
 use anyhow::ensure;
-use muster_tests::{Cluster, Plan, scenario};
+use muster_tests::{ClusterPlan, LabCluster, scenario};
 
 /// A certificate, a copy of all data and a defragmentation were given or done after 8 s, without a
 /// trace in the cluster.
 #[test]
 fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
     scenario("unaudited", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         for name in ["cp-2", "cp-3"] {

@@ -1,12 +1,13 @@
 //! Founders whose addresses change after the birth and before their etcd has started.
 
 use anyhow::Result;
-use muster_tests::{Cluster, Discovery, Lab, PausedEtcd, PausedStep, Plan};
+use muster_tests::{ClusterPlan, DiscoveryMethod, Lab, LabCluster, PausedEtcd, PausedStep};
 
 /// etcd's initial cluster had the old addresses and the units the new ones. One founder that had
 /// moved refused to start, and several that had moved never found each other.
 fn move_all(lab: &Lab, founders: u8) -> Result<()> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(founders).discovery(Discovery::Mdns))?;
+    let mut cluster =
+        LabCluster::plan(lab, &ClusterPlan::of(founders).discovery(DiscoveryMethod::Mdns))?;
     let mut paused = Vec::new();
     for name in cluster.names() {
         let etcd = PausedEtcd::on(&cluster, &name, PausedStep::Start)?;

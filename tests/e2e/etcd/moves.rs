@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use muster_tests::address_change::AddressChange;
-use muster_tests::checker::access::{Access, Addresses};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::access::{ClusterAccess, NodeAddresses};
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Discovery, Plan, scenario};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario};
 
 const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
@@ -17,8 +17,8 @@ const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 const SOME: usize = 10;
 
 fn change_addresses(
-    cluster: &mut Cluster,
-    known: &Addresses,
+    cluster: &mut LabCluster,
+    known: &NodeAddresses,
     to: &[(&'static str, Ipv4Addr)],
 ) -> Result<()> {
     for (name, address) in to {
@@ -33,21 +33,21 @@ fn change_addresses(
 /// and the end of the third was the end of etcd.
 #[test]
 fn etcd_survives_a_swap_of_addresses_a_move_of_all_members_and_a_power_cut_in_its_middle() {
-    move_members("etcd-moves", &Plan::of(3));
+    move_members("etcd-moves", &ClusterPlan::of(3));
 }
 
 /// Each version of etcd connects its members by itself.
 #[test]
 fn members_with_different_versions_of_etcd_survive_the_same() {
-    move_members("etcd-mixed-moves", &Plan::of(3).newer_etcd(&["cp-1", "cp-3"]));
+    move_members("etcd-mixed-moves", &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-3"]));
 }
 
-fn move_members(name: &str, plan: &Plan) {
+fn move_members(name: &str, plan: &ClusterPlan) {
     scenario(name, |lab| {
-        let mut cluster = Cluster::plan(lab, &plan.clone().discovery(Discovery::Mdns))?;
+        let mut cluster = LabCluster::plan(lab, &plan.clone().discovery(DiscoveryMethod::Mdns))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let known = Addresses::default();
+        let known = NodeAddresses::default();
         let [first, second, third] = NAMES.map(|name| cluster.node(name).host.address());
         NAMES
             .iter()
@@ -55,9 +55,9 @@ fn move_members(name: &str, plan: &Plan) {
             .for_each(|(name, address)| known.set(name, address));
         let members = NAMES.map(|name| AddressChange::before(&cluster, name));
         let members = members.into_iter().collect::<Result<Vec<_>>>()?;
-        let access = Access::of(&cluster, known.clone())?;
+        let access = ClusterAccess::of(&cluster, known.clone())?;
         let names = NAMES.map(str::to_owned).to_vec();
-        let clients = Clients::start(&cluster.operator, access, names, Instant::now());
+        let clients = WorkloadClients::start(&cluster.operator, access, names, Instant::now());
         clients.until_more_writes(SOME)?;
 
         change_addresses(&mut cluster, &known, &[("cp-1", second), ("cp-2", first)])?;

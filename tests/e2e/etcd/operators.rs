@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
 use muster_tests::lab::run;
-use muster_tests::{Cluster, Lab, Plan, scenario, until};
+use muster_tests::{ClusterPlan, Lab, LabCluster, scenario, until};
 use serde_json::Value;
 
 fn list<'a>(answer: &'a Value, field: &str) -> &'a [Value] {
@@ -21,11 +21,11 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-fn ask(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+fn ask(cluster: &LabCluster, args: &[&str]) -> Result<Value> {
     cluster.ctl(&[args, &["-o", "json"]].concat())?.json()
 }
 
-fn etcd_leader(cluster: &Cluster) -> Result<String> {
+fn etcd_leader(cluster: &LabCluster) -> Result<String> {
     until("etcd to have one leader", HEALTHY, || {
         let status = ask(cluster, &["etcd", "status"]).map_err(|e| format!("{e:#}"))?;
         let leaders: Vec<_> =
@@ -38,7 +38,7 @@ fn etcd_leader(cluster: &Cluster) -> Result<String> {
 }
 
 /// Runs `openssl` on the operator's machine, without standard input.
-fn openssl(cluster: &Cluster, args: &[&str]) -> Result<String> {
+fn openssl(cluster: &LabCluster, args: &[&str]) -> Result<String> {
     let mut command = cluster.operator.command("openssl");
     output_of(command.args(args).stdin(std::process::Stdio::null()))?.success()
 }
@@ -46,7 +46,7 @@ fn openssl(cluster: &Cluster, args: &[&str]) -> Result<String> {
 #[test]
 fn operators_look_after_etcd_and_a_new_cluster_begins_with_its_snapshot() {
     scenario("etcd", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         commands_tell_and_do(&cluster)?;
@@ -62,7 +62,7 @@ fn operators_look_after_etcd_and_a_new_cluster_begins_with_its_snapshot() {
     });
 }
 
-fn commands_tell_and_do(cluster: &Cluster) -> Result<()> {
+fn commands_tell_and_do(cluster: &LabCluster) -> Result<()> {
     let members = ask(cluster, &["etcd", "members"])?;
     let names: Vec<_> = list(&members, "members").iter().map(|m| text(m, "name")).collect();
     ensure!(names.len() == 3 && names.iter().all(|n| n.starts_with("cp-")), "{members}");
@@ -97,7 +97,7 @@ fn commands_tell_and_do(cluster: &Cluster) -> Result<()> {
 }
 
 /// The first of etcd's list was selected, even if it had been down for a week.
-fn leadership_goes_to_a_member_that_answers(cluster: &mut Cluster) -> Result<()> {
+fn leadership_goes_to_a_member_that_answers(cluster: &mut LabCluster) -> Result<()> {
     let leader = etcd_leader(cluster)?;
     let members = ask(cluster, &["etcd", "members"])?;
     let names: Vec<_> = list(&members, "members").iter().map(|m| text(m, "name")).collect();
@@ -110,7 +110,7 @@ fn leadership_goes_to_a_member_that_answers(cluster: &mut Cluster) -> Result<()>
     cluster.until_healthy()
 }
 
-fn stock_tools_work_until_the_credentials_expire(cluster: &Cluster) -> Result<()> {
+fn stock_tools_work_until_the_credentials_expire(cluster: &LabCluster) -> Result<()> {
     cluster.etcd_put("kept", "yes")?;
     ensure!(cluster.etcd_get("kept")? == "yes", "etcd lost a write");
     let health = cluster.etcdctl(&["endpoint", "health", "--cluster", "-w", "json"])?.json()?;
@@ -148,7 +148,7 @@ fn stock_tools_work_until_the_credentials_expire(cluster: &Cluster) -> Result<()
 }
 
 /// Writes a PEM certificate to a file named by its SHA-256.
-fn keep(cluster: &Cluster, dir: &Path, pem: &str) -> Result<String> {
+fn keep(cluster: &LabCluster, dir: &Path, pem: &str) -> Result<String> {
     let path = dir.join("one.pem");
     fs::write(&path, pem)?;
     let shown = openssl(
@@ -162,7 +162,7 @@ fn keep(cluster: &Cluster, dir: &Path, pem: &str) -> Result<String> {
 }
 
 /// Returns the certificate that a server presents, after `openssl s_client` has verified it.
-fn shown_at(cluster: &Cluster, place: &str, authority: &Path, more: &[&str]) -> Result<String> {
+fn shown_at(cluster: &LabCluster, place: &str, authority: &Path, more: &[&str]) -> Result<String> {
     let authority = authority.display().to_string();
     let args = ["s_client", "-connect", place, "-CAfile", &authority, "-verify_return_error"];
     let mut command = cluster.operator.command("timeout");
@@ -180,7 +180,7 @@ fn shown_at(cluster: &Cluster, place: &str, authority: &Path, more: &[&str]) -> 
 }
 
 /// Returns the node certificate in a state directory.
-fn node_certificate(cluster: &Cluster, name: &str) -> Result<String> {
+fn node_certificate(cluster: &LabCluster, name: &str) -> Result<String> {
     let file = cluster.node(name).host.dir().join("state/membership.json");
     let membership: Value = serde_json::from_str(&fs::read_to_string(file)?)?;
     let der = membership["chain"][0].as_str().context("no certificate")?;
@@ -189,7 +189,7 @@ fn node_certificate(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
 }
 
-fn openssl_accepts_every_certificate(cluster: &Cluster) -> Result<()> {
+fn openssl_accepts_every_certificate(cluster: &LabCluster) -> Result<()> {
     let dir = cluster.operator.dir().join("pki");
     fs::create_dir(&dir)?;
     let pki = ask(cluster, &["pki", "show"])?;
@@ -240,7 +240,7 @@ fn openssl_accepts_every_certificate(cluster: &Cluster) -> Result<()> {
 }
 
 /// Writes every authority to a file, after `openssl` has accepted it.
-fn authorities(cluster: &Cluster, dir: &Path, pki: &Value) -> Result<BTreeMap<String, PathBuf>> {
+fn authorities(cluster: &LabCluster, dir: &Path, pki: &Value) -> Result<BTreeMap<String, PathBuf>> {
     let mut files = BTreeMap::new();
     for authority in list(pki, "authorities") {
         let name = text(authority, "name").to_owned();
@@ -267,7 +267,7 @@ fn authorities(cluster: &Cluster, dir: &Path, pki: &Value) -> Result<BTreeMap<St
     Ok(files)
 }
 
-fn snapshot(cluster: &Cluster, lab: &Lab) -> Result<PathBuf> {
+fn snapshot(cluster: &LabCluster, lab: &Lab) -> Result<PathBuf> {
     let file = lab.dir().join("etcd.snapshot");
     let path = file.display().to_string();
     let snapshot = ask(cluster, &["etcd", "snapshot", &path, "-n", "cp-3"])?;
@@ -285,7 +285,7 @@ fn snapshot(cluster: &Cluster, lab: &Lab) -> Result<PathBuf> {
 
 /// A new cluster on new machines starts with the data once, and never again.
 fn begins_with(lab: &Lab, snapshot: &Path) -> Result<()> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
     let config = cluster.config.clone();
     let path = snapshot.display().to_string();
     let restore = ["--restore-etcd", path.as_str()];

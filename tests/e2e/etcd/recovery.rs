@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::{HEALTHY, eventually};
 use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::wait::always;
-use muster_tests::{Cluster, Lab, Plan, scenario};
+use muster_tests::{ClusterPlan, Lab, LabCluster, scenario};
 use serde_json::json;
 
 use crate::restore::kept_on;
@@ -16,7 +16,7 @@ use crate::restore::kept_on;
 const TWO_ROUNDS: Duration = Duration::from_secs(14);
 
 /// Waits until the cluster is healthy with exactly these voters of etcd.
-fn until_voters(cluster: &Cluster, voters: &[&str]) -> Result<()> {
+fn until_voters(cluster: &LabCluster, voters: &[&str]) -> Result<()> {
     eventually("the voters of etcd", || {
         let listed = cluster.ctl_at(voters[0], &["etcd", "members", "-o", "json"])?.json()?;
         let members = listed["members"].as_array().context("members")?;
@@ -28,12 +28,12 @@ fn until_voters(cluster: &Cluster, voters: &[&str]) -> Result<()> {
 }
 
 /// Writes the key `kept`, and waits until this node's etcd has it.
-fn keep(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
+fn keep(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
     cluster.etcd_put("kept", value)?;
     until_kept(cluster, name, value)
 }
 
-fn until_kept(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
+fn until_kept(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
     eventually("the value", || {
         let found = kept_on(cluster, name)?;
         ensure!(found == value, "{name} has {found}");
@@ -41,14 +41,14 @@ fn until_kept(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
     })
 }
 
-fn until_removed(cluster: &mut Cluster, name: &str) -> Result<()> {
+fn until_removed(cluster: &mut LabCluster, name: &str) -> Result<()> {
     let mut process = cluster.node_mut(name).process.take().context("a process")?;
     let status = process.wait_exit(HEALTHY)?;
     ensure!(status.code() == Some(78), "{name} ended with {status}");
     cluster.node(name).host.kill_all()
 }
 
-fn cut(lab: &Lab, cluster: &Cluster, left: &[&str], right: &[&str]) -> Result<()> {
+fn cut(lab: &Lab, cluster: &LabCluster, left: &[&str], right: &[&str]) -> Result<()> {
     let hosts =
         |names: &[&str]| names.iter().map(|name| &cluster.node(name).host).collect::<Vec<_>>();
     lab.partition(&hosts(left), &hosts(right))
@@ -57,7 +57,7 @@ fn cut(lab: &Lab, cluster: &Cluster, left: &[&str], right: &[&str]) -> Result<()
 #[test]
 fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
     scenario("recover-one", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         cluster.until_shown("recover", "Nothing to recover")?;
@@ -110,7 +110,7 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
 }
 
 /// They have a majority among themselves, and at first they reach the worker only.
-fn the_lost_nodes_return(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+fn the_lost_nodes_return(lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     let membership = cluster.node("worker-1").host.dir().join("state/membership.json");
     cut(lab, cluster, &["cp-1"], &["cp-2", "cp-3", "worker-1"])?;
     cluster.stop("worker-1")?;
@@ -134,7 +134,7 @@ fn the_lost_nodes_return(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 fn of_two_survivors_the_newer_continues_whichever_is_asked() {
     scenario("recover-two", |lab| {
         let names = &["cp-1", "cp-2", "cp-3", "cp-4", "cp-5"];
-        let mut cluster = Cluster::plan(lab, &Plan::of(5).newer_etcd(names))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5).newer_etcd(names))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         keep(&cluster, "cp-1", "old")?;
@@ -162,7 +162,7 @@ fn of_two_survivors_the_newer_continues_whichever_is_asked() {
 #[test]
 fn a_survivor_that_missed_a_join_fences_the_node_that_it_never_knew() {
     scenario("recover-stale", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3))?;
         ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
         until_voters(&cluster, &["cp-1", "cp-2", "cp-3"])?;
         cluster.kill("cp-1")?;
@@ -184,7 +184,7 @@ fn a_survivor_that_missed_a_join_fences_the_node_that_it_never_knew() {
 #[test]
 fn etcd_continues_from_the_only_node_that_has_its_data() {
     scenario("recover-etcd", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         keep(&cluster, "cp-3", "only here")?;

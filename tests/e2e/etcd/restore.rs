@@ -6,11 +6,11 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, Lab, PausedEtcd, PausedStep, Plan, scenario, until};
+use muster_tests::{ClusterPlan, Lab, LabCluster, PausedEtcd, PausedStep, scenario, until};
 
 /// Takes two snapshots of a cluster, with the key `kept` in both.
 pub(super) fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     let take = |name: &str| -> Result<String> {
@@ -23,7 +23,7 @@ pub(super) fn snapshots(lab: &Lab, to: &Path) -> Result<[String; 2]> {
 }
 
 /// Reads a key from one member's own data, without a quorum.
-pub(super) fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
+pub(super) fn kept_on(cluster: &LabCluster, name: &str) -> Result<String> {
     // This call also creates the credentials.
     cluster.etcd_get("kept")?;
     let at = format!("https://{}:2379", cluster.node(name).host.address());
@@ -34,7 +34,7 @@ pub(super) fn kept_on(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(output_of(&mut command)?.success()?.trim_end().to_owned())
 }
 
-pub(super) fn waiting_for(cluster: &Cluster, name: &str) -> Result<String, String> {
+pub(super) fn waiting_for(cluster: &LabCluster, name: &str) -> Result<String, String> {
     let output = cluster.ctl_at(name, &["status", "-n", name, "-o", "json"]);
     let status =
         output.and_then(muster_tests::ctl::CommandOutput::json).map_err(|e| format!("{e:#}"))?;
@@ -56,7 +56,7 @@ fn a_founder_killed_before_its_etcd_began_never_begins_with_nothing() {
         let [snapshot, other] = files.context("no snapshots")?;
         let restore = ["--restore-etcd", snapshot.as_str()];
 
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         // A worker has nothing to restore and delays no other node.
         cluster.start("worker-1")?;
         let paused = PausedEtcd::on(&cluster, "cp-1", PausedStep::Restore)?;

@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, ensure};
 use muster_init::units::etcd::client::snapshot;
 use muster_tests::ctl::output_of;
 use muster_tests::machines::in_workspace;
-use muster_tests::{Cluster, Plan, eventually, scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
 /// Returns the names of the snapshots on a node's disk, in their order.
-fn saved_on(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
+fn saved_on(cluster: &LabCluster, name: &str) -> Result<Vec<String>> {
     let files = fs::read_dir(cluster.node(name).host.dir().join("state/snapshots"))?;
     let names = files.flatten().map(|file| file.file_name().to_string_lossy().into_owned());
     let mut names: Vec<_> = names.filter(|name| name.ends_with("Z.db")).collect();
@@ -19,7 +19,7 @@ fn saved_on(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
 }
 
 /// Checks that the disk of this node alone has whole snapshots with a value. The node must be off.
-fn ensure_own_snapshots(cluster: &Cluster, name: &str, value: &[u8]) -> Result<()> {
+fn ensure_own_snapshots(cluster: &LabCluster, name: &str, value: &[u8]) -> Result<()> {
     let saved = saved_on(cluster, name)?;
     ensure!(!saved.is_empty(), "{name} has no snapshot");
     for file in saved {
@@ -32,7 +32,7 @@ fn ensure_own_snapshots(cluster: &Cluster, name: &str, value: &[u8]) -> Result<(
 }
 
 /// Runs a line of the shell next to `node.yaml`.
-fn shell(cluster: &Cluster, line: &str) -> Result<String> {
+fn shell(cluster: &LabCluster, line: &str) -> Result<String> {
     let directory = cluster.config.parent().context("a directory")?;
     output_of(Command::new("sh").args(["-ec", line]).current_dir(directory))?.success()
 }
@@ -40,7 +40,7 @@ fn shell(cluster: &Cluster, line: &str) -> Result<String> {
 #[test]
 fn snapshots_are_saved_uploaded_and_pruned_and_one_restores_a_lost_cluster() {
     scenario("scheduled-snapshots", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.write_hook("upload-snapshot", "")?;
         let hook = in_workspace("deploy/upload-snapshot");
         shell(&cluster, &format!("cp '{}' .", hook.display()))?;
@@ -96,7 +96,7 @@ fn snapshots_are_saved_uploaded_and_pruned_and_one_restores_a_lost_cluster() {
         shell(&cluster, "age -d -i key -o restored.db \"$(ls store/cp-1-* | tail -n 1)\"")?;
         let snapshot = cluster.config.with_file_name("restored.db").display().to_string();
         scenario("scheduled-restore", |lab| {
-            let mut new = Cluster::plan(lab, &Plan::of(1))?;
+            let mut new = LabCluster::plan(lab, &ClusterPlan::of(1))?;
             new.start_with("cp-1", &new.config.clone(), &["--restore-etcd", &snapshot])?;
             new.until_healthy()?;
             ensure!(new.etcd_get("kept")? == "hunter2");

@@ -3,17 +3,17 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::{HEALTHY, newer_etcd};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::json;
 
 use super::restore::{kept_on, snapshots, waiting_for};
 
 /// Returns the version of every member of etcd.
-fn versions(cluster: &Cluster) -> Result<Vec<String>> {
+fn versions(cluster: &LabCluster) -> Result<Vec<String>> {
     let output = cluster.ctl(&["etcd", "status", "-o", "json"])?;
     let status = CommandOutput::json(output)?;
     let members = status["members"].as_array().context("no members")?;
@@ -21,7 +21,7 @@ fn versions(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 /// Runs `musterd --check` on the state of cp-1.
-fn check_start(cluster: &Cluster, config: &Path) -> Result<CommandOutput> {
+fn check_start(cluster: &LabCluster, config: &Path) -> Result<CommandOutput> {
     let host = &cluster.node("cp-1").host;
     let mut musterd = host.command(binary("musterd")?);
     musterd.arg("--check").arg("--config").arg(config);
@@ -32,7 +32,7 @@ fn check_start(cluster: &Cluster, config: &Path) -> Result<CommandOutput> {
 #[test]
 fn etcd_is_upgraded_node_by_node_and_returns_only_until_all_have_the_new_version() {
     scenario("etcd-versions", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let older = cluster.config.clone();
@@ -40,8 +40,8 @@ fn etcd_is_upgraded_node_by_node_and_returns_only_until_all_have_the_new_version
         let mut document = cluster.document()?;
         document["machine"]["etcd"] = json!({"binary": newer_etcd()?});
         cluster.write_config(&newer, &document)?;
-        let clients = Clients::of(&cluster)?;
-        let restart = |cluster: &mut Cluster, name: &str, config: &Path| -> Result<()> {
+        let clients = WorkloadClients::of(&cluster)?;
+        let restart = |cluster: &mut LabCluster, name: &str, config: &Path| -> Result<()> {
             cluster.kill(name)?;
             cluster.start_with(name, config, &[])
         };
@@ -59,7 +59,7 @@ fn etcd_is_upgraded_node_by_node_and_returns_only_until_all_have_the_new_version
         ensure!(found.iter().all(|version| version.starts_with("3.5.")), "{found:?}");
         // The nodes tell each other their versions.
         let agreed = || -> Result<bool> {
-            let read = |node: &muster_tests::cluster::Node| {
+            let read = |node: &muster_tests::cluster::ClusterNode| {
                 std::fs::read_to_string(node.host.dir().join("state/etcd/g0.started"))
             };
             let records = cluster.nodes.values().map(read).collect::<std::io::Result<Vec<_>>>()?;
@@ -95,8 +95,8 @@ fn a_cluster_with_a_newer_etcd_is_born_from_the_snapshot_of_an_older_one() {
             Ok(())
         });
         let [snapshot, _] = files.context("no snapshots")?;
-        let plan = Plan::of(3).newer_etcd(&["cp-*"]);
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let plan = ClusterPlan::of(3).newer_etcd(&["cp-*"]);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         let config = cluster.config.clone();
         for name in cluster.names() {
             cluster.start_with(&name, &config, &["--restore-etcd", &snapshot])?;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::wait::always;
-use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
 fn has_members(members: &Value, control_planes: usize, workers: usize) -> bool {
@@ -23,16 +23,17 @@ fn has_members(members: &Value, control_planes: usize, workers: usize) -> bool {
 
 /// Checks that this many etcd members are healthy, with stock `etcdctl` and the credentials of
 /// `client-config`.
-fn etcd_is_healthy(cluster: &Cluster, members: usize) -> Result<()> {
+fn etcd_is_healthy(cluster: &LabCluster, members: usize) -> Result<()> {
     let output = cluster.etcdctl(&["endpoint", "health", "--cluster", "-w", "json"])?.json()?;
     let healthy = output.as_array().map(|l| l.iter().filter(|e| e["health"] == true).count());
     ensure!(healthy == Some(members), "etcdctl sees {output}");
     Ok(())
 }
 
-fn born_by(discovery: Discovery, name: &str) {
+fn born_by(discovery: DiscoveryMethod, name: &str) {
     scenario(name, |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1).discovery(discovery))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).discovery(discovery))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let members = cluster.until_members("all four members alive", |m| has_members(m, 3, 1))?;
@@ -43,24 +44,25 @@ fn born_by(discovery: Discovery, name: &str) {
 
 #[test]
 fn founders_find_each_other_by_mdns_alone() {
-    born_by(Discovery::Mdns, "mdns");
+    born_by(DiscoveryMethod::Mdns, "mdns");
 }
 
 #[test]
 fn founders_find_each_other_by_dns_alone() {
-    born_by(Discovery::Dns, "dns");
+    born_by(DiscoveryMethod::Dns, "dns");
 }
 
 #[test]
 fn founders_find_each_other_by_static_peers_alone() {
-    born_by(Discovery::Static, "static");
+    born_by(DiscoveryMethod::Static, "static");
 }
 
 /// Without a DNS server. They found nobody, though every other program knew the names.
 #[test]
 fn founders_find_each_other_by_the_names_in_etc_hosts() {
     scenario("hosts-file", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).discovery(Discovery::Off))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).discovery(DiscoveryMethod::Off))?;
         let (hosts, config) = (cluster.config.with_file_name("hosts"), cluster.config.clone());
         let lines = cluster.nodes.iter();
         let lines = lines.map(|(name, node)| format!("{} {name}.rack\n", node.host.address()));
@@ -83,7 +85,8 @@ fn founders_find_each_other_by_the_names_in_etc_hosts() {
 #[test]
 fn founders_may_start_in_any_order_half_a_minute_apart() {
     scenario("staggered", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).discovery(Discovery::Mdns))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).discovery(DiscoveryMethod::Mdns))?;
         cluster.start("cp-3")?;
         std::thread::sleep(Duration::from_secs(12));
         cluster.start("cp-1")?;
@@ -100,7 +103,8 @@ fn founders_may_start_in_any_order_half_a_minute_apart() {
 #[test]
 fn three_of_five_candidates_found_and_two_join() {
     scenario("five", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(5).expect(3).discovery(Discovery::Mdns))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(5).expect(3).discovery(DiscoveryMethod::Mdns))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.until_members("five voters", |m| has_members(m, 5, 0))?;
@@ -121,7 +125,7 @@ fn three_of_five_candidates_found_and_two_join() {
 #[test]
 fn differing_configurations_are_never_born_and_both_sides_name_the_fields() {
     scenario("differing", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         let mut other = cluster.document()?;
         other["cluster"]["clusterName"] = json!("another");
         let other_file = cluster.operator.dir().join("other.yaml");
@@ -146,7 +150,7 @@ fn differing_configurations_are_never_born_and_both_sides_name_the_fields() {
 #[test]
 fn a_node_with_a_wrong_token_is_refused_and_learns_nothing() {
     scenario("wrong-token", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         let mut document = cluster.document()?;
         let other = muster_pki::token::Token::generate();
         document["machine"]["token"] = json!(*other.expose());

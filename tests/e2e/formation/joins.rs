@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Plan, eventually, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
 fn voters(members: &Value) -> usize {
@@ -15,7 +15,7 @@ fn find<'a>(members: &'a Value, name: &str) -> Option<&'a Value> {
     members["members"].as_array()?.iter().find(|m| m["name"] == name)
 }
 
-fn until_log(cluster: &Cluster, node: &str, words: &str) -> Result<()> {
+fn until_log(cluster: &LabCluster, node: &str, words: &str) -> Result<()> {
     let log = cluster.node(node).host.dir().join("musterd.log");
     until(&format!("{node} to log {words:?}"), HEALTHY, || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();
@@ -26,7 +26,7 @@ fn until_log(cluster: &Cluster, node: &str, words: &str) -> Result<()> {
 #[test]
 fn two_control_plane_nodes_and_five_workers_join_at_once() {
     scenario("join-storm", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(5).expect(3).workers(5))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5).expect(3).workers(5))?;
         for name in ["cp-1", "cp-2", "cp-3"] {
             cluster.start(name)?;
         }
@@ -50,7 +50,7 @@ fn two_control_plane_nodes_and_five_workers_join_at_once() {
 #[test]
 fn a_removed_node_is_out_at_once_and_cannot_return_with_its_old_identity() {
     scenario("removed", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_members("four voters and a worker", |m| {
             voters(m) == 4 && find(m, "worker-1").is_some()
@@ -82,7 +82,7 @@ fn a_removed_node_is_out_at_once_and_cannot_return_with_its_old_identity() {
 #[test]
 fn a_control_plane_of_three_becomes_one_of_two_and_of_one_and_the_last_stays() {
     scenario("shrinking", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.etcd_put("kept", "yes")?;
@@ -105,7 +105,7 @@ fn a_control_plane_of_three_becomes_one_of_two_and_of_one_and_the_last_stays() {
 #[test]
 fn a_wiped_machine_under_a_taken_name_is_refused_with_the_command_that_frees_it() {
     scenario("wiped", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let members = cluster.until_members("four", |m| find(m, "worker-1").is_some())?;
@@ -130,7 +130,7 @@ fn a_wiped_machine_under_a_taken_name_is_refused_with_the_command_that_frees_it(
 #[test]
 fn a_machine_that_knows_only_a_worker_joins_with_any_token() {
     scenario("through-a-worker", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(2))?;
         for name in ["cp-1", "cp-2", "cp-3"] {
             cluster.start(name)?;
         }
@@ -158,7 +158,7 @@ fn a_machine_that_knows_only_a_worker_joins_with_any_token() {
 #[test]
 fn a_token_admits_only_what_it_is_for() {
     scenario("tokens", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(3))?;
         for name in ["cp-1", "cp-2", "cp-3"] {
             cluster.start(name)?;
         }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::{Cluster, Discovery, Host, Plan, scenario, until};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, LabHost, scenario, until};
 use muster_types::ClusterId;
 
 /// Time for two clusters to meet, or to be forgotten: each greets strangers twice a minute.
 const MEETING: Duration = Duration::from_mins(3);
 
 /// Waits until all of these nodes have a cluster on their disks, and returns the clusters.
-fn clusters(cluster: &Cluster, names: &[&str]) -> Result<BTreeSet<ClusterId>> {
+fn clusters(cluster: &LabCluster, names: &[&str]) -> Result<BTreeSet<ClusterId>> {
     until(&format!("{names:?} to belong to a cluster"), HEALTHY, || {
         let found = cluster.cluster_ids_on_disk().map_err(|error| format!("{error:#}"))?;
         let found: BTreeMap<_, _> =
@@ -28,7 +28,7 @@ fn clusters(cluster: &Cluster, names: &[&str]) -> Result<BTreeSet<ClusterId>> {
 }
 
 /// Waits until one of these nodes has warned of the cluster `met` in its log.
-fn until_warned(cluster: &Cluster, names: [&str; 3], met: ClusterId) -> Result<()> {
+fn until_warned(cluster: &LabCluster, names: [&str; 3], met: ClusterId) -> Result<()> {
     let words = ["WARN", "another cluster was founded with this token", &met.to_string()];
     let has_warned = |name: &str| {
         let log = std::fs::read_to_string(cluster.node(name).host.dir().join("musterd.log"));
@@ -45,8 +45,8 @@ fn until_warned(cluster: &Cluster, names: [&str; 3], met: ClusterId) -> Result<(
 #[test]
 fn machines_that_start_next_to_a_living_cluster_join_it_and_found_none() {
     scenario("next-to-living", |lab| {
-        let plan = Plan::of(6).expect(3).workers(1).discovery(Discovery::Mdns);
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let plan = ClusterPlan::of(6).expect(3).workers(1).discovery(DiscoveryMethod::Mdns);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         for name in ["cp-1", "cp-2", "cp-3", "worker-1"] {
             cluster.start(name)?;
         }
@@ -68,10 +68,10 @@ fn machines_that_start_next_to_a_living_cluster_join_it_and_found_none() {
 #[test]
 fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
     scenario("two-clusters", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(6).expect(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(6).expect(3))?;
         let (left, right) = (["cp-1", "cp-2", "cp-3"], ["cp-4", "cp-5", "cp-6"]);
         let hosts = |names: [&str; 3]| names.map(|name| cluster.node(name).host.clone());
-        let (here, there): ([Host; 3], [Host; 3]) = (hosts(left), hosts(right));
+        let (here, there): ([LabHost; 3], [LabHost; 3]) = (hosts(left), hosts(right));
         lab.partition(&here.each_ref(), &there.each_ref())?;
         cluster.start_all()?;
         let kept = clusters(&cluster, &left)?.pop_first().context("a cluster")?;

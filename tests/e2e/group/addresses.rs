@@ -5,19 +5,19 @@ use std::net::Ipv4Addr;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::CommandOutput;
-use muster_tests::lab::{Host, run};
-use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
+use muster_tests::lab::{LabHost, run};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
 /// Runs `ip` on a host.
-fn ip_on(host: &Host, arguments: &[&str]) -> Result<()> {
+fn ip_on(host: &LabHost, arguments: &[&str]) -> Result<()> {
     let namespace = host.namespace_path();
     let namespace = namespace.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     run("ip", &[&["-n", namespace], arguments].concat()).map(drop)
 }
 
 /// Adds an interface with an address, and its carrier.
-fn add_interface(host: &Host, name: &str, address: &str) -> Result<()> {
+fn add_interface(host: &LabHost, name: &str, address: &str) -> Result<()> {
     let ip = |arguments: &[&str]| ip_on(host, arguments);
     ip(&["link", "add", name, "type", "bridge"])?;
     let (port, end) = (format!("{name}p"), format!("{name}e"));
@@ -30,14 +30,14 @@ fn add_interface(host: &Host, name: &str, address: &str) -> Result<()> {
 }
 
 /// Returns the first address of each member, by name.
-fn registered(cluster: &Cluster) -> Result<Vec<(String, String)>> {
+fn registered(cluster: &LabCluster) -> Result<Vec<(String, String)>> {
     let members = cluster.members()?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let list = members["members"].as_array().cloned().unwrap_or_default();
     Ok(list.iter().map(|member| (text(&member["name"]), text(&member["address"]))).collect())
 }
 
-fn assert_addresses(cluster: &Cluster) -> Result<()> {
+fn assert_addresses(cluster: &LabCluster) -> Result<()> {
     for (name, address) in registered(cluster)? {
         let expected = format!("{}:50000", cluster.node(&name).host.address());
         ensure!(address == expected, "{name} is at {address}, not at {expected}");
@@ -50,8 +50,8 @@ fn assert_addresses(cluster: &Cluster) -> Result<()> {
 #[test]
 fn neither_bridges_nor_floating_addresses_are_announced() {
     scenario("announced-addresses", |lab| {
-        let plan = Plan::of(3).workers(1).discovery(Discovery::Mdns);
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let plan = ClusterPlan::of(3).workers(1).discovery(DiscoveryMethod::Mdns);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         for (node, number) in cluster.nodes.values_mut().zip(201..=204) {
             // Leaves room for lower addresses in the subnet.
             node.host.change_address(Ipv4Addr::new(10, 77, 0, number))?;
@@ -86,7 +86,7 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
 #[test]
 fn a_founder_behind_a_router_that_translates_its_address_votes_in_raft_and_etcd() {
     scenario("translated-address", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         let host = &cluster.node("cp-3").host;
         lab.translate_address(host)?;
         let machine = json!({"network": {"addresses": [host.address()]}});
@@ -110,8 +110,8 @@ fn a_founder_behind_a_router_that_translates_its_address_votes_in_raft_and_etcd(
 #[test]
 fn a_node_finds_back_after_the_control_plane_was_replaced() {
     scenario("replaced-control-plane", |lab| {
-        let plan = Plan::of(2).workers(1).expect(1).discovery(Discovery::Mdns);
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let plan = ClusterPlan::of(2).workers(1).expect(1).discovery(DiscoveryMethod::Mdns);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         cluster.start("cp-1")?;
         cluster.until_healthy()?;
         cluster.start("worker-1")?;

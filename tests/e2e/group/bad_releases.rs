@@ -3,13 +3,13 @@
 use anyhow::{Context as _, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::releases::{import_script, start_with_slots, trust_releases};
-use muster_tests::{Cluster, Plan, Version, eventually, scenario};
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 
 #[test]
 fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
     scenario("corrupting-release", |lab| {
         // With two nodes no majority stops one that diverges: only the rollout can.
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).expect(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).expect(1))?;
         cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
         let mut late = cluster.nodes.split_off("cp-3");
         cluster.start("cp-1")?;
@@ -19,7 +19,7 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
         trust_releases(&cluster)?;
         // The next version applies this command wrongly.
         cluster.run("token create --role worker --description diverge")?.success()?;
-        import_script(&cluster, "0.2.0", "", Version::Next)?;
+        import_script(&cluster, "0.2.0", "", DaemonVersion::Next)?;
         let end = cluster.run("upgrade --release 0.2.0 --settle 1s --allow-outage --watch")?;
         ensure!(
             end.code == Some(1)
@@ -34,12 +34,12 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
         cluster.until_complete()?;
 
         // This one damages a file that only a start reads, whenever it stops.
-        let musterd = Version::Current.musterd()?;
+        let musterd = DaemonVersion::Current.musterd()?;
         let script = format!(
             "{} \"$@\"; code=$?; truncate -s 9 ../../membership.json; exit $code",
             musterd.display()
         );
-        import_script(&cluster, "0.3.0", &script, Version::Current)?;
+        import_script(&cluster, "0.3.0", &script, DaemonVersion::Current)?;
         cluster.run("upgrade --release 0.3.0 --settle 1s --deadline 2s")?.success()?;
         let (name, mut init) = eventually("a node to give up", || {
             let mut nodes = cluster.nodes.iter_mut();
@@ -69,12 +69,12 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
 #[test]
 fn a_full_disk_refuses_the_plan_and_an_abort_rolls_back_what_a_check_has_refused() {
     scenario("refused-release", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(2))?;
         let small = &mut cluster.node_mut("worker-2").host;
         let _disk = small.disk(&small.dir().join("state"), 64)?;
         start_with_slots(&mut cluster)?;
-        import_script(&cluster, "0.2.0", "", Version::Current)?;
-        import_script(&cluster, "0.1.0-rc.1", "", Version::Current)?;
+        import_script(&cluster, "0.2.0", "", DaemonVersion::Current)?;
+        import_script(&cluster, "0.1.0-rc.1", "", DaemonVersion::Current)?;
         let older = cluster.run("upgrade --release 0.1.0-rc.1")?.failure(1)?;
         ensure!(older.contains("is older than 0.1.0"), "{older}");
         let upgrade = "upgrade --release 0.2.0 --settle 1s";

@@ -6,19 +6,19 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::Value;
 
 const HOUR: i32 = 3_600;
 const DAY: i32 = 24 * HOUR;
 
-fn set_clocks(cluster: &Cluster, seconds: i32) -> Result<()> {
+fn set_clocks(cluster: &LabCluster, seconds: i32) -> Result<()> {
     let hosts = cluster.nodes.values().map(|node| &node.host).chain([&cluster.operator]);
     hosts.into_iter().try_for_each(|host| host.set_clock(seconds))
 }
 
 /// Creates a token that is valid for an hour. Returns its id.
-fn create_token(cluster: &Cluster, through: &str) -> Result<String> {
+fn create_token(cluster: &LabCluster, through: &str) -> Result<String> {
     let args = ["token", "create", "--role", "worker", "--ttl", "1h"];
     let token = cluster.ctl_at(through, &args)?.success()?;
     Ok(token.split('.').next().context("no token")?.to_owned())
@@ -26,7 +26,7 @@ fn create_token(cluster: &Cluster, through: &str) -> Result<String> {
 
 /// Checks that these tokens are valid, and that they expire before the certificate of a node, which is
 /// valid for 24 hours at most.
-fn expire_soon(cluster: &Cluster, tokens: &[&str]) -> Result<()> {
+fn expire_soon(cluster: &LabCluster, tokens: &[&str]) -> Result<()> {
     let status = cluster.ctl(&["status", "-o", "json"])?.json()?;
     let leaves = status["nodes"][0]["leaves"].as_array().context("no certificates")?;
     let end = leaves.iter().filter_map(|leaf| leaf["notAfter"].as_str()).min();
@@ -46,7 +46,7 @@ fn expire_soon(cluster: &Cluster, tokens: &[&str]) -> Result<()> {
 #[test]
 fn a_cluster_born_while_all_clocks_were_ahead_recovers() {
     scenario("born-ahead", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         set_clocks(&cluster, 3 * DAY)?;
         cluster.start_all()?;
         cluster.until_members("the founders", |members| {
@@ -67,7 +67,7 @@ fn a_cluster_born_while_all_clocks_were_ahead_recovers() {
 #[test]
 fn a_founder_whose_clock_is_wrong_is_named_and_the_birth_waits_for_it() {
     scenario("founders-clock", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.node("cp-2").host.set_clock(-20 * 365 * DAY)?;
         cluster.start_all()?;
         let is_named = |difference: &str| {
@@ -93,7 +93,7 @@ fn a_founder_whose_clock_is_wrong_is_named_and_the_birth_waits_for_it() {
 #[test]
 fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
     scenario("leaders-clock", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         set_clocks(&cluster, 0)?;
         cluster.start_all()?;
         cluster.until_healthy()?;
@@ -125,7 +125,7 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
 #[test]
 fn a_worker_whose_clock_is_hours_behind_keeps_its_certificate_and_connects_later() {
     scenario("workers-clock", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
         let dir = cluster.node("worker-1").host.dir().to_owned();
         cluster.node("worker-1").host.set_clock(-4 * HOUR)?;
         cluster.start_all()?;

@@ -2,13 +2,13 @@
 
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 
 /// Starts three control-plane nodes and a worker, copies the state directory of `member` to the machine `copy`,
 /// and expects that `health` names the member with the addresses of both machines.
 fn check_copy(member: &str, copy: &str) {
     scenario(&format!("copied-{member}"), |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3).workers(2))?;
         ["cp-1", "cp-2", "cp-3"].iter().try_for_each(|name| cluster.start(name))?;
         cluster.until_healthy()?;
         cluster.start("worker-1")?;

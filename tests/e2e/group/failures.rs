@@ -8,12 +8,12 @@ use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
-use muster_tests::{Cluster, Discovery, Plan, eventually, scenario, until};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario, until};
 use muster_types::wire::NODE_METADATA;
 use serde_json::Value;
 use tonic::Request;
 
-pub(super) fn leader(cluster: &Cluster) -> Result<String> {
+pub(super) fn leader(cluster: &LabCluster) -> Result<String> {
     until("a leader", HEALTHY, || {
         let members = cluster.members().map_err(|e| format!("{e:#}"))?;
         members["leader"].as_str().map(str::to_owned).ok_or_else(|| members.to_string())
@@ -21,7 +21,7 @@ pub(super) fn leader(cluster: &Cluster) -> Result<String> {
 }
 
 /// Makes one acknowledged write through any node.
-fn write(cluster: &Cluster, description: &str) -> Result<()> {
+fn write(cluster: &LabCluster, description: &str) -> Result<()> {
     let args = ["token", "create", "--role", "worker", "--description", description];
     cluster.ctl(&args)?.success().map(|_| ())
 }
@@ -29,7 +29,7 @@ fn write(cluster: &Cluster, description: &str) -> Result<()> {
 #[test]
 fn the_leader_is_killed_and_the_cluster_continues() {
     scenario("leader-killed", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         write(&cluster, "before")?;
@@ -58,7 +58,8 @@ fn the_leader_is_killed_and_the_cluster_continues() {
 #[test]
 fn all_nodes_lose_power_and_return_without_any_discovery() {
     scenario("power-loss", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1).discovery(Discovery::Mdns))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).discovery(DiscoveryMethod::Mdns))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         write(&cluster, "kept")?;
@@ -87,7 +88,7 @@ fn all_nodes_lose_power_and_return_without_any_discovery() {
 #[test]
 fn a_minority_refuses_writes_and_says_so_and_heals_by_itself() {
     scenario("minority", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let cut = leader(&cluster)?;
@@ -128,10 +129,10 @@ fn a_minority_refuses_writes_and_says_so_and_heals_by_itself() {
 #[test]
 fn etcd_is_killed_and_comes_back() {
     scenario("etcd-killed", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let unit = |cluster: &Cluster| -> Result<(u64, u64)> {
+        let unit = |cluster: &LabCluster| -> Result<(u64, u64)> {
             let status = cluster.ctl(&["status", "-o", "json"])?.json()?;
             let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
             let node = nodes.iter().find(|n| n["name"] == "cp-2").cloned().unwrap_or_default();
@@ -153,11 +154,11 @@ fn etcd_is_killed_and_comes_back() {
 #[test]
 fn an_etcd_member_whose_data_is_lost_is_replaced() {
     scenario("etcd-lost", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.etcd_put("kept", "yes")?;
-        let ids = |cluster: &Cluster| -> Result<Vec<String>> {
+        let ids = |cluster: &LabCluster| -> Result<Vec<String>> {
             let output = cluster.ctl(&["etcd", "members", "-o", "json"])?.json()?;
             let list = output["members"].as_array().cloned().unwrap_or_default();
             Ok(list.iter().map(|m| m["id"].to_string()).collect())
@@ -185,7 +186,7 @@ fn an_etcd_member_whose_data_is_lost_is_replaced() {
 #[test]
 fn a_node_whose_address_changes_is_the_same_member() {
     scenario("new-address", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let change = AddressChange::before(&cluster, "cp-3")?;
@@ -201,7 +202,7 @@ fn a_node_whose_address_changes_is_the_same_member() {
 #[test]
 fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
     scenario("worker-stays-ready", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let log = cluster.node("worker-1").host.dir().join("musterd.log");

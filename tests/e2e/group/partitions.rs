@@ -6,18 +6,18 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::CommandOutput;
-use muster_tests::{Cluster, Host, Lab, Plan, report, scenario, until};
+use muster_tests::{ClusterPlan, Lab, LabCluster, LabHost, report, scenario, until};
 use serde_json::Value;
 
-fn healthy(lab: &Lab, plan: &Plan) -> Result<Cluster> {
-    let mut cluster = Cluster::plan(lab, plan)?;
+fn healthy(lab: &Lab, plan: &ClusterPlan) -> Result<LabCluster> {
+    let mut cluster = LabCluster::plan(lab, plan)?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     Ok(cluster)
 }
 
 /// Returns the leader, as a node with a confirmed majority reports it.
-fn leader_at(cluster: &Cluster, node: &str) -> Result<String, String> {
+fn leader_at(cluster: &LabCluster, node: &str) -> Result<String, String> {
     let output = cluster.ctl_at(node, &["members", "-o", "json"]).and_then(CommandOutput::json);
     let members = output.map_err(|e| format!("{e:#}"))?;
     match members["leader"].as_str() {
@@ -26,20 +26,20 @@ fn leader_at(cluster: &Cluster, node: &str) -> Result<String, String> {
     }
 }
 
-fn leader(cluster: &Cluster) -> Result<String> {
+fn leader(cluster: &LabCluster) -> Result<String> {
     until("a leader", HEALTHY, || leader_at(cluster, "cp-1"))
 }
 
-fn others(cluster: &Cluster, than: &str) -> Vec<String> {
+fn others(cluster: &LabCluster, than: &str) -> Vec<String> {
     cluster.names().into_iter().filter(|name| name != than).collect()
 }
 
-fn hosts<'a>(cluster: &'a Cluster, names: &[String]) -> Vec<&'a Host> {
+fn hosts<'a>(cluster: &'a LabCluster, names: &[String]) -> Vec<&'a LabHost> {
     names.iter().map(|name| &cluster.node(name).host).collect()
 }
 
 /// Waits until a write through this node is acknowledged.
-fn until_it_writes(cluster: &Cluster, node: &str, description: &str) -> Result<()> {
+fn until_it_writes(cluster: &LabCluster, node: &str, description: &str) -> Result<()> {
     let args = ["token", "create", "--role", "worker", "--description", description];
     until(&format!("a write through {node}"), HEALTHY, || {
         let output = cluster.ctl_at(node, &args).map_err(|e| format!("{e:#}"))?;
@@ -47,7 +47,7 @@ fn until_it_writes(cluster: &Cluster, node: &str, description: &str) -> Result<(
     })
 }
 
-fn refuses_and_says_why(cluster: &Cluster, node: &str) -> Result<()> {
+fn refuses_and_says_why(cluster: &LabCluster, node: &str) -> Result<()> {
     let refused = cluster.ctl_at(node, &["token", "create", "--role", "worker"])?;
     ensure!(refused.code != Some(0), "{node} took a write without a majority: {}", refused.out);
     ensure!(refused.err.contains("majority"), "{node} does not say why: {}", refused.err);
@@ -55,7 +55,7 @@ fn refuses_and_says_why(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 /// Checks that every node has every token of `written`.
-fn all_have(cluster: &Cluster, written: &[&str]) -> Result<()> {
+fn all_have(cluster: &LabCluster, written: &[&str]) -> Result<()> {
     for name in cluster.names() {
         let tokens = cluster.ctl_at(&name, &["token", "list", "-o", "json"])?.success()?;
         for description in written {
@@ -68,7 +68,7 @@ fn all_have(cluster: &Cluster, written: &[&str]) -> Result<()> {
 #[test]
 fn without_any_majority_every_node_refuses_and_says_so_and_all_recover() {
     scenario("no-majority", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         until_it_writes(&cluster, "cp-1", "before")?;
         lab.isolate_all(&hosts(&cluster, &cluster.names()))?;
         for name in cluster.names() {
@@ -91,7 +91,7 @@ fn without_any_majority_every_node_refuses_and_says_so_and_all_recover() {
 #[test]
 fn a_leader_that_receives_nothing_is_replaced_while_it_still_sends() {
     scenario("leader-without-inbound", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         let old = leader(&cluster)?;
         let rest = others(&cluster, &old);
         for from in hosts(&cluster, &rest) {
@@ -108,7 +108,7 @@ fn a_leader_that_receives_nothing_is_replaced_while_it_still_sends() {
 #[test]
 fn a_leader_that_sends_in_vain_is_replaced_while_it_still_receives() {
     scenario("leader-without-outbound", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         let old = leader(&cluster)?;
         let rest = others(&cluster, &old);
         for to in hosts(&cluster, &rest) {
@@ -122,7 +122,7 @@ fn a_leader_that_sends_in_vain_is_replaced_while_it_still_receives() {
 }
 
 /// Waits for another leader, as `witness` sees it, and for a write under it.
-fn replaced(cluster: &Cluster, old: &str, witness: &str) -> Result<()> {
+fn replaced(cluster: &LabCluster, old: &str, witness: &str) -> Result<()> {
     until(&format!("another leader than {old}"), HEALTHY, || match leader_at(cluster, witness)? {
         new if new != old => Ok(()),
         same => Err(format!("{same} still leads")),
@@ -134,7 +134,7 @@ fn replaced(cluster: &Cluster, old: &str, witness: &str) -> Result<()> {
 #[test]
 fn with_a_bridge_between_two_the_cluster_goes_on() {
     scenario("bridge", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         let old = leader(&cluster)?;
         let rest = others(&cluster, &old);
         let [bridge, far] = hosts(&cluster, &rest)[..] else { unreachable!("three nodes") };
@@ -159,7 +159,7 @@ fn with_a_bridge_between_two_the_cluster_goes_on() {
 #[test]
 fn a_leader_that_reaches_only_the_bridge_does_not_block_the_election() {
     scenario("bridge-lease", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3))?;
         for name in ["cp-1", "cp-2", "cp-3"] {
             cluster.start(name)?;
         }
@@ -190,7 +190,7 @@ const PAUSES: usize = 10;
 #[test]
 fn a_paused_leader_that_continues_serves_nothing_old() {
     scenario("paused-leader", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         let mut written = vec!["first".to_owned()];
         until_it_writes(&cluster, "cp-1", "first")?;
         let (mut answered, mut asked) = (0, 0);
@@ -232,7 +232,7 @@ fn a_paused_leader_that_continues_serves_nothing_old() {
 #[test]
 fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
     scenario("blocked-port", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         let (from, to) = (&cluster.node("cp-1").host, &cluster.node("cp-2").host);
         for (port, asked) in [
             ("tcp dport 2379", "cp-1"),
@@ -264,7 +264,7 @@ fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
 #[test]
 fn a_path_that_loses_large_packets_is_named_with_its_direction_and_size() {
     scenario("mtu-hole", |lab| {
-        let cluster = healthy(lab, &Plan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3))?;
         lab.lose_above(&cluster.node("cp-1").host, &cluster.node("cp-2").host, 1400)?;
         let expected = "large packets from cp-1 to cp-2 are lost; those of 1400 bytes arrive";
         for asked in ["cp-1", "cp-3"] {
@@ -285,7 +285,7 @@ fn a_path_that_loses_large_packets_is_named_with_its_direction_and_size() {
 }
 
 /// Returns the failed checks of `health`, with their details.
-fn findings(cluster: &Cluster, asked: &str) -> Result<Vec<(String, String)>, String> {
+fn findings(cluster: &LabCluster, asked: &str) -> Result<Vec<(String, String)>, String> {
     let output = cluster.ctl_at(asked, &["health", "-o", "json"]).map_err(|e| format!("{e:#}"))?;
     let health: Value =
         serde_json::from_str(&output.out).map_err(|e| format!("{e}: {output:?}"))?;
@@ -295,7 +295,7 @@ fn findings(cluster: &Cluster, asked: &str) -> Result<Vec<(String, String)>, Str
     Ok(failed.map(|check| (text(&check["name"]), text(&check["detail"]))).collect())
 }
 
-fn until_only_the_clocks_of(cluster: &Cluster, expected: &[(&str, &str)]) -> Result<()> {
+fn until_only_the_clocks_of(cluster: &LabCluster, expected: &[(&str, &str)]) -> Result<()> {
     until("health to report only the clocks", HEALTHY, || {
         let found = findings(cluster, "cp-1")?;
         match &found[..] {
@@ -333,7 +333,7 @@ fn clocks_two_hours_behind_are_reported_and_nothing_else_is_wrong() {
 /// The clocks of a founder and a worker are off from their first start. Both take part in birth,
 /// join, elections and writes like any other node, and `health` reports their offsets.
 fn live_with_clocks(lab: &Lab, seconds: i32, side: &str) -> Result<()> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
     for name in ["cp-2", "worker-1"] {
         cluster.node(name).host.set_clock(seconds)?;
     }

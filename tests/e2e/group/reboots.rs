@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use muster_tests::{Cluster, Plan, eventually, scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
 const DRIVER: &str = r#"echo "$(hostname) $*" >>calls
 case "$(hostname) $*" in
@@ -12,7 +12,7 @@ case "$(hostname) $*" in
 esac"#;
 
 /// Waits until the driver had this call so many times. Returns all calls.
-fn until_called(cluster: &Cluster, call: &str, times: usize) -> Result<String> {
+fn until_called(cluster: &LabCluster, call: &str, times: usize) -> Result<String> {
     eventually(call, || {
         let calls = fs::read_to_string(cluster.operator.dir().join("calls"))?;
         ensure!(calls.matches(call).count() == times, "{calls}");
@@ -23,7 +23,7 @@ fn until_called(cluster: &Cluster, call: &str, times: usize) -> Result<String> {
 #[test]
 fn machines_prepare_first_reboot_in_order_and_only_another_boot_counts() {
     scenario("reboots", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(2))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let fails = |line, reason| {
@@ -66,7 +66,7 @@ fn machines_prepare_first_reboot_in_order_and_only_another_boot_counts() {
     });
 }
 
-fn a_machine_that_is_off_holds_the_slot(cluster: &mut Cluster) -> Result<()> {
+fn a_machine_that_is_off_holds_the_slot(cluster: &mut LabCluster) -> Result<()> {
     cluster.run("shutdown worker-2 --settle 1s")?.success()?;
     until_called(cluster, "worker-2 poweroff", 1)?;
     cluster.stop("worker-2")?;
@@ -82,7 +82,7 @@ fn a_machine_that_is_off_holds_the_slot(cluster: &mut Cluster) -> Result<()> {
 #[test]
 fn a_control_plane_node_is_reset_and_joins_as_a_new_one() {
     scenario("reset", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         cluster.etcd_put("kept", "1")?;

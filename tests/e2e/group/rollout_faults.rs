@@ -6,12 +6,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::outages::Outages;
+use muster_tests::outages::OutageWatcher;
 use muster_tests::releases::{import_script, start_with_slots};
-use muster_tests::{Cluster, Lab, Plan, Version, eventually, lab, report, scenario};
+use muster_tests::{
+    ClusterPlan, DaemonVersion, Lab, LabCluster, eventually, lab, report, scenario,
+};
 use serde_json::Value;
 
 use super::failures::leader;
@@ -111,7 +113,7 @@ struct Logs {
 }
 
 impl Logs {
-    fn from_now(cluster: &Cluster) -> Result<Self> {
+    fn from_now(cluster: &LabCluster) -> Result<Self> {
         let files = NODES
             .iter()
             .map(|name| fs::File::open(cluster.node(name).host.dir().join("musterd.log")));
@@ -129,7 +131,7 @@ impl Logs {
     }
 
     /// Waits for a step. Returns an earlier one if it was the last: an election can spare the handover.
-    fn until_step(&mut self, cluster: &Cluster, step: usize) -> Result<usize> {
+    fn until_step(&mut self, cluster: &LabCluster, step: usize) -> Result<usize> {
         let (begun, mut asked) = (Instant::now(), Instant::now());
         while self.count(&STEPS)? < step {
             ensure!(begun.elapsed() < HEALTHY, "no step {step}: {}", last_rollout(cluster)?);
@@ -160,7 +162,7 @@ impl Logs {
     }
 }
 
-fn last_rollout(cluster: &Cluster) -> Result<Value> {
+fn last_rollout(cluster: &LabCluster) -> Result<Value> {
     eventually("the rollout", || {
         Ok(cluster.run("rollout status -o json")?.json()?["rollout"].take())
     })
@@ -171,7 +173,7 @@ fn count(rollout: &Value, progress: &str) -> usize {
 }
 
 /// Returns the version of the release that all nodes have accepted.
-fn common_release(cluster: &Cluster) -> Result<Value> {
+fn common_release(cluster: &LabCluster) -> Result<Value> {
     eventually("one release", || {
         let status = cluster.run("status -o json")?.json()?;
         let boots = [0, 1, 2].map(|at| &status["nodes"][at]["boot"]);
@@ -188,7 +190,7 @@ fn common_release(cluster: &Cluster) -> Result<Value> {
 }
 
 /// Kills `musterd` alone. If `muster-init` ends with it, starts that again, as a service manager does.
-fn kill_musterd(cluster: &mut Cluster, name: &str, outages: &Outages) -> Result<()> {
+fn kill_musterd(cluster: &mut LabCluster, name: &str, outages: &OutageWatcher) -> Result<()> {
     let init = cluster.node_mut(name).process.as_mut().context("it runs")?;
     let parent = init.pid().to_string();
     let child = || lab::run("pgrep", &["-P", &parent]);
@@ -216,8 +218,8 @@ fn make(
     fault: Fault,
     logs: &mut Logs,
     lab: &Lab,
-    cluster: &mut Cluster,
-    outages: &Outages,
+    cluster: &mut LabCluster,
+    outages: &OutageWatcher,
 ) -> Result<()> {
     let victim = match fault {
         Fault::KillMachine(Victim::Leader)
@@ -272,7 +274,7 @@ fn make(
 }
 
 /// Runs one rollout with a fault in it.
-fn run_one(seed: u64, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+fn run_one(seed: u64, lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     let (case, before) = (Case::of(seed)?, common_release(cluster)?);
     let target = if before == "0.2.0" { "0.3.0" } else { "0.2.0" };
     let command = match case.kind {
@@ -281,7 +283,7 @@ fn run_one(seed: u64, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         Kind::Restart => "restart",
         Kind::RestartEtcd => "restart etcd",
     };
-    let (outages, mut logs) = (Outages::watch(cluster, &NODES), Logs::from_now(cluster)?);
+    let (outages, mut logs) = (OutageWatcher::watch(cluster, &NODES), Logs::from_now(cluster)?);
     cluster.run(&format!("{command} --settle 1s"))?.success()?;
     let step = logs.until_step(cluster, case.step)?;
     sleep(case.delay);
@@ -313,12 +315,12 @@ fn faults_during_a_rollout_neither_take_a_second_node_away_nor_lose_a_write() {
     let seeds = run::seeds_from_env("MUSTER_ROLLOUTS", &DEFAULT_SEEDS).expect("seeds");
     for batch in seeds.chunks(BATCH) {
         scenario("rollout-faults", |lab| {
-            let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+            let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
             start_with_slots(&mut cluster)?;
             for (version, lines) in [("0.2.0", ""), ("0.3.0", ""), ("0.4.0", "exit 1")] {
-                import_script(&cluster, version, lines, Version::Current)?;
+                import_script(&cluster, version, lines, DaemonVersion::Current)?;
             }
-            let clients = Clients::of(&cluster)?;
+            let clients = WorkloadClients::of(&cluster)?;
             if batch.len() > DEFAULT_SEEDS.len() {
                 clients.slow_down(1_000);
             }

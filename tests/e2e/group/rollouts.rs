@@ -8,31 +8,31 @@ use std::sync::{Arc, mpsc};
 use anyhow::{Context as _, Result, ensure};
 use muster_messages::operator::disruption::{Kind, RestartNode};
 use muster_messages::operator::{Disruption, StartRolloutRequest};
-use muster_tests::checker::access::{Access, Addresses};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::access::{ClusterAccess, NodeAddresses};
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::lab::{enter_network, inside};
-use muster_tests::outages::Outages;
+use muster_tests::outages::OutageWatcher;
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
-use muster_tests::{Cluster, Host, Plan, eventually, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, scenario, until};
 use serde_json::Value;
 
 use super::failures::leader;
 
 /// Returns how often `musterd` has started on a node. A rollout restarts it in the same process.
-fn starts(cluster: &Cluster, name: &str) -> Result<usize> {
+fn starts(cluster: &LabCluster, name: &str) -> Result<usize> {
     let log = std::fs::read_to_string(cluster.node(name).host.dir().join("musterd.log"))?;
     Ok(log.lines().filter(|line| line.contains(" starting name=")).count())
 }
 
-fn last_rollout(cluster: &Cluster) -> Result<Value> {
+fn last_rollout(cluster: &LabCluster) -> Result<Value> {
     cluster.ctl(&["rollout", "status", "-o", "json"])?.json()
 }
 
 /// Returns the process of each node's etcd.
-fn etcd_processes(cluster: &Cluster) -> Result<Vec<u64>> {
+fn etcd_processes(cluster: &LabCluster) -> Result<Vec<u64>> {
     let status = cluster.ctl(&["status", "-o", "json"])?.json()?;
     let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     Ok(nodes.iter().filter_map(|node| node["units"][0]["pid"].as_u64()).collect())
@@ -41,13 +41,13 @@ fn etcd_processes(cluster: &Cluster) -> Result<Vec<u64>> {
 #[test]
 fn all_nodes_are_restarted_one_at_a_time_under_load_and_the_leader_last() {
     scenario("rollout", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let first = leader(&cluster)?;
-        let clients = Clients::of(&cluster)?;
+        let clients = WorkloadClients::of(&cluster)?;
         let control_planes = ["cp-1", "cp-2", "cp-3"];
-        let outages = Outages::watch(&cluster, &control_planes);
+        let outages = OutageWatcher::watch(&cluster, &control_planes);
 
         cluster.ctl(&["restart", "--settle", "1s", "--watch"])?.success()?;
         for name in cluster.names() {
@@ -84,7 +84,7 @@ fn all_nodes_are_restarted_one_at_a_time_under_load_and_the_leader_last() {
 #[test]
 fn a_node_that_does_not_return_keeps_the_others_running() {
     scenario("rollout-stuck", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let plan = cluster.ctl(&["restart", "--dry-run", "-o", "json"])?.json()?;
@@ -141,16 +141,16 @@ fn a_node_that_does_not_return_keeps_the_others_running() {
 #[test]
 fn a_start_is_repeated_and_its_rollout_watched_through_an_outage() {
     scenario("rollout-outage", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         // Without `allow_outage` it waits.
         let disruption = Some(Disruption { kind: Some(Kind::RestartNode(RestartNode {})) });
         let request =
             StartRolloutRequest { disruption, nonce: 7, ..StartRolloutRequest::default() };
-        let addresses = Addresses::default();
+        let addresses = NodeAddresses::default();
         addresses.set("cp-1", cluster.node("cp-1").host.address());
-        let access = Access::of(&cluster, addresses)?;
+        let access = ClusterAccess::of(&cluster, addresses)?;
         inside(&cluster.operator, async || {
             let first = access.operator("cp-1").start_rollout(request.clone()).await?.into_inner();
             let again = access.operator("cp-1").start_rollout(request).await?.into_inner();
@@ -186,7 +186,7 @@ fn closed_window() -> Result<String> {
 }
 
 /// Serves a check on port 8000 of the operator's machine. It succeeds once the returned value is true.
-fn monitor(operator: &Host) -> Result<Arc<AtomicBool>> {
+fn monitor(operator: &LabHost) -> Result<Arc<AtomicBool>> {
     let (network, is_ready) = (operator.namespace_path(), Arc::new(AtomicBool::new(false)));
     let (listens, answer) = (mpsc::channel(), Arc::clone(&is_ready));
     std::thread::spawn(move || -> Result<()> {
@@ -211,7 +211,7 @@ fn monitor(operator: &Host) -> Result<Arc<AtomicBool>> {
 #[test]
 fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
     scenario("rollout-conditions", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let restart = ["restart", "-n", "cp-1", "--settle", "1s"];
@@ -251,7 +251,7 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
 #[test]
 fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
     scenario("fleet-lock", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
         cluster.until_complete()?;
@@ -295,10 +295,10 @@ fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
 #[test]
 fn two_operators_cannot_restart_two_members_of_etcd() {
     scenario("two-operators", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let outages = Outages::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
+        let outages = OutageWatcher::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
         std::thread::scope(|scope| {
             for name in ["cp-1", "cp-2"] {
                 let cluster = &cluster;
@@ -315,7 +315,7 @@ fn two_operators_cannot_restart_two_members_of_etcd() {
 #[test]
 fn no_node_is_disrupted_without_a_snapshot_of_etcd() {
     scenario("no-snapshot", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         std::fs::create_dir(

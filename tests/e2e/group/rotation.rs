@@ -4,12 +4,12 @@ use std::fs;
 
 use anyhow::{Result, anyhow, ensure};
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::{Cluster, Plan, scenario};
+use muster_tests::{ClusterPlan, LabCluster, scenario};
 
 const ROTATE: &str = "pki rotate machine etcd --pause --settle 1s";
 
 /// Writes to etcd and reads from Muster until the rollout is over or paused. No request may fail.
-fn watch_under_load(cluster: &Cluster) -> Result<CommandOutput> {
+fn watch_under_load(cluster: &LabCluster) -> Result<CommandOutput> {
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| cluster.run("rollout status --watch"));
         while !watch.is_finished() {
@@ -22,7 +22,7 @@ fn watch_under_load(cluster: &Cluster) -> Result<CommandOutput> {
 }
 
 /// Does what a pause asks for. The files of etcd's client so far are kept under this name.
-fn renew_client(cluster: &Cluster, kept: &str) -> Result<()> {
+fn renew_client(cluster: &LabCluster, kept: &str) -> Result<()> {
     let paused = watch_under_load(cluster)?.failure(1)?;
     ensure!(paused.contains("first renew the files"), "{paused}");
     fs::rename(cluster.etcd_credentials()?, cluster.operator.dir().join(kept))?;
@@ -33,7 +33,7 @@ fn renew_client(cluster: &Cluster, kept: &str) -> Result<()> {
 #[test]
 fn clients_see_no_error_and_the_old_authorities_are_refused_afterwards() {
     scenario("rotation", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
         cluster.until_healthy()?;
         cluster.etcd_put("before", "yes")?;

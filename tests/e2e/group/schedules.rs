@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::catch_unwind;
 
 use anyhow::anyhow;
-use muster_tests::checker::schedule::{Episode, Fault, Target};
-use muster_tests::checker::{Schedule, run};
+use muster_tests::checker::schedule::{Fault, FaultEpisode, FaultTarget};
+use muster_tests::checker::{FaultSchedule, run};
 use muster_tests::report;
 
 /// Together these contain every kind of fault, births under a fault, with a crash and with spare
@@ -15,8 +15,8 @@ const DEFAULT_SEEDS: [u64; 4] = [5, 7, 11, 22];
 
 #[test]
 fn the_usual_seeds_hold_every_kind_of_fault_and_of_birth() {
-    let schedules = DEFAULT_SEEDS.map(Schedule::of);
-    let kinds: BTreeSet<_> = schedules.iter().flat_map(Schedule::kinds).collect();
+    let schedules = DEFAULT_SEEDS.map(FaultSchedule::of);
+    let kinds: BTreeSet<_> = schedules.iter().flat_map(FaultSchedule::kinds).collect();
     assert_eq!(kinds, Fault::KINDS.into_iter().collect());
     assert!(schedules.iter().any(|schedule| schedule.birth.is_some()));
     assert!(schedules.iter().any(|schedule| schedule.crash.is_some()));
@@ -29,7 +29,7 @@ fn under_any_faults_nothing_acknowledged_is_lost_and_no_read_is_stale() {
     let mut covered: BTreeMap<&str, usize> = BTreeMap::new();
     let mut failed = Vec::new();
     for seed in &seeds {
-        let schedule = Schedule::of(*seed);
+        let schedule = FaultSchedule::of(*seed);
         for kind in schedule.kinds() {
             *covered.entry(kind).or_default() += 1;
         }
@@ -52,13 +52,13 @@ fn under_any_faults_nothing_acknowledged_is_lost_and_no_read_is_stale() {
 /// clusters (the limit of the claim). The clients of either one would never see the other.
 #[test]
 fn two_clusters_for_one_token_are_seen() {
-    let halves = Fault::Minority { around: Target::Node(0), with: 2 };
-    let schedule = Schedule {
+    let halves = Fault::Minority { around: FaultTarget::Node(0), with: 2 };
+    let schedule = FaultSchedule {
         seed: 0,
         expect: 3,
         nodes: 6,
         starts: (0..6).map(|node| (node, 0)).collect(),
-        birth: Some(Episode { faults: vec![halves], hold_ms: 60_000, pause_ms: 0 }),
+        birth: Some(FaultEpisode { faults: vec![halves], hold_ms: 60_000, pause_ms: 0 }),
         crash: None,
         episodes: Vec::new(),
     };

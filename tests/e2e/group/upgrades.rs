@@ -4,21 +4,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::{HEALTHY, newer_etcd};
-use muster_tests::outages::Outages;
+use muster_tests::outages::OutageWatcher;
 use muster_tests::releases::{import, import_script, start_with_slots, trust_releases};
-use muster_tests::writers::Writers;
-use muster_tests::{Cluster, Plan, Version, eventually, report, scenario, until};
+use muster_tests::writers::BackgroundWriters;
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, report, scenario, until};
 use serde_json::Value;
 
 /// Returns the highest feature level that a control-plane node supports: only the new program has 4.
-fn newest_level(cluster: &Cluster) -> Result<Value> {
+fn newest_level(cluster: &LabCluster) -> Result<Value> {
     Ok(cluster.ctl(&["version", "-o", "json"])?.json()?["featureLevels"].clone())
 }
 
-fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &Cluster) -> Result<()> {
+fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &LabCluster) -> Result<()> {
     import(cluster, "0.2.0", Path::new("/bin/false"))?;
     let upgrade = "upgrade --release 0.2.0 --settle 1s --watch";
     let stopped = cluster.run(upgrade)?.failure(1)?;
@@ -41,15 +41,17 @@ fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &Cluster
 #[test]
 fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first() {
     scenario("upgrades", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(2))?;
         start_with_slots(&mut cluster)?;
-        let clients = Clients::of(&cluster)?;
-        let outages = Outages::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
+        let clients = WorkloadClients::of(&cluster)?;
+        let outages = OutageWatcher::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
 
         a_program_that_ends_at_once_stops_the_rollout_and_is_denied(&cluster)?;
-        import(&cluster, "0.3.0", &Version::Next.musterd()?)?;
-        let writers =
-            Writers { pause: Duration::from_millis(200), timeout: Duration::from_secs(10) };
+        import(&cluster, "0.3.0", &DaemonVersion::Next.musterd()?)?;
+        let writers = BackgroundWriters {
+            pause: Duration::from_millis(200),
+            timeout: Duration::from_secs(10),
+        };
         let records = writers.during(&mut cluster, |cluster| {
             cluster.run("upgrade --release 0.3.0 --settle 1s --canary 3 --watch")?.success()?;
             let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
@@ -98,11 +100,11 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
 #[test]
 fn a_release_that_hangs_on_one_node_is_rolled_back_there_only() {
     scenario("bad-on-one-node", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(2))?;
         start_with_slots(&mut cluster)?;
         let fault = cluster.operator.dir().join("fault");
         let script = format!("case $0 in */worker-1/*) . {} ;; esac", fault.display());
-        import_script(&cluster, "0.2.0", &script, Version::Current)?;
+        import_script(&cluster, "0.2.0", &script, DaemonVersion::Current)?;
         cluster.write_hook("fault", "exec sleep 600")?;
 
         let options = "--settle 1s --deadline 20s --allow-outage --order cp-1,worker-1,worker-2";
@@ -127,13 +129,13 @@ fn a_release_that_hangs_on_one_node_is_rolled_back_there_only() {
 #[test]
 fn a_release_that_dies_after_30_seconds_is_rolled_back_with_the_default_options() {
     scenario("dies-later", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
         start_with_slots(&mut cluster)?;
         import_script(
             &cluster,
             "0.2.0",
             "timeout 30 tail --pid $$ -f /dev/null || kill -KILL $$ &",
-            Version::Current,
+            DaemonVersion::Current,
         )?;
         cluster.run("upgrade --release 0.2.0 --allow-outage")?.success()?;
         cluster.until_shown(
@@ -152,14 +154,14 @@ fn a_release_that_dies_after_30_seconds_is_rolled_back_with_the_default_options(
 }
 
 /// Adds a script as the etcd of the next release of this version.
-fn add_etcd(cluster: &Cluster, version: &str, script: &str) -> Result<()> {
+fn add_etcd(cluster: &LabCluster, version: &str, script: &str) -> Result<()> {
     cluster.write_hook(&format!("{version}/etcd"), script)
 }
 
 #[test]
 fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
     scenario("etcd-release", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.node_mut("cp-1").is_under_init = true;
         cluster.start_all()?;
         cluster.until_healthy()?;
@@ -181,7 +183,7 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
         );
 
         add_etcd(&cluster, "0.3.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
-        import(&cluster, "0.3.0", &Version::Current.musterd()?)?;
+        import(&cluster, "0.3.0", &DaemonVersion::Current.musterd()?)?;
         upgrade("0.3.0")?.success()?;
         let status = cluster.run("etcd status")?.success()?;
         ensure!(status.contains(" 3.5.") && cluster.etcd_get("kept")? == "yes", "{status}");
@@ -193,7 +195,7 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
 
         // The installed `musterd` takes over, and the installed etcd cannot.
         cluster.kill("cp-1")?;
-        cluster.node_mut("cp-1").version = Version::Next;
+        cluster.node_mut("cp-1").version = DaemonVersion::Next;
         cluster.start("cp-1")?;
         cluster.until_healthy()
     });

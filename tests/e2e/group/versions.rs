@@ -2,14 +2,14 @@
 //! versions next to this one.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use muster_tests::checker::clients::Clients;
+use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::releases::{import_script, start_with_slots};
-use muster_tests::{Cluster, Lab, Plan, Version, eventually, scenario, until};
+use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster, eventually, scenario, until};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request};
@@ -37,7 +37,7 @@ const EVERYDAY: [(&str, &str); 14] = [
 ];
 
 /// Runs the everyday commands with the `musterctl` of a version, and one node as its endpoint.
-fn operate(cluster: &Cluster, client: Version, through: &str) -> Result<()> {
+fn operate(cluster: &LabCluster, client: DaemonVersion, through: &str) -> Result<()> {
     let (program, home) = (client.musterctl()?, cluster.operator.dir());
     let endpoint = cluster.node(through).host.ip().to_string();
     for (line, text) in EVERYDAY {
@@ -55,7 +55,7 @@ fn operate(cluster: &Cluster, client: Version, through: &str) -> Result<()> {
 }
 
 /// Checks that a node answers a call of a later version with the code that `musterctl` explains.
-fn assert_lacks_call(cluster: &Cluster, node: &str) -> Result<()> {
+fn assert_lacks_call(cluster: &LabCluster, node: &str) -> Result<()> {
     let credentials = OperatorCredentials::of(cluster)?;
     let address = cluster.node(node).host.address();
     let answer = inside(&cluster.operator, || async {
@@ -71,20 +71,20 @@ fn assert_lacks_call(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// Cluster of three nodes under load, whose versions change.
 struct Upgrade {
-    cluster: Cluster,
-    clients: Clients,
+    cluster: LabCluster,
+    clients: WorkloadClients,
 }
 
 impl Upgrade {
     /// Founds a cluster with this version.
-    fn founded(lab: &Lab, version: Version) -> Result<Self> {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+    fn founded(lab: &Lab, version: DaemonVersion) -> Result<Self> {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         for node in cluster.nodes.values_mut() {
             node.version = version;
         }
         cluster.start_all()?;
         cluster.until_healthy()?;
-        let clients = Clients::of(&cluster)?;
+        let clients = WorkloadClients::of(&cluster)?;
         Ok(Self { cluster, clients })
     }
 
@@ -97,14 +97,14 @@ impl Upgrade {
 
     /// Restarts a node with this version, as an operator does. Waits until all nodes have compared their
     /// states since then.
-    fn install(&mut self, name: &str, version: Version) -> Result<()> {
+    fn install(&mut self, name: &str, version: DaemonVersion) -> Result<()> {
         self.cluster.stop(name)?;
         let before = self.last_agreement()?;
         self.cluster.node_mut(name).version = version;
         self.cluster.start(name)?;
         self.cluster.until_healthy()?;
         // The previous version does not log it.
-        if self.cluster.nodes.values().all(|node| node.version == Version::Previous) {
+        if self.cluster.nodes.values().all(|node| node.version == DaemonVersion::Previous) {
             return Ok(());
         }
         until("all nodes to have the same state", HEALTHY, || match self.last_agreement() {
@@ -152,10 +152,10 @@ impl Upgrade {
 /// Upgrades the nodes in this order, then returns to the previous version. 0 is the leader.
 fn upgrade_and_return(order: [usize; 3]) {
     scenario("upgrade", |lab| {
-        let mut upgrade = Upgrade::founded(lab, Version::Previous)?;
-        operate(&upgrade.cluster, Version::Current, "cp-1")?;
+        let mut upgrade = Upgrade::founded(lab, DaemonVersion::Previous)?;
+        operate(&upgrade.cluster, DaemonVersion::Current, "cp-1")?;
         assert_lacks_call(&upgrade.cluster, "cp-1")?;
-        for version in [Version::Current, Version::Previous] {
+        for version in [DaemonVersion::Current, DaemonVersion::Previous] {
             let names = upgrade.names()?;
             for at in order {
                 upgrade.install(&names[at], version)?;
@@ -172,12 +172,14 @@ fn upgrade_and_return(order: [usize; 3]) {
 #[test]
 fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_returns() {
     scenario("upgrade-by-rollout", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
-        cluster.nodes.values_mut().for_each(|node| node.version = Version::Previous);
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
+        cluster.nodes.values_mut().for_each(|node| node.version = DaemonVersion::Previous);
         start_with_slots(&mut cluster)?;
-        let upgrade = Upgrade { clients: Clients::of(&cluster)?, cluster };
+        let upgrade = Upgrade { clients: WorkloadClients::of(&cluster)?, cluster };
         let cluster = &upgrade.cluster;
-        for (release, version) in [("0.2.0", Version::Current), ("0.1.1", Version::Previous)] {
+        for (release, version) in
+            [("0.2.0", DaemonVersion::Current), ("0.1.1", DaemonVersion::Previous)]
+        {
             import_script(cluster, release, "", version)?;
             cluster.run(&format!("upgrade --release {release} --settle 1s --watch"))?.success()?;
             let expected =
@@ -200,11 +202,11 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
 /// Founds a cluster with nodes of two versions, and operates it with the previous `musterctl`.
 fn found_mixed_and_operate_with_previous_musterctl() {
     scenario("mixed-founders", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
-        cluster.node_mut("cp-3").version = Version::Previous;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.node_mut("cp-3").version = DaemonVersion::Previous;
         cluster.start_all()?;
         cluster.until_healthy()?;
-        operate(&cluster, Version::Previous, "cp-1")
+        operate(&cluster, DaemonVersion::Previous, "cp-1")
     });
 }
 
@@ -244,39 +246,39 @@ impl Upgrade {
 #[test]
 fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_returns() {
     scenario("next-version", |lab| {
-        let mut upgrade = Upgrade::founded(lab, Version::Current)?;
+        let mut upgrade = Upgrade::founded(lab, DaemonVersion::Current)?;
         let names = upgrade.names()?;
         let (older, newer) = (names[0].as_str(), names[1].as_str());
-        upgrade.install(newer, Version::Next)?;
-        upgrade.install(&names[2], Version::Next)?;
+        upgrade.install(newer, DaemonVersion::Next)?;
+        upgrade.install(&names[2], DaemonVersion::Next)?;
         // The older node leads, and after its restart a newer one.
         upgrade.assert_not_enabled(newer)?;
-        upgrade.install(older, Version::Current)?;
+        upgrade.install(older, DaemonVersion::Current)?;
         let revoked = upgrade.assert_not_enabled(newer)?;
         let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
         ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
 
-        upgrade.install(older, Version::Next)?;
+        upgrade.install(older, DaemonVersion::Next)?;
         upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.success()?;
         upgrade.cluster.ctl(&["token", "revoke", &revoked])?.success()?;
         let tokens = upgrade.cluster.ctl(&["token", "list", "-o", "json"])?.success()?;
         ensure!(!tokens.contains(&revoked), "{revoked} was deleted: {tokens}");
         let refused = upgrade.create_token(older)?.failure(1)?;
         ensure!(refused.contains("a token needs a description"), "{refused}");
-        operate(&upgrade.cluster, Version::Current, newer)?;
+        operate(&upgrade.cluster, DaemonVersion::Current, newer)?;
 
         upgrade.cluster.stop(older)?;
-        upgrade.cluster.node_mut(older).version = Version::Current;
+        upgrade.cluster.node_mut(older).version = DaemonVersion::Current;
         upgrade.cluster.start(older)?;
         let node = upgrade.cluster.node_mut(older);
         let mut process = node.process.take().context("it was started")?;
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
         ensure!(status.code() == Some(78), "{status}: {log}");
-        let version = output_of(node.host.command(Version::Next.musterd()?).arg("-V"))?;
+        let version = output_of(node.host.command(DaemonVersion::Next.musterd()?).arg("-V"))?;
         let remedy = format!("install {}; nothing was changed", version.success()?.trim());
         ensure!(log.contains(&remedy), "no {remedy:?}: {log}");
-        node.version = Version::Next;
+        node.version = DaemonVersion::Next;
         upgrade.cluster.start(older)?;
         upgrade.cluster.until_healthy()?;
         upgrade.finish()

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, anyhow, ensure};
 use muster_tests::ctl::CommandOutput;
-use muster_tests::dns::Dns;
-use muster_tests::lab::{Families, Lab, inside};
+use muster_tests::dns::TestDnsServer;
+use muster_tests::lab::{AddressFamilies, Lab, inside};
 use muster_tests::recovery::{confirm, plan_at};
-use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, report};
+use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, report};
 use serde_json::Value;
 
 use super::kubectl::{Kubectl, Pod, until_ready, until_shown};
@@ -27,9 +27,9 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
     exclusive_scenario("kubernetes", |lab| {
         // Dual stack needs 1.21.
-        let families = if minor()? > 20 { Families::Both } else { Families::Ipv4 };
-        let plan = Plan { families, ..Plan::of(3).workers(1).kubernetes() };
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let families = if minor()? > 20 { AddressFamilies::Both } else { AddressFamilies::Ipv4 };
+        let plan = ClusterPlan { families, ..ClusterPlan::of(3).workers(1).kubernetes() };
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         // The first certificates are due once the clocks are right.
         cluster.nodes.values().try_for_each(|node| node.host.set_clock(-13 * 3600))?;
         cluster.start_all()?;
@@ -97,7 +97,7 @@ pub(super) fn repeat_during(
 }
 
 /// Returns the digest and the path of each certificate of a node's units, except kubelet's long-lived one.
-fn certificates(cluster: &Cluster, name: &str) -> Result<BTreeSet<String>> {
+fn certificates(cluster: &LabCluster, name: &str) -> Result<BTreeSet<String>> {
     let script = "grep -l 'PRIVATE KEY' kube*/*.pem | xargs grep -l CERTIFICATE | grep -v kubelet-server | xargs sha256sum";
     let listed = shell(&cluster.node(name).host, script)?.success()?;
     ensure!(listed.lines().count() == if name == "worker-1" { 2 } else { 10 }, "{name}: {listed}");
@@ -105,7 +105,7 @@ fn certificates(cluster: &Cluster, name: &str) -> Result<BTreeSet<String>> {
 }
 
 /// Corrects the clocks, which are 13 hours behind.
-fn no_write_fails_during_a_renewal(cluster: &Cluster) -> Result<()> {
+fn no_write_fails_during_a_renewal(cluster: &LabCluster) -> Result<()> {
     // Its certificate outlasts the step of the clocks.
     let local =
         Kubectl::new(cluster, &["--embed", "--ttl=48h"])?.on(&cluster.node("worker-1").host);
@@ -135,7 +135,7 @@ fn no_write_fails_during_a_renewal(cluster: &Cluster) -> Result<()> {
 
 fn names_are_answered_while_a_node_dies(
     lab: &Lab,
-    cluster: &mut Cluster,
+    cluster: &mut LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     let others = ["cp-1", "cp-2", "worker-1"].map(|name| cluster.node(name).host.clone());
@@ -161,10 +161,10 @@ fn names_are_answered_while_a_node_dies(
 }
 
 /// Starts the worker while all other machines are off. Returns the DNS server of its machine.
-fn the_worker_serves_its_pods_alone(lab: &Lab, cluster: &mut Cluster) -> Result<Dns> {
+fn the_worker_serves_its_pods_alone(lab: &Lab, cluster: &mut LabCluster) -> Result<TestDnsServer> {
     let worker = cluster.node("worker-1").host.clone();
     let names = [("outside".to_owned(), [192, 0, 2, 9].into())].into();
-    let upstream = Dns::serve(&lab.host("dns")?, "lab.example", &names)?;
+    let upstream = TestDnsServer::serve(&lab.host("dns")?, "lab.example", &names)?;
     let resolv_conf = format!("nameserver {}\n", upstream.address().ip());
     std::fs::write(worker.dir().join("etc/resolv.conf"), resolv_conf)?;
     cluster.start("worker-1")?;
@@ -181,7 +181,7 @@ fn the_worker_serves_its_pods_alone(lab: &Lab, cluster: &mut Cluster) -> Result<
     Ok(upstream)
 }
 
-fn one_control_plane_node_continues(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
+fn one_control_plane_node_continues(cluster: &mut LabCluster, kubectl: &Kubectl) -> Result<()> {
     ["cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.kill(name))?;
     confirm(cluster, "cp-1", &plan_at(cluster, "cp-1")?)?;
     let local = kubectl.on(&cluster.node("worker-1").host);
@@ -230,10 +230,10 @@ fn the_second_family_works(kubectl: &Kubectl, one: &Pod, other: &Pod) -> Result<
 }
 
 /// Replaces the keys of Kubernetes. All machines lose their power in the second phase.
-fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
+fn no_request_fails_during_a_rotation(cluster: &mut LabCluster) -> Result<()> {
     let key = cluster.operator.dir().join(NEW_KEY);
     let rotate = &format!("pki rotate {ALL_KEYS} --key-file {} --settle 2s --watch", key.display());
-    let renewed = |cluster: &Cluster| Kubectl::new(cluster, &["--embed", "--force"]);
+    let renewed = |cluster: &LabCluster| Kubectl::new(cluster, &["--embed", "--force"]);
     under_load(cluster, &renewed(cluster)?, rotate)?.failure(1)?;
     let kubectl = renewed(cluster)?;
     cluster.run("rollout resume")?.success()?;
@@ -253,7 +253,7 @@ fn no_request_fails_during_a_rotation(cluster: &mut Cluster) -> Result<()> {
 
 /// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail.
 pub(super) fn under_load(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
     line: &str,
 ) -> Result<CommandOutput> {
@@ -289,7 +289,7 @@ fn write(kubectl: &Kubectl) -> Result<CommandOutput> {
 }
 
 /// Returns false without an answer: the control plane is up while the worker holds the slot.
-fn is_worker_disrupted(cluster: &Cluster) -> bool {
+fn is_worker_disrupted(cluster: &LabCluster) -> bool {
     let Ok(output) = cluster.run("rollout status -o json") else { return false };
     let status: Value = serde_json::from_str(&output.out).unwrap_or_default();
     let mut nodes = status["rollout"]["nodes"].as_array().into_iter().flatten();

@@ -1,21 +1,21 @@
 //! `musterctl cordon`, `uncordon` and `drain`, in the cluster of one control-plane node and a worker.
 
 use anyhow::{Result, ensure};
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 
 use super::kubectl::{Kubectl, audited, until_shown};
 use super::status;
 
 const IS_CORDONED: &str = "get node worker-1 -o jsonpath={.spec.unschedulable}";
 
-fn owner(cluster: &Cluster) -> Result<String> {
+fn owner(cluster: &LabCluster) -> Result<String> {
     let node = status::of_node(cluster, "worker-1")?;
     Ok(node["cordon"]["by"].as_str().unwrap_or("none").to_owned())
 }
 
 /// The budget `both` allows no disruption.
 pub(super) fn a_budget_ends_a_drain_at_its_deadline(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     kubectl.until("get poddisruptionbudget both -o jsonpath={.status.currentHealthy}", "2")?;
@@ -40,7 +40,7 @@ pub(super) fn a_budget_ends_a_drain_at_its_deadline(
 }
 
 /// A rollout holds the worker, and has cordoned it. The cordon is the operator's afterwards.
-pub(super) fn a_rollout_keeps_its_cordon(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+pub(super) fn a_rollout_keeps_its_cordon(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     ensure!(owner(cluster)? == "rollout");
     let refused = cluster.run("uncordon worker-1")?.failure(1)?;
     ensure!(refused.contains("has cordoned worker-1"), "{refused}");
@@ -54,7 +54,7 @@ pub(super) fn a_rollout_keeps_its_cordon(cluster: &Cluster, kubectl: &Kubectl) -
 
 /// That rollout has ended, and has removed its conditions from the Node.
 pub(super) fn an_operators_cordon_outlasts_the_rollout(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     ensure!(owner(cluster)? == "operator" && kubectl.run(IS_CORDONED)?.success()? == "true");
@@ -65,7 +65,7 @@ pub(super) fn an_operators_cordon_outlasts_the_rollout(
 
 /// The worker runs one pod of the workload, and no budget exists.
 pub(super) fn a_drain_moves_the_pods_that_have_a_controller(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     let bare = r#"run bare --image=muster.internal/busybox:1 --overrides={"spec":{"nodeName":"worker-1"}}"#;

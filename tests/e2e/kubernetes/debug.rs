@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::{Cluster, eventually, until};
+use muster_tests::{LabCluster, eventually, until};
 
 use super::kubectl::{audited, until_audited};
 use super::machine::shell;
@@ -23,7 +23,7 @@ const ENDLESS: &str = "sleep 7777 & sleep 7777";
 const KILLED: Duration = Duration::from_secs(20);
 
 /// Returns `musterctl debug` with these options, for a script.
-fn debug(cluster: &Cluster, options: &str, script: &str) -> Result<Command> {
+fn debug(cluster: &LabCluster, options: &str, script: &str) -> Result<Command> {
     let mut command = cluster.operator.command(binary("musterctl")?);
     command.env("MUSTER_CONFIG", cluster.operator.dir().join("contexts"));
     command.arg("--endpoint").arg(cluster.node("cp-1").host.ip().to_string());
@@ -32,7 +32,7 @@ fn debug(cluster: &Cluster, options: &str, script: &str) -> Result<Command> {
 }
 
 /// Returns the processes of [`ENDLESS`] on a machine, and the containers, file systems and pipes of `debug`.
-fn remains(cluster: &Cluster, node: &str) -> Result<String> {
+fn remains(cluster: &LabCluster, node: &str) -> Result<String> {
     let script = format!(
         "{{ pgrep -fx -a 'sleep 7777'; {CTR} containers list --quiet; {CTR} snapshots list; ls debug; }} 2>&1 |
          grep -e sleep -e muster-debug -e ^ctr:"
@@ -40,7 +40,7 @@ fn remains(cluster: &Cluster, node: &str) -> Result<String> {
     Ok(shell(&cluster.node(node).host, &script)?.out)
 }
 
-fn until_running(cluster: &Cluster, node: &str) -> Result<()> {
+fn until_running(cluster: &LabCluster, node: &str) -> Result<()> {
     until("the container", HEALTHY, || match remains(cluster, node) {
         Ok(found) if found.matches("sleep 7777").count() == 2 && found.contains("muster-debug") => {
             Ok(())
@@ -49,7 +49,7 @@ fn until_running(cluster: &Cluster, node: &str) -> Result<()> {
     })
 }
 
-fn until_removed(cluster: &Cluster, node: &str) -> Result<()> {
+fn until_removed(cluster: &LabCluster, node: &str) -> Result<()> {
     until("the removal of the container", KILLED, || match remains(cluster, node) {
         Ok(found) if found.is_empty() => Ok(()),
         other => Err(other),
@@ -57,7 +57,7 @@ fn until_removed(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 /// For one node, whose API server is stopped.
-pub(super) fn a_container_has_the_machine_for_a_limited_time(cluster: &Cluster) -> Result<()> {
+pub(super) fn a_container_has_the_machine_for_a_limited_time(cluster: &LabCluster) -> Result<()> {
     let (host, options) = (&cluster.node("cp-1").host, format!("cp-1 {BUSYBOX}"));
     let namespaces = "for name in net pid ipc uts; do readlink /proc/$0/ns/$name; done";
     let expected = shell(host, &namespaces.replace("$0", "1"))?.success()?;
@@ -82,7 +82,7 @@ pub(super) fn a_container_has_the_machine_for_a_limited_time(cluster: &Cluster) 
 }
 
 /// For one node. A crash of `musterd` leaves a container without a session, like the one that `ctr` starts here.
-pub(super) fn containers_are_killed_without_containerd(cluster: &Cluster) -> Result<()> {
+pub(super) fn containers_are_killed_without_containerd(cluster: &LabCluster) -> Result<()> {
     let host = &cluster.node("cp-1").host;
     let command = debug(cluster, &format!("cp-1 {BUSYBOX}"), ENDLESS)?;
     let mut caller = cluster.operator.spawn(command, "debug")?;
@@ -102,7 +102,7 @@ pub(super) fn containers_are_killed_without_containerd(cluster: &Cluster) -> Res
 }
 
 /// For one node, whose containerd reaches a registry with this image.
-pub(super) fn a_missing_image_is_pulled(cluster: &Cluster, image: &str) -> Result<()> {
+pub(super) fn a_missing_image_is_pulled(cluster: &LabCluster, image: &str) -> Result<()> {
     let output = output_of(&mut debug(cluster, &format!("cp-1 --image {image}"), "echo up")?)?;
     ensure!(output.err.contains(&format!("cp-1 pulls {image}")), "{output:?}");
     ensure!(output.success()? == "up\n");
@@ -110,7 +110,9 @@ pub(super) fn a_missing_image_is_pulled(cluster: &Cluster, image: &str) -> Resul
 }
 
 /// For a worker: another node forwards the calls.
-pub(super) fn a_container_gets_its_input_and_ends_with_its_caller(cluster: &Cluster) -> Result<()> {
+pub(super) fn a_container_gets_its_input_and_ends_with_its_caller(
+    cluster: &LabCluster,
+) -> Result<()> {
     let (options, file) = (format!("worker-1 {BUSYBOX}"), cluster.operator.dir().join("input"));
     let input = (0..100_000).map(|number| number.to_string()).collect::<Vec<_>>().join("\t");
     fs::write(&file, &input)?;
@@ -140,7 +142,7 @@ pub(super) fn a_container_gets_its_input_and_ends_with_its_caller(cluster: &Clus
 
 /// The access was checked only when the caller took the next piece of output.
 fn a_container_ends_with_the_access_of_a_caller_that_does_not_read(
-    cluster: &Cluster,
+    cluster: &LabCluster,
 ) -> Result<()> {
     let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
     let (key, context, config) = (path("thief.key"), path("for-thief"), path("thief"));
@@ -163,7 +165,7 @@ fn a_container_ends_with_the_access_of_a_caller_that_does_not_read(
 }
 
 /// Runs a container on the worker while `restart` restarts its `musterd`.
-pub(super) fn no_container_outlives_musterd(cluster: &Cluster, restart: &str) -> Result<()> {
+pub(super) fn no_container_outlives_musterd(cluster: &LabCluster, restart: &str) -> Result<()> {
     let command = debug(cluster, &format!("worker-1 {BUSYBOX}"), ENDLESS)?;
     let mut caller = cluster.operator.spawn(command, "debug")?;
     until_running(cluster, "worker-1")?;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
 use muster_tests::lab::{inside, run};
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::kubectl::{Kubectl, until_shown};
@@ -14,7 +14,7 @@ use super::machine::{pid, shell};
 const CONNECTIONS: usize = 5000;
 
 /// An API server answers plain HTTP with an error, so the test needs no TLS handshakes.
-pub(super) fn serves_many_connections_at_a_time(cluster: &Cluster) -> Result<()> {
+pub(super) fn serves_many_connections_at_a_time(cluster: &LabCluster) -> Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     inside(&cluster.node("worker-1").host, async || {
@@ -33,7 +33,7 @@ pub(super) fn serves_many_connections_at_a_time(cluster: &Cluster) -> Result<()>
 
 /// Every node's first write after the kill succeeds.
 pub(super) fn serve_without_a_killed_server(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
     node: &str,
 ) -> Result<()> {
@@ -50,7 +50,7 @@ pub(super) fn serve_without_a_killed_server(
 }
 
 pub(super) fn a_kubelet_reads_the_secrets_of_its_own_pods_only(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     kubectl.run("create secret generic of-worker")?.success()?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::lab::Lab;
 use muster_tests::machines::in_workspace;
-use muster_tests::{Cluster, Host, eventually};
+use muster_tests::{LabCluster, LabHost, eventually};
 use serde_json::{Value, json};
 
 use super::debug;
@@ -31,7 +31,7 @@ const AS_DOCKER: &str = "tar -cf ../image.tar layer.tar config.json manifest.jso
 const AS_OCI: &str = "tar -cf ../image.tar oci-layout index.json blobs";
 
 /// Runs a script in the directory of an image of this name. Returns the path of the archive that it may write.
-fn with_image(host: &Host, name: &str, script: &str) -> Result<String> {
+fn with_image(host: &LabHost, name: &str, script: &str) -> Result<String> {
     let mut command = host.command("sh");
     command.arg("-ec").arg(format!("cd {}\n{UNPACK}\n{script}", host.dir().display()));
     output_of(command.arg(in_workspace("target/kubernetes/images/busybox.tar")).arg(name))?
@@ -45,7 +45,7 @@ fn field(printed: &Value, name: &str, field: &str) -> Value {
     images.filter(|image| image["name"] == name).map(|image| image[field].clone()).collect()
 }
 
-fn listed(cluster: &Cluster, name: &str, which: &str) -> Result<Value> {
+fn listed(cluster: &LabCluster, name: &str, which: &str) -> Result<Value> {
     Ok(field(&cluster.run("image list -o json")?.json()?, name, which))
 }
 
@@ -58,7 +58,7 @@ fn run_pod(kubectl: &Kubectl, pod: &str, image: &str, node: &str, pull: &str) ->
 }
 
 /// For three control-plane nodes and a worker.
-pub(super) fn one_upload_reaches_all_nodes(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+pub(super) fn one_upload_reaches_all_nodes(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     let (host, name) = (&cluster.operator, "docker.io/library/imported:1");
     let archive = with_image(host, "imported:1", AS_DOCKER)?;
     let sent = || -> Result<u64> {
@@ -90,14 +90,14 @@ pub(super) fn one_upload_reaches_all_nodes(cluster: &Cluster, kubectl: &Kubectl)
 const OF_RELEASE: &str = "lab.example/released:1";
 
 /// Adds an image to the operator's directory of a release.
-pub(super) fn add_to_release(cluster: &Cluster, release: &str) -> Result<()> {
+pub(super) fn add_to_release(cluster: &LabCluster, release: &str) -> Result<()> {
     let script =
         format!("{AS_DOCKER}; mkdir -p ../{release}; mv ../image.tar ../{release}/images.tar");
     with_image(&cluster.operator, OF_RELEASE, &script).map(drop)
 }
 
 /// Waits until every node has that image.
-pub(super) fn until_released(cluster: &Cluster) -> Result<()> {
+pub(super) fn until_released(cluster: &LabCluster) -> Result<()> {
     eventually("the image of the release", || {
         let nodes = listed(cluster, OF_RELEASE, "node")?;
         ensure!(nodes == json!(cluster.names()), "{nodes}");
@@ -108,7 +108,7 @@ pub(super) fn until_released(cluster: &Cluster) -> Result<()> {
 const LATE: &str = "lab.example/late:1";
 
 /// The same cluster, while cp-3 is off.
-pub(super) fn a_lost_node_does_not_stop_an_import(cluster: &Cluster) -> Result<()> {
+pub(super) fn a_lost_node_does_not_stop_an_import(cluster: &LabCluster) -> Result<()> {
     let name = LATE;
     let archive = with_image(&cluster.operator, name, AS_DOCKER)?;
     let output = cluster.run(&format!("image import {archive} -o json"))?;
@@ -123,7 +123,7 @@ pub(super) fn a_lost_node_does_not_stop_an_import(cluster: &Cluster) -> Result<(
 }
 
 /// The same cluster, once cp-3 is back.
-pub(super) fn a_node_fetches_the_archive_that_it_missed(cluster: &Cluster) -> Result<()> {
+pub(super) fn a_node_fetches_the_archive_that_it_missed(cluster: &LabCluster) -> Result<()> {
     eventually("the image on cp-3", || {
         let nodes = listed(cluster, LATE, "node")?;
         ensure!(nodes == json!(["cp-1", "cp-2", "cp-3", "worker-1"]), "{nodes}");
@@ -142,7 +142,7 @@ pub(super) fn a_node_fetches_the_archive_that_it_missed(cluster: &Cluster) -> Re
 }
 
 /// For one node.
-pub(super) fn a_damaged_archive_changes_no_image(cluster: &Cluster) -> Result<()> {
+pub(super) fn a_damaged_archive_changes_no_image(cluster: &LabCluster) -> Result<()> {
     let (host, name) = (&cluster.operator, "muster.internal/busybox:1");
     let before = listed(cluster, name, "digest")?;
     ensure!(before[0].is_string(), "{before}");
@@ -167,7 +167,7 @@ pub(super) fn a_damaged_archive_changes_no_image(cluster: &Cluster) -> Result<()
 /// For one node. It finds the registry by a hand-written file, and then by the setting.
 pub(super) fn an_image_is_pulled_from_a_registry(
     lab: &Lab,
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     let host = lab.host("registry")?;
@@ -217,7 +217,7 @@ pub(super) fn an_image_is_pulled_from_a_registry(
 }
 
 /// The names of these registries do not resolve, and the first mirror refuses connections.
-fn the_setting_names_a_mirror(cluster: &Cluster, kubectl: &Kubectl, url: &str) -> Result<()> {
+fn the_setting_names_a_mirror(cluster: &LabCluster, kubectl: &Kubectl, url: &str) -> Result<()> {
     let host = &cluster.node("cp-1").host;
     let before = pid(host, "containerd")?;
     let set = |registry: &str| {

@@ -1,7 +1,7 @@
 //! A node's certificates, as kubeadm and OpenSSL judge them.
 
 use anyhow::{Result, ensure};
-use muster_tests::Host;
+use muster_tests::LabHost;
 use muster_tests::ctl::CommandOutput;
 use muster_tests::machines::PROGRAMS;
 use serde_json::json;
@@ -33,7 +33,7 @@ const OTHERS: [[&str; 2]; 6] = [
     ["etcd/ca.crt", "kube-apiserver/etcd-ca.pem"],
 ];
 
-pub(super) fn and_openssl_accept_the_certificates(host: &Host) -> Result<()> {
+pub(super) fn and_openssl_accept_the_certificates(host: &LabHost) -> Result<()> {
     copy_files(host)?;
     configure(host)?;
     let leaves = LEAVES.map(|[name, ..]| name);
@@ -67,7 +67,7 @@ pub(super) fn and_openssl_accept_the_certificates(host: &Host) -> Result<()> {
     shell(host, &format!("rm -r {OURS}* {THEIRS}*"))?.success().map(drop)
 }
 
-fn copy_files(host: &Host) -> Result<()> {
+fn copy_files(host: &LabHost) -> Result<()> {
     let etcd = host.dir().join("state/etcd/tls");
     let mut lines = vec![format!("etcd={} && mkdir -m 700 {OURS} {OURS}/etcd", etcd.display())];
     lines.extend(OTHERS.map(|[name, file]| format!("cp {file} {OURS}/{name}")));
@@ -78,7 +78,7 @@ fn copy_files(host: &Host) -> Result<()> {
 }
 
 /// Writes a configuration of kubeadm for this node next to each directory.
-fn configure(host: &Host) -> Result<()> {
+fn configure(host: &LabHost) -> Result<()> {
     let (api, key_field, key_value) = match minor()? {
         31.. => ("v1beta4", "encryptionAlgorithm", json!("ECDSA-P256")),
         22.. => ("v1beta3", "featureGates", json!({"PublicKeysECDSA": true})),
@@ -106,7 +106,7 @@ fn configure(host: &Host) -> Result<()> {
     })
 }
 
-fn kubeadm(host: &Host, directory: &str, phase: &str) -> Result<CommandOutput> {
+fn kubeadm(host: &LabHost, directory: &str, phase: &str) -> Result<CommandOutput> {
     // Old versions take no configuration for that phase.
     let option = if phase == "sa" {
         format!("--cert-dir {directory}")

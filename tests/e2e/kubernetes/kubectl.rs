@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::machines::in_workspace;
-use muster_tests::{Cluster, Host, eventually};
+use muster_tests::{LabCluster, LabHost, eventually};
 
 /// Waits until a command's output has a text.
 pub(super) fn until_shown(text: &str, command: impl Fn() -> Result<CommandOutput>) -> Result<()> {
@@ -16,13 +16,13 @@ pub(super) fn until_shown(text: &str, command: impl Fn() -> Result<CommandOutput
 }
 
 /// Waits until every node is a member and healthy. Returns the kubectl of an admin.
-pub(super) fn until_ready(cluster: &Cluster) -> Result<Kubectl> {
+pub(super) fn until_ready(cluster: &LabCluster) -> Result<Kubectl> {
     cluster.until_complete()?;
     Kubectl::new(cluster, &[])
 }
 
 /// Makes this the cluster's configuration.
-pub(super) fn configure(cluster: &Cluster, text: &str) -> Result<()> {
+pub(super) fn configure(cluster: &LabCluster, text: &str) -> Result<()> {
     let file = cluster.operator.dir().join("config.yaml");
     std::fs::write(&file, text)?;
     eventually("the configuration", || {
@@ -31,7 +31,7 @@ pub(super) fn configure(cluster: &Cluster, text: &str) -> Result<()> {
 }
 
 /// Returns the outcomes in the audit log of an action whose subject has this text, without `begun`.
-pub(super) fn audited(cluster: &Cluster, action: &str, subject: &str) -> Result<Vec<String>> {
+pub(super) fn audited(cluster: &LabCluster, action: &str, subject: &str) -> Result<Vec<String>> {
     let audit = cluster.run(&format!("audit --action {action} -o json"))?.json()?;
     let entries = audit["entries"].as_array().context("no entries")?.iter();
     let about =
@@ -43,7 +43,7 @@ pub(super) fn audited(cluster: &Cluster, action: &str, subject: &str) -> Result<
 /// kubectl on a host.
 #[derive(Clone)]
 pub(super) struct Kubectl {
-    host: Host,
+    host: LabHost,
     options: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ impl Pod {
 
 impl Kubectl {
     /// On the operator's machine, with the file of `musterctl kubeconfig` and these options.
-    pub(super) fn new(cluster: &Cluster, options: &[&str]) -> Result<Self> {
+    pub(super) fn new(cluster: &LabCluster, options: &[&str]) -> Result<Self> {
         let file = cluster
             .operator
             .dir()
@@ -76,7 +76,7 @@ impl Kubectl {
     }
 
     /// The same user on a node, through that node's API endpoint.
-    pub(super) fn on(&self, host: &Host) -> Self {
+    pub(super) fn on(&self, host: &LabHost) -> Self {
         let server = "--server=https://127.0.0.1:7445".to_owned();
         Self { host: host.clone(), options: [&self.options[..], &[server]].concat() }
     }
@@ -135,7 +135,7 @@ impl Kubectl {
 }
 
 /// Waits until the audit log has this action with the outcome "ok". That entry may follow the reply.
-pub(super) fn until_audited(cluster: &Cluster, action: &str, subject: &str) -> Result<()> {
+pub(super) fn until_audited(cluster: &LabCluster, action: &str, subject: &str) -> Result<()> {
     eventually("the outcome in the audit log", || {
         let outcomes = audited(cluster, action, subject)?;
         ensure!(outcomes == ["ok"], "{outcomes:?}");

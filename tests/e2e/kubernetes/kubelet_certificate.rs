@@ -4,7 +4,7 @@
 //! by the real clock too, which the programs of Kubernetes keep.
 
 use anyhow::{Result, ensure};
-use muster_tests::{Cluster, Host, eventually};
+use muster_tests::{LabCluster, LabHost, eventually};
 
 use super::kubectl::audited;
 use super::machine::{minor, pid, shell};
@@ -12,7 +12,7 @@ use super::machine::{minor, pid, shell};
 const HOUR: i32 = 3600;
 
 /// Needs a node that was started with a clock that can be set.
-pub(super) fn is_served_after_its_renewal(cluster: &Cluster) -> Result<()> {
+pub(super) fn is_served_after_its_renewal(cluster: &LabCluster) -> Result<()> {
     let host = &cluster.node("cp-1").host;
     let rollouts = || audited(cluster, "start-rollout", "restart of kubelet for its certificate");
     let reloads = minor()? >= 36;
@@ -36,7 +36,7 @@ pub(super) fn is_served_after_its_renewal(cluster: &Cluster) -> Result<()> {
 
 /// Sets the clock to `during` until the certificate is renewed, and then to `after`. Waits until kubelet serves the
 /// new one. Returns true if kubelet is another process then.
-fn renew(host: &Host, during: i32, after: i32) -> Result<bool> {
+fn renew(host: &LabHost, during: i32, after: i32) -> Result<bool> {
     let fingerprint = |source: &str| {
         shell(host, &format!("{source} | openssl x509 -noout -fingerprint"))?.success()
     };

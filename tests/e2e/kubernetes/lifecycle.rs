@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::lab::{Families, inside};
+use muster_tests::lab::{AddressFamilies, inside};
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
-use muster_tests::{Cluster, Plan, eventually, exclusive_scenario, scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, scenario};
 use serde_json::json;
 
 use super::availability::repeat_during;
@@ -15,7 +15,7 @@ use super::{cordons, debug, restore, rotation};
 #[test]
 fn all_problems_of_a_machine_are_reported_at_once() {
     scenario("kubernetes-check", |lab| {
-        let cluster = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
+        let cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         let mut document = cluster.document()?;
         document["cluster"]["network"] = json!({"podSubnet": "10.77.0.0/16"});
         document["machine"]["etcd"] = json!({"binary": "/nowhere/etcd"});
@@ -57,7 +57,7 @@ fn all_problems_of_a_machine_are_reported_at_once() {
     });
 }
 
-fn pod_routes(cluster: &Cluster) -> Result<String> {
+fn pod_routes(cluster: &LabCluster) -> Result<String> {
     output_of(cluster.node("cp-1").host.command("ip").args(["-6", "route", "show", "proto", "77"]))?
         .success()
 }
@@ -66,8 +66,11 @@ fn pod_routes(cluster: &Cluster) -> Result<String> {
 #[test]
 fn a_worker_is_drained_rebooted_and_reset_and_then_the_cluster_is_restored() {
     exclusive_scenario("kubernetes-worker", |lab| {
-        let plan = Plan { families: Families::Ipv6, ..Plan::of(1).workers(1).kubernetes() };
-        let mut cluster = Cluster::plan(lab, &plan)?;
+        let plan = ClusterPlan {
+            families: AddressFamilies::Ipv6,
+            ..ClusterPlan::of(1).workers(1).kubernetes()
+        };
+        let mut cluster = LabCluster::plan(lab, &plan)?;
         enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
@@ -132,7 +135,7 @@ fn a_worker_is_drained_rebooted_and_reset_and_then_the_cluster_is_restored() {
 }
 
 /// `dig` repeats a query without an answer. A refusal uses up its tries at once, and it does not repeat a SERVFAIL.
-fn no_lookup_fails_during_a_restart_of_musterd(cluster: &Cluster) -> Result<()> {
+fn no_lookup_fails_during_a_restart_of_musterd(cluster: &LabCluster) -> Result<()> {
     let host = cluster.node("worker-1").host.clone();
     let line = "+tries=60 +timeout=1 @fda9:fe14::10 kubernetes.default.svc.cluster.local AAAA";
     let lookup = || {
@@ -147,7 +150,7 @@ fn no_lookup_fails_during_a_restart_of_musterd(cluster: &Cluster) -> Result<()> 
 
 /// It joins again with a clock that is two hours behind. Only `musterd` has that clock: Go ignores libfaketime.
 fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
-    cluster: &mut Cluster,
+    cluster: &mut LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     ensure!(pod_routes(cluster)?.lines().count() == 1, "{}", pod_routes(cluster)?);
@@ -194,7 +197,7 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
     cluster.kill("worker-1")
 }
 
-fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut Cluster) -> Result<()> {
+fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut LabCluster) -> Result<()> {
     cluster.write_hook("driver", "touch rebooted")?;
     let (rebooted, reboot) =
         (cluster.operator.dir().join("rebooted"), "reboot -n worker-1 --settle 1s");

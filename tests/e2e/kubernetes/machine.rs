@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
-use muster_tests::Host;
+use muster_tests::LabHost;
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::machines::in_workspace;
 
@@ -15,7 +15,7 @@ pub(super) fn minor() -> Result<u32> {
 }
 
 /// Returns the process of a unit, as the tests see it.
-pub(super) fn pid(host: &Host, unit: &str) -> Result<u32> {
+pub(super) fn pid(host: &LabHost, unit: &str) -> Result<u32> {
     let is_it = |pid: &u32| {
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.ends_with(unit))
     };
@@ -23,7 +23,7 @@ pub(super) fn pid(host: &Host, unit: &str) -> Result<u32> {
 }
 
 /// Runs a script on the machine, in the directory of the units' files once that exists.
-pub(super) fn shell(host: &Host, script: &str) -> Result<CommandOutput> {
+pub(super) fn shell(host: &LabHost, script: &str) -> Result<CommandOutput> {
     let mut command = std::process::Command::new("nsenter");
     command.args(["--mount", "--net", "--pid", "--target", &pid(host, "dash")?.to_string()]);
     output_of(command.args(["sh", "-c", &format!("cd /run/muster 2>/dev/null; {script}")]))

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 use serde_json::{Value, json};
 
 use super::kubectl::{Kubectl, configure};
@@ -42,7 +42,7 @@ pub(super) fn config_map(metadata: &str, value: &str) -> String {
 }
 
 /// Makes these manifests the whole configuration.
-pub(super) fn set_manifests(cluster: &Cluster, inline: &str, files: &[Value]) -> Result<()> {
+pub(super) fn set_manifests(cluster: &LabCluster, inline: &str, files: &[Value]) -> Result<()> {
     let inline = [json!({"name": "test", "contents": inline})];
     configure(
         cluster,
@@ -51,7 +51,7 @@ pub(super) fn set_manifests(cluster: &Cluster, inline: &str, files: &[Value]) ->
 }
 
 /// Waits until the manifests are applied, and the objects that have left them are deleted.
-pub(super) fn until_applied(cluster: &Cluster) -> Result<()> {
+pub(super) fn until_applied(cluster: &LabCluster) -> Result<()> {
     eventually("the manifests", || {
         let status = cluster.run("config status -o json")?.json()?;
         ensure!(status["nodes"][0]["state"] == "applied", "{status}");
@@ -59,7 +59,7 @@ pub(super) fn until_applied(cluster: &Cluster) -> Result<()> {
     })
 }
 
-pub(super) fn are_applied_once_and_pruned(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+pub(super) fn are_applied_once_and_pruned(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     let path = cluster.operator.dir().join("widgets.yaml");
     fs::write(&path, OBJECTS)?;
     let sum = output_of(std::process::Command::new("sha256sum").arg(&path))?.success()?;
@@ -122,7 +122,7 @@ pub(super) fn are_applied_once_and_pruned(cluster: &Cluster, kubectl: &Kubectl) 
 }
 
 /// A rollback comes while the object waits for a finalizer.
-fn an_object_returns_after_a_slow_deletion(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+fn an_object_returns_after_a_slow_deletion(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     let (slow, value) = (config_map("name: slow", "b"), "get configmap slow -o jsonpath={.data.a}");
     set_manifests(cluster, &slow, &[])?;
     kubectl.until(value, "b")?;

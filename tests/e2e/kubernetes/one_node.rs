@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::dns::Dns;
+use muster_tests::dns::TestDnsServer;
 use muster_tests::wait::always;
-use muster_tests::{Cluster, Host, Plan, eventually, exclusive_scenario};
+use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scenario};
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{minor, pid, shell};
@@ -19,9 +19,9 @@ const LAST_SECONDS: u16 = 7 * 60;
 #[test]
 fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
     exclusive_scenario("kubernetes-node", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         let host = cluster.node("cp-1").host.clone();
-        let upstream = Dns::serve(
+        let upstream = TestDnsServer::serve(
             &lab.host("dns")?,
             "lab.example",
             &[("outside".to_owned(), [192, 0, 2, 9].into())].into(),
@@ -67,7 +67,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
     });
 }
 
-fn certificates_are_renewed_without_a_restart(cluster: &Cluster, host: &Host) -> Result<()> {
+fn certificates_are_renewed_without_a_restart(cluster: &LabCluster, host: &LabHost) -> Result<()> {
     let is_fresh = |port: u16, name: &str| {
         let connect = format!(
             "openssl s_client -connect 127.0.0.1:{port} -CAfile kubelet/ca.pem -verify_return_error -verify_hostname {name}"
@@ -98,7 +98,10 @@ fn certificates_are_renewed_without_a_restart(cluster: &Cluster, host: &Host) ->
     Ok(())
 }
 
-fn the_first_certificates_are_no_longer_used(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+fn the_first_certificates_are_no_longer_used(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
     // The API server closes its connections to kubelets when it finds its new certificate.
     let line = "get --raw /api/v1/nodes/cp-1/proxy/healthz";
     kubectl.until(line, "ok")?;
@@ -114,7 +117,7 @@ fn the_first_certificates_are_no_longer_used(cluster: &Cluster, kubectl: &Kubect
     Ok(())
 }
 
-fn units_have_no_privileges(host: &Host) -> Result<()> {
+fn units_have_no_privileges(host: &LabHost) -> Result<()> {
     let units = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy"];
     for (user, unit) in (60_800..).zip(units) {
         let capabilities = if unit == "kube-proxy" { "3400" } else { "0000" };
@@ -148,7 +151,7 @@ fn units_have_no_privileges(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> Result<()> {
+fn secrets_are_protected(cluster: &LabCluster, kubectl: &Kubectl, host: &LabHost) -> Result<()> {
     kubectl.run("create secret generic other --from-literal=word=hunter2")?.success()?;
     let stored = cluster.etcd_get("/registry/secrets/default/other")?;
     ensure!(stored.contains("k8s:enc:secretbox") && !stored.contains("hunter2"), "{stored}");
@@ -194,7 +197,7 @@ fn secrets_are_protected(cluster: &Cluster, kubectl: &Kubectl, host: &Host) -> R
     Ok(())
 }
 
-fn each_program_judges_its_values(cluster: &Cluster) -> Result<()> {
+fn each_program_judges_its_values(cluster: &LabCluster) -> Result<()> {
     for (section, unit, flag, complaint) in [
         ("machine", "kubelet", "max-pods: -1", "must not be a negative number"),
         ("cluster", "proxy", "proxy-mode: bogus", "Invalid value: \"bogus\""),
@@ -208,7 +211,7 @@ fn each_program_judges_its_values(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+fn a_wrong_flag_is_shown_and_undone(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     let dry_run = |flag: &str| {
         cluster.ctl(&[
             "config",
@@ -248,9 +251,9 @@ fn a_wrong_flag_is_shown_and_undone(cluster: &Cluster, kubectl: &Kubectl) -> Res
 }
 
 fn names_are_answered_while_the_api_is_away(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
-    host: &Host,
+    host: &LabHost,
 ) -> Result<()> {
     kubectl
         .run("create service externalname alias --external-name outside.lab.example")?

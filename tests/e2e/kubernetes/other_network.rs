@@ -1,7 +1,7 @@
 //! A node whose pod network, proxy and DNS are left to others. The plugin `ptp` is the other network.
 
 use anyhow::{Result, ensure};
-use muster_tests::{Cluster, Plan, exclusive_scenario};
+use muster_tests::{ClusterPlan, LabCluster, exclusive_scenario};
 use serde_json::json;
 
 use super::kubectl::{Kubectl, until_shown};
@@ -11,7 +11,7 @@ use super::machine::shell;
 #[test]
 fn a_node_is_ready_once_another_pod_network_is_installed() {
     exclusive_scenario("kubernetes-network", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).kubernetes())?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         let mut document = cluster.document()?;
         let off = json!({"disabled": true});
         document["cluster"]["network"] = json!({"cni": {"name": "none"}, "dns": off, "proxy": off});
@@ -54,7 +54,7 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
     });
 }
 
-fn a_credential_is_renewed_after_its_certificate_has_expired(cluster: &Cluster) -> Result<()> {
+fn a_credential_is_renewed_after_its_certificate_has_expired(cluster: &LabCluster) -> Result<()> {
     let renewed = Kubectl::new(cluster, &["--ttl=3s"])?;
     renewed.until("get nodes -o name", "node/cp-1")?;
     // This certificate is the younger one.

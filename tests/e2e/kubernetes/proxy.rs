@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 
 use super::kubectl::{Kubectl, configure, until_shown};
 use super::machine::{minor, shell};
 
 /// Waits until only this mode has rules for the workload, and its node port serves another machine.
-fn until_served_by(cluster: &Cluster, mode: &str, port: &str) -> Result<()> {
+fn until_served_by(cluster: &LabCluster, mode: &str, port: &str) -> Result<()> {
     let host = &cluster.node("cp-1").host;
     let modes = "nft list table ip kube-proxy | grep -q default/web && echo nftables;
                  iptables-save | grep -q default/web && echo iptables";
@@ -24,7 +24,7 @@ fn until_served_by(cluster: &Cluster, mode: &str, port: &str) -> Result<()> {
 }
 
 pub(super) fn the_mode_follows_the_version_and_the_flag(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     let is_new = minor()? >= 33;

@@ -4,8 +4,8 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use muster_tests::lab::Families;
-use muster_tests::{Cluster, Plan, Version, scenario};
+use muster_tests::lab::AddressFamilies;
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, scenario};
 
 use super::kubectl::{Kubectl, until_ready};
 use super::machine::shell;
@@ -15,7 +15,7 @@ use super::rotation::{NEW_KEY, READ_SECRET};
 const SOCKET: &str = "/run/other/containerd/containerd.sock";
 
 /// Makes the machine start a containerd before `musterd`. `old` has the configuration and the sandbox image for it.
-fn add_runtime(new: &mut Cluster, old: &Cluster) -> Result<()> {
+fn add_runtime(new: &mut LabCluster, old: &LabCluster) -> Result<()> {
     let script = format!(
         "ctr -a containerd/containerd.sock -n k8s.io images export {0}/pause.tar muster.internal/pause:1 &&
          sed 's|/run/muster/cni|/etc/cni/net.d|; s|/run/muster|/run/other|; s|^root = .*|root = \"/var/lib/other\"|' \
@@ -29,7 +29,7 @@ fn add_runtime(new: &mut Cluster, old: &Cluster) -> Result<()> {
            until ctr -a {SOCKET} -n k8s.io images import $archive; do sleep 0.2; done
          done
          exec {} \"$@\"",
-        Version::default().musterd()?.display()
+        DaemonVersion::default().musterd()?.display()
     );
     new.write_hook("boot", &script)?;
     new.node_mut("cp-1").installed = Some(new.config.with_file_name("boot"));
@@ -37,7 +37,7 @@ fn add_runtime(new: &mut Cluster, old: &Cluster) -> Result<()> {
 }
 
 pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
-    old: &mut Cluster,
+    old: &mut LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
     set_manifests(old, &config_map("name: old", "b"), &[])?;
@@ -47,8 +47,10 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
     old.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
 
     scenario("kubernetes-restore", |lab| {
-        let mut new =
-            Cluster::plan(lab, &Plan { families: Families::Ipv6, ..Plan::of(1).kubernetes() })?;
+        let mut new = LabCluster::plan(
+            lab,
+            &ClusterPlan { families: AddressFamilies::Ipv6, ..ClusterPlan::of(1).kubernetes() },
+        )?;
         add_runtime(&mut new, old)?;
         old.kill("cp-1")?;
         let (mut document, config) = (new.document()?, new.config.clone());

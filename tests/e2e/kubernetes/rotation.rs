@@ -1,7 +1,7 @@
 //! Rotation of all keys of Kubernetes, in a cluster of one control-plane node and a worker.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 
 use super::kubectl::{Kubectl, until_shown};
 use super::machine::shell;
@@ -14,7 +14,7 @@ pub(super) const NEW_KEY: &str = "secrets.key";
 /// Prints the Secret that was created before the rotation.
 pub(super) const READ_SECRET: &str = "get secret kept -o go-template={{.data.word|base64decode}}";
 
-pub(super) fn keys_are_rotated_while_the_pods_run(cluster: &Cluster) -> Result<()> {
+pub(super) fn keys_are_rotated_while_the_pods_run(cluster: &LabCluster) -> Result<()> {
     let embedded = Kubectl::new(cluster, &["--embed"])?;
     // `create token` needs kubectl 1.24.
     let request = cluster.operator.dir().join("token-request.json");

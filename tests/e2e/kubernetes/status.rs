@@ -1,13 +1,13 @@
 //! `musterctl kubernetes status`, in the clusters of the other tests.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::{Cluster, eventually};
+use muster_tests::{LabCluster, eventually};
 use serde_json::{Value, json};
 
 use super::kubectl::Kubectl;
 
 /// Returns the status of one node.
-pub(super) fn of_node(cluster: &Cluster, name: &str) -> Result<Value> {
+pub(super) fn of_node(cluster: &LabCluster, name: &str) -> Result<Value> {
     let mut status = cluster.run(&format!("kubernetes status -n {name} -o json"))?.json()?;
     ensure!(status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 1), "{status}");
     Ok(status["nodes"][0].take())
@@ -19,7 +19,7 @@ fn column(status: &Value, field: &str) -> Value {
 }
 
 /// For three control-plane nodes and a worker. kubectl has cordoned cp-3.
-pub(super) fn agrees_with_kubectl(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+pub(super) fn agrees_with_kubectl(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     let line = "get node worker-1 -o jsonpath={.status.nodeInfo.kubeletVersion}";
     let printed = kubectl.run(line)?.success()?;
     let version = printed.trim_start_matches('v').split(['-', '+']).next().context("a version")?;
@@ -43,7 +43,7 @@ pub(super) fn agrees_with_kubectl(cluster: &Cluster, kubectl: &Kubectl) -> Resul
 }
 
 /// The same cluster, once Kubernetes has noticed that cp-3 is off.
-pub(super) fn shows_a_lost_node(cluster: &Cluster) -> Result<()> {
+pub(super) fn shows_a_lost_node(cluster: &LabCluster) -> Result<()> {
     eventually("the status of the lost node", || {
         let node = of_node(cluster, "cp-3")?;
         ensure!(node["ready"] == false && node["unreachable"].is_string(), "{node}");
@@ -53,7 +53,7 @@ pub(super) fn shows_a_lost_node(cluster: &Cluster) -> Result<()> {
 }
 
 /// For one node, whose API server an operator has stopped.
-pub(super) fn shows_the_units_without_the_api(cluster: &Cluster) -> Result<()> {
+pub(super) fn shows_the_units_without_the_api(cluster: &LabCluster) -> Result<()> {
     let node = of_node(cluster, "cp-1")?;
     ensure!(node["ready"].is_null() && node["apiServerReady"] == false, "{node}");
     ensure!(node["kubeletVersion"].is_string() && node["runtimeVersion"].is_string(), "{node}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_tests::machines::{PROGRAMS, in_workspace};
 use muster_tests::releases::{import_script, start_with_slots};
-use muster_tests::{Cluster, Plan, Version, eventually, exclusive_scenario, lab};
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, exclusive_scenario, lab};
 use muster_types::kubernetes::{KUBELET, PROGRAMS as NAMES, UpgradeStage};
 
 use super::availability::under_load;
@@ -24,7 +24,7 @@ const NEWEST_MINOR: u32 = 37;
 ///
 /// kubelet writes its version into its Node, so a script cannot change that. The version is a plain string in the
 /// program. One of the same length moves nothing else.
-fn relabel_kubelet(cluster: &Cluster, minor: u32) -> Result<(String, String)> {
+fn relabel_kubelet(cluster: &LabCluster, minor: u32) -> Result<(String, String)> {
     let installed = in_workspace("target/kubernetes/kubelet").display().to_string();
     let printed = lab::run(&installed, &["--version"])?;
     let own = printed.split([' ', '-', '+', '\n']).nth(1).context("no version")?;
@@ -42,7 +42,7 @@ fn relabel_kubelet(cluster: &Cluster, minor: u32) -> Result<(String, String)> {
 
 /// Imports a release whose programs call themselves this version. Each runs `lines` before the installed one, or
 /// before the copy of kubelet.
-fn import_relabelled(cluster: &Cluster, release: &str, minor: u32, lines: &str) -> Result<()> {
+fn import_relabelled(cluster: &LabCluster, release: &str, minor: u32, lines: &str) -> Result<()> {
     let (kubelet, label) = relabel_kubelet(cluster, minor)?;
     for name in NAMES {
         let program = if name == KUBELET { kubelet.clone() } else { format!("{PROGRAMS}/{name}") };
@@ -51,11 +51,11 @@ fn import_relabelled(cluster: &Cluster, release: &str, minor: u32, lines: &str) 
         );
         cluster.write_hook(&format!("{release}/{name}"), &script)?;
     }
-    import_script(cluster, release, "", Version::default())
+    import_script(cluster, release, "", DaemonVersion::default())
 }
 
 /// Returns the minor versions that the units of each stage run, without repetitions. A unit that has not started has none.
-fn minors_by_stage(cluster: &Cluster) -> Result<[BTreeSet<u32>; 3]> {
+fn minors_by_stage(cluster: &LabCluster) -> Result<[BTreeSet<u32>; 3]> {
     let status = cluster.run("kubernetes status -o json")?.json()?;
     let nodes = status["nodes"].as_array().context("nodes")?;
     let units = || nodes.iter().filter_map(|node| node["units"].as_array()).flatten();
@@ -67,7 +67,7 @@ fn minors_by_stage(cluster: &Cluster) -> Result<[BTreeSet<u32>; 3]> {
 }
 
 /// Waits until the units of the three stages run these minor versions.
-fn until_minors(cluster: &Cluster, expected: [&[u32]; 3]) -> Result<()> {
+fn until_minors(cluster: &LabCluster, expected: [&[u32]; 3]) -> Result<()> {
     eventually("the versions of the units", || {
         let found = minors_by_stage(cluster)?;
         ensure!(found.iter().zip(expected).all(|(found, all)| found.iter().eq(all)), "{found:?}");
@@ -87,7 +87,7 @@ fn until_nodes_report(kubectl: &Kubectl, minor: u32) -> Result<()> {
 
 /// Runs an upgrade to this minor version, or its rollback. No unit may have it while one of an earlier stage has not.
 fn in_order(
-    cluster: &Cluster,
+    cluster: &LabCluster,
     next: u32,
     upgrade: impl FnOnce() -> Result<String> + Send,
 ) -> Result<()> {
@@ -111,7 +111,7 @@ fn in_order(
     })
 }
 
-fn ensure_refused(cluster: &Cluster, options: &str, reason: &str) -> Result<()> {
+fn ensure_refused(cluster: &LabCluster, options: &str, reason: &str) -> Result<()> {
     cluster.until_shown(&format!("upgrade {options} --allow-outage --dry-run"), reason)
 }
 
@@ -121,7 +121,8 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         let real = std::env::var_os("MUSTER_KUBERNETES_NEXT");
         let has_load = real.is_some() || std::env::var_os("MUSTER_UPGRADE_UNDER_LOAD").is_some();
         let control_planes = if has_load { 3 } else { 1 };
-        let mut cluster = Cluster::plan(lab, &Plan::of(control_planes).workers(1).kubernetes())?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(control_planes).workers(1).kubernetes())?;
         start_with_slots(&mut cluster)?;
         let kubectl = Kubectl::new(&cluster, &["--embed"])?;
         kubectl.deploy::<2>()?;
@@ -137,7 +138,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
                 let to = cluster.operator.dir().join("0.2.0").join(name);
                 std::os::unix::fs::symlink(Path::new(&programs).join(name), to)?;
             }
-            import_script(&cluster, "0.2.0", "", Version::default())?;
+            import_script(&cluster, "0.2.0", "", DaemonVersion::default())?;
         } else {
             wrong_plans_are_refused(&cluster, next)?;
         }
@@ -163,7 +164,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         if is_relabelled {
             a_flag_of_the_next_version_prevents_a_rollback(&cluster)?;
         }
-        import_script(&cluster, "0.3.0", "", Version::default())?;
+        import_script(&cluster, "0.3.0", "", DaemonVersion::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
         if std::env::var_os("MUSTER_FALLBACK").is_some() {
@@ -180,7 +181,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
 }
 
 /// The bug: the rollback began, and the older kubelet did not start.
-fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &Cluster) -> Result<()> {
+fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &LabCluster) -> Result<()> {
     let keys = std::fs::read_to_string(cluster.operator.dir().join("releases.yaml"))?;
     configure(cluster, &format!("{keys}machine: {{kubelet: {{extraArgs: {{only-in-next: 1}}}}}}"))?;
     let line = "rollback -n worker-1 --dry-run";
@@ -190,7 +191,7 @@ fn a_flag_of_the_next_version_prevents_a_rollback(cluster: &Cluster) -> Result<(
 }
 
 /// Returns all nodes to the installed programs.
-fn a_rollback_has_stages(cluster: &Cluster, next: u32) -> Result<()> {
+fn a_rollback_has_stages(cluster: &LabCluster, next: u32) -> Result<()> {
     let rollback = "rollback --settle 2s --allow-outage --watch";
     cluster.run(&format!("{rollback} -n role=worker"))?.success()?;
     // With a control-plane node that is not ready, it would have no stages.
@@ -200,7 +201,7 @@ fn a_rollback_has_stages(cluster: &Cluster, next: u32) -> Result<()> {
 }
 
 /// A worker returns to its former release. A control-plane node keeps the units of the earlier stages.
-fn a_broken_kubelet_is_undone(cluster: &Cluster, minor: u32) -> Result<()> {
+fn a_broken_kubelet_is_undone(cluster: &LabCluster, minor: u32) -> Result<()> {
     cluster.run("release remove 0.3.0")?.success()?;
     let lines = format!("[ \"${{0##*/}}\" != {KUBELET} ] || exit 1");
     for (release, minor, nodes, result) in [
@@ -225,9 +226,9 @@ fn a_broken_kubelet_is_undone(cluster: &Cluster, minor: u32) -> Result<()> {
 }
 
 /// `muster-init` then runs the installed `musterd`, and that ran the installed, older programs.
-fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut Cluster, minor: u32) -> Result<()> {
+fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut LabCluster, minor: u32) -> Result<()> {
     let package = cluster.operator.dir().join("package/musterd");
-    let script = format!("exec {} \"$@\"", Version::default().musterd()?.display());
+    let script = format!("exec {} \"$@\"", DaemonVersion::default().musterd()?.display());
     cluster.write_hook("package/musterd", &script)?;
     cluster.kill("worker-1")?;
     cluster.node_mut("worker-1").installed = Some(package);
@@ -243,7 +244,7 @@ fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut Cluster, minor: u32) -
 }
 
 /// Leaves the release 0.2.0 with the next minor version.
-fn wrong_plans_are_refused(cluster: &Cluster, next: u32) -> Result<()> {
+fn wrong_plans_are_refused(cluster: &LabCluster, next: u32) -> Result<()> {
     // Its scheduler starts only if it cannot write where every user may.
     let lines = "case $* in *--max-open-files*) echo unknown flag >&2; exit 1;; --only-in-next=*--help) exit 0; esac
         case $0$* in *scheduler*--kubeconfig*) ! touch /var/tmp/muster-$$ || { rm /var/tmp/muster-$$; exit 1; }; esac";

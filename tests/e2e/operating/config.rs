@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, Plan, eventually, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
 /// A kernel parameter that each network namespace has, with its default.
@@ -17,20 +17,20 @@ fn document(ttl: u32) -> String {
 }
 
 /// Writes a configuration on the operator's machine, and returns its path.
-fn write(cluster: &Cluster, name: &str, text: &str) -> Result<String> {
+fn write(cluster: &LabCluster, name: &str, text: &str) -> Result<String> {
     let path = cluster.operator.dir().join(name);
     std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
     std::fs::write(&path, text)?;
     Ok(path.display().to_string())
 }
 
-fn parameter(cluster: &Cluster, node: &str) -> Result<String> {
+fn parameter(cluster: &LabCluster, node: &str) -> Result<String> {
     let mut command = cluster.node(node).host.command("cat");
     command.arg(format!("/proc/sys/{}", PARAMETER.replace('.', "/")));
     Ok(output_of(&mut command)?.out.trim().to_owned())
 }
 
-fn until_parameter(cluster: &Cluster, nodes: &[&str], expected: &str) -> Result<()> {
+fn until_parameter(cluster: &LabCluster, nodes: &[&str], expected: &str) -> Result<()> {
     for node in nodes {
         until(&format!("{PARAMETER} to be {expected} on {node}"), HEALTHY, || {
             match parameter(cluster, node) {
@@ -43,7 +43,7 @@ fn until_parameter(cluster: &Cluster, nodes: &[&str], expected: &str) -> Result<
     Ok(())
 }
 
-fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
+fn status_of(cluster: &LabCluster, node: &str) -> Result<Value> {
     let status = cluster.ctl(&["config", "status", "-o", "json"])?.json()?;
     let nodes = status["nodes"].as_array().context("no nodes")?;
     nodes.iter().find(|one| one["node"] == node).cloned().context("the node is not listed")
@@ -52,7 +52,7 @@ fn status_of(cluster: &Cluster, node: &str) -> Result<Value> {
 #[test]
 fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
     scenario("config", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
@@ -107,7 +107,7 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
     });
 }
 
-fn of_two_operators_one_wins_and_the_other_sees_the_difference(cluster: &Cluster) -> Result<()> {
+fn of_two_operators_one_wins_and_the_other_sees_the_difference(cluster: &LabCluster) -> Result<()> {
     let apply = |node: &str, ttl| {
         cluster.ctl_at(
             node,
@@ -134,7 +134,7 @@ fn of_two_operators_one_wins_and_the_other_sees_the_difference(cluster: &Cluster
     Ok(())
 }
 
-fn a_dry_run_asks_the_machines(cluster: &Cluster) -> Result<()> {
+fn a_dry_run_asks_the_machines(cluster: &LabCluster) -> Result<()> {
     let patch = "machine: {sysctls: {net.ipv4.conf.eth9.forwarding: 1}, kubelet: {extraArgs: {v: 2}}, \
         install: {disk: /dev/none}, network: {interfaces: [{interface: eth0}, {interface: eth9}]}}";
     eventually("the problems of a machine", || {
@@ -158,7 +158,7 @@ fn a_dry_run_asks_the_machines(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_file_is_restored_compared_and_never_shown(cluster: &Cluster) -> Result<()> {
+fn a_file_is_restored_compared_and_never_shown(cluster: &LabCluster) -> Result<()> {
     let path = cluster.node("worker-1").host.dir().join("motd");
     let with = |content: &str| {
         let change = json!({"machine": {"files": [{"path": path, "content": content}]}});
@@ -198,7 +198,7 @@ fn a_file_is_restored_compared_and_never_shown(cluster: &Cluster) -> Result<()> 
 #[test]
 fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_that_is_cut_off() {
     scenario("config-trial", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let confirmed = write(&cluster, "confirmed.yaml", &document(80))?;
@@ -252,7 +252,9 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
 }
 
 /// The node that has taken the call stays off.
-fn a_change_that_isolates_a_node_ends_although_all_lose_power(cluster: &mut Cluster) -> Result<()> {
+fn a_change_that_isolates_a_node_ends_although_all_lose_power(
+    cluster: &mut LabCluster,
+) -> Result<()> {
     // Its only route leads over a link for which it answers no ARP request, and sends none.
     let deaf = "net.ipv4.conf.all.arp_ignore: 8, net.ipv4.neigh.eth0.mcast_solicit: 0";
     let text = format!(

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, Plan, scenario};
+use muster_tests::{ClusterPlan, LabCluster, scenario};
 
 const DOCUMENTS: &str = r#"
 openssl genpkey -algorithm ed25519 -out machine.key
@@ -26,7 +26,7 @@ echo "machine: {type: controlplane, ca: $(pair machine etcd)}" >wrong.talos
 #[test]
 fn documents_of_talos_become_a_cluster_with_their_authorities() {
     scenario("import", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
         let directory = cluster.operator.dir().to_owned();
         output_of(Command::new("sh").args(["-ec", DOCUMENTS]).current_dir(&directory))?
             .success()?;

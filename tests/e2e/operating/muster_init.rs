@@ -6,20 +6,20 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootPhase, BootSlot, BootSlots, Digest, Environment, InstalledRelease, MUSTERD, Program,
-    TrialLimits,
+    BootPhase, BootSlot, BootSlots, Digest, InitEnvironment, InstalledRelease, MUSTERD,
+    ReleaseProgram, TrialLimits,
 };
 use muster_state::feature_level::SUPPORTED;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use muster_types::VERSION;
 
 /// The slots of a node, as the `musterd` in this slot uses them.
 fn slots(state_dir: &Path, slot: BootSlot) -> Result<BootSlots> {
     let (state_dir, installed) = (state_dir.to_owned(), binary("musterd")?);
-    let environment = Environment { state_dir: state_dir.clone(), slot, installed };
+    let environment = InitEnvironment { state_dir: state_dir.clone(), slot, installed };
     Ok(BootSlots::open(environment, &state_dir, VERSION, SUPPORTED)?)
 }
 
@@ -28,7 +28,7 @@ fn switch_to(state_dir: &Path, path: PathBuf) -> Result<()> {
     let digest = Digest::of_file(&path)?;
     let release = InstalledRelease { version: "9.0.0".into(), digest, feature_level: SUPPORTED };
     let slots = slots(state_dir, BootSlot::Installed)?;
-    slots.install(&release, &[Program { name: MUSTERD.to_owned(), path, digest }])?;
+    slots.install(&release, &[ReleaseProgram { name: MUSTERD.to_owned(), path, digest }])?;
     Ok(slots.switch(&digest, TrialLimits::default())?)
 }
 
@@ -79,7 +79,7 @@ fn a_node_runs_under_muster_init_and_in_another_slot() -> Result<()> {
 #[test]
 fn a_node_returns_to_its_cluster_after_a_release_that_fails() {
     scenario("release-that-fails", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
         cluster.start_all()?;
         cluster.until_healthy()?;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::Value;
 
 /// Bytes of the program in the release.
@@ -16,7 +16,7 @@ const SIZE: usize = 24 << 20;
 const SLOW: u32 = 1000;
 
 /// Builds and signs a release. Returns its path, its public key and its program.
-fn build(cluster: &Cluster) -> Result<(String, String, Vec<u8>)> {
+fn build(cluster: &LabCluster) -> Result<(String, String, Vec<u8>)> {
     let directory = cluster.operator.dir().join("dist");
     fs::create_dir(&directory)?;
     let program: Vec<u8> =
@@ -32,13 +32,13 @@ fn build(cluster: &Cluster) -> Result<(String, String, Vec<u8>)> {
     Ok((release, public, program))
 }
 
-fn releases(cluster: &Cluster) -> Result<Vec<Value>> {
+fn releases(cluster: &LabCluster) -> Result<Vec<Value>> {
     let list = cluster.ctl(&["release", "list", "-o", "json"])?.json()?;
     list["releases"].as_array().cloned().context("no list")
 }
 
 /// Waits until exactly these nodes lack a part of the only release. Returns its digest.
-fn until_incomplete(cluster: &Cluster, expected: &[&str]) -> Result<String> {
+fn until_incomplete(cluster: &LabCluster, expected: &[&str]) -> Result<String> {
     until(&format!("{expected:?} to lack the release"), 2 * HEALTHY, || {
         let releases = releases(cluster).map_err(|error| format!("{error:#}"))?;
         let [release] = &releases[..] else { return Err(format!("{releases:?}")) };
@@ -50,7 +50,7 @@ fn until_incomplete(cluster: &Cluster, expected: &[&str]) -> Result<String> {
 }
 
 /// Bytes that a node has sent.
-fn sent(cluster: &Cluster, node: &str) -> Result<usize> {
+fn sent(cluster: &LabCluster, node: &str) -> Result<usize> {
     let devices = output_of(cluster.node(node).host.command("cat").arg("/proc/net/dev"))?.out;
     let device = devices.lines().find_map(|line| line.trim().strip_prefix("eth0:"));
     Ok(device.and_then(|line| line.split_whitespace().nth(8)).context("no eth0")?.parse()?)
@@ -59,7 +59,7 @@ fn sent(cluster: &Cluster, node: &str) -> Result<usize> {
 #[test]
 fn every_node_gets_a_release_from_the_others_also_after_a_restart_half_way() {
     scenario("releases", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(2))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         let (release, public, program) = build(&cluster)?;
@@ -80,7 +80,7 @@ fn every_node_gets_a_release_from_the_others_also_after_a_restart_half_way() {
         // One copy for all, what the slow worker has got so far, and everything else that the node sends.
         let bytes = sent(&cluster, "cp-1")? - before;
         ensure!(bytes < 2 * SIZE, "the first holder has sent {bytes} bytes to four nodes");
-        let held = |cluster: &Cluster| {
+        let held = |cluster: &LabCluster| {
             let release = releases(cluster)?.into_iter().next().context("no release")?;
             Ok::<_, anyhow::Error>(release["incomplete"][0]["held"].as_u64().unwrap_or_default())
         };

@@ -13,7 +13,7 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::binary;
 use muster_tests::documented_steps::commands_without_ssh;
 use muster_tests::resource_usage::measure;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::Value;
 
 /// Time limit for a command that does not end to show something.
@@ -22,7 +22,7 @@ const FIRST_OUTPUT: Duration = Duration::from_mins(1);
 #[test]
 fn an_operator_looks_inside_every_node_without_ssh() {
     scenario("without-ssh", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(2))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         every_command_of_the_readme_works(&cluster)?;
@@ -38,11 +38,11 @@ fn list<'a>(answer: &'a Value, field: &str) -> &'a [Value] {
     answer[field].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
+fn ask(cluster: &LabCluster, arguments: &[&str]) -> Result<Value> {
     cluster.ctl(&[arguments, &["-o", "json"]].concat())?.json()
 }
 
-fn every_command_of_the_readme_works(cluster: &Cluster) -> Result<()> {
+fn every_command_of_the_readme_works(cluster: &LabCluster) -> Result<()> {
     for line in commands_without_ssh()? {
         if let Some(patch) = line.strip_prefix("config patch -p ") {
             let changes =
@@ -89,7 +89,7 @@ fn every_command_of_the_readme_works(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<()> {
+fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Result<()> {
     let refused = cluster.ctl(&["service", "stop", "etcd", "-n", "cp-3"])?.failure(2)?;
     ensure!(refused.contains("2 of 3 members of etcd remain"), "{refused}");
     let refused = cluster.ctl(&["service", "restart", "etcd", "-n", "role=control-plane"])?;
@@ -120,7 +120,7 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &Cluster) -> Result<(
     Ok(())
 }
 
-fn a_followed_log_has_every_line_once(cluster: &Cluster) -> Result<()> {
+fn a_followed_log_has_every_line_once(cluster: &LabCluster) -> Result<()> {
     let etcd = cluster.node("cp-2").host.dir().join("state/etcd/log");
     let followed =
         Followed::start(cluster, &["logs", "etcd", "-n", "cp-2", "-f", "--tail", "all"])?;
@@ -152,7 +152,7 @@ fn a_followed_log_has_every_line_once(cluster: &Cluster) -> Result<()> {
 }
 
 /// 250 MB into the pipe of etcd, as fast as they are taken. tests/bench.sh has the rate and the latencies.
-fn a_flood_of_output_costs_no_memory_and_stops_no_call(cluster: &Cluster) -> Result<()> {
+fn a_flood_of_output_costs_no_memory_and_stops_no_call(cluster: &LabCluster) -> Result<()> {
     let pid = |unit| {
         ask(cluster, &["service", "status", unit, "-n", "cp-3"])?["units"][0]["pid"]
             .as_u64()
@@ -182,7 +182,7 @@ fn read_log(directory: &Path) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-fn files_are_read_by_name_and_secrets_are_audited(cluster: &Cluster) -> Result<()> {
+fn files_are_read_by_name_and_secrets_are_audited(cluster: &LabCluster) -> Result<()> {
     let state = cluster.node("worker-1").host.dir().join("state");
     let path = |name: &str| state.join(name).display().to_string();
     let listed = ask(cluster, &["ls", &path(""), "-n", "worker-1"])?;
@@ -202,7 +202,7 @@ fn files_are_read_by_name_and_secrets_are_audited(cluster: &Cluster) -> Result<(
     Ok(())
 }
 
-fn a_node_that_is_down_does_not_hide_the_others(cluster: &mut Cluster) -> Result<()> {
+fn a_node_that_is_down_does_not_hide_the_others(cluster: &mut LabCluster) -> Result<()> {
     cluster.kill("worker-2")?;
     let output = cluster.ctl(&["services", "-n", "all"])?;
     for node in ["cp-1", "cp-2", "cp-3", "worker-1"] {
@@ -224,7 +224,7 @@ struct Followed {
 }
 
 impl Followed {
-    fn start(cluster: &Cluster, arguments: &[&str]) -> Result<Self> {
+    fn start(cluster: &LabCluster, arguments: &[&str]) -> Result<Self> {
         let mut command: Command = cluster.operator.command(binary("musterctl")?);
         command.args(arguments).arg("-e").arg(cluster.node("cp-1").host.address().to_string());
         command.env("MUSTER_CONFIG", cluster.operator.dir().join("contexts"));

@@ -15,7 +15,7 @@ use muster_tests::lab::inside;
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::report::report;
-use muster_tests::{Cluster, Host, Lab, Plan, scenario, until};
+use muster_tests::{ClusterPlan, Lab, LabCluster, LabHost, scenario, until};
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
@@ -39,22 +39,22 @@ const NODE_CALLS: [&str; 8] = [
     "Forward",
 ];
 
-fn started(lab: &Lab, plan: &Plan) -> Result<Cluster> {
-    let mut cluster = Cluster::plan(lab, plan)?;
+fn started(lab: &Lab, plan: &ClusterPlan) -> Result<LabCluster> {
+    let mut cluster = LabCluster::plan(lab, plan)?;
     cluster.start_all()?;
     cluster.until_complete()?;
     Ok(cluster)
 }
 
-fn target(cluster: &Cluster, name: &str) -> String {
+fn target(cluster: &LabCluster, name: &str) -> String {
     format!("{}:{}", cluster.node(name).host.address(), muster_types::DEFAULT_PORT)
 }
 
-fn log_of(cluster: &Cluster, node: &str) -> Result<String> {
+fn log_of(cluster: &LabCluster, node: &str) -> Result<String> {
     Ok(std::fs::read_to_string(cluster.node(node).host.dir().join("musterd.log"))?)
 }
 
-fn until_log(cluster: &Cluster, node: &str, words: &str) -> Result<()> {
+fn until_log(cluster: &LabCluster, node: &str, words: &str) -> Result<()> {
     until(&format!("{node} to log {words:?}"), TIMEOUT, || match log_of(cluster, node) {
         Ok(log) if log.contains(words) => Ok(()),
         Ok(log) => Err(log.lines().last().unwrap_or_default().to_owned()),
@@ -62,13 +62,13 @@ fn until_log(cluster: &Cluster, node: &str, words: &str) -> Result<()> {
     })
 }
 
-fn audited(cluster: &Cluster) -> Result<Vec<String>> {
+fn audited(cluster: &LabCluster) -> Result<Vec<String>> {
     let entries = cluster.ctl(&["audit", "-o", "json"])?.json()?;
     let list = entries["entries"].as_array().context("no entries")?;
     Ok(list.iter().map(ToString::to_string).collect())
 }
 
-fn until_audited(cluster: &Cluster, what: &str, words: &[&str]) -> Result<()> {
+fn until_audited(cluster: &LabCluster, what: &str, words: &[&str]) -> Result<()> {
     until(&format!("the audit log to show {what}"), TIMEOUT, || {
         let entries = audited(cluster).map_err(|error| format!("{error:#}"))?;
         let is_it = |entry: &String| words.iter().all(|word| entry.contains(word));
@@ -76,21 +76,21 @@ fn until_audited(cluster: &Cluster, what: &str, words: &[&str]) -> Result<()> {
     })
 }
 
-fn is_member(cluster: &Cluster, name: &str) -> Result<bool> {
+fn is_member(cluster: &LabCluster, name: &str) -> Result<bool> {
     let members = cluster.members()?;
     let list = members["members"].as_array().context("no members")?;
     Ok(list.iter().any(|member| member["name"] == name))
 }
 
 /// Creates a worker's token.
-fn create_token(cluster: &Cluster, more: &[&str]) -> Result<String> {
+fn create_token(cluster: &LabCluster, more: &[&str]) -> Result<String> {
     let args = [&["token", "create", "--role", "worker", "-o", "json"], more].concat();
     let made = cluster.ctl(&args)?.json()?;
     Ok(made["token"].as_str().context("no token")?.to_owned())
 }
 
 /// Writes a variant of the cluster's file for one node.
-fn variant(cluster: &Cluster, name: &str, change: impl FnOnce(&mut Value)) -> Result<PathBuf> {
+fn variant(cluster: &LabCluster, name: &str, change: impl FnOnce(&mut Value)) -> Result<PathBuf> {
     let mut document = cluster.document()?;
     change(&mut document);
     let file = cluster.node(name).host.dir().join("node.yaml");
@@ -104,7 +104,7 @@ fn variant(cluster: &Cluster, name: &str, change: impl FnOnce(&mut Value)) -> Re
 #[test]
 fn a_man_in_the_middle_admits_no_node_and_learns_no_name() {
     scenario("relay", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         for name in ["cp-1", "cp-2", "cp-3"] {
             cluster.start(name)?;
         }
@@ -151,7 +151,7 @@ fn a_man_in_the_middle_admits_no_node_and_learns_no_name() {
 #[test]
 fn an_invalid_token_admits_no_node_and_is_audited() {
     scenario("bad-tokens", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(5))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(5))?;
         let mut document = cluster.document()?;
         document["cluster"]["clusterName"] = CLUSTER.into();
         cluster.write_config(&cluster.config, &document)?;
@@ -168,7 +168,7 @@ fn an_invalid_token_admits_no_node_and_is_audited() {
         let id = |token: &str| token.split('.').next().unwrap_or_default().to_owned();
         cluster.ctl(&["token", "revoke", &id(&revoked)])?.success()?;
         let unknown = muster_pki::token::Token::generate().expose().to_string();
-        let start = |cluster: &mut Cluster, name: &str, token: &str| -> Result<()> {
+        let start = |cluster: &mut LabCluster, name: &str, token: &str| -> Result<()> {
             let file = variant(cluster, name, |file| {
                 file["machine"]["token"] = json!(token);
                 if name != "worker-1" {
@@ -222,7 +222,7 @@ fn an_invalid_token_admits_no_node_and_is_audited() {
 #[test]
 fn the_stolen_state_of_a_removed_member_is_rejected() {
     scenario("stolen", |lab| {
-        let mut cluster = started(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = started(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.until_members("worker-1", |m| m.to_string().contains("worker-1"))?;
         let attacker = lab.host("attacker")?;
         let stolen = steal_identity(&cluster, "worker-1", &attacker)?;
@@ -254,7 +254,7 @@ fn the_stolen_state_of_a_removed_member_is_rejected() {
 #[test]
 fn the_stolen_state_of_a_removed_control_plane_member_is_accepted_by_etcd_alone() {
     scenario("stolen-control-plane", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(4).expect(3))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3))?;
         cluster.start_all()?;
         until_etcd_has(&cluster, 4)?;
         cluster.until_healthy()?;
@@ -306,7 +306,7 @@ fn the_stolen_state_of_a_removed_control_plane_member_is_accepted_by_etcd_alone(
 }
 
 /// Returns a node that does not lead.
-fn removable(cluster: &Cluster) -> Result<String> {
+fn removable(cluster: &LabCluster) -> Result<String> {
     let leader = cluster.members()?["leader"].as_str().context("no leader")?.to_owned();
     cluster.names().into_iter().rfind(|name| *name != leader).context("the cluster has one node")
 }
@@ -315,7 +315,7 @@ fn removable(cluster: &Cluster) -> Result<String> {
 #[test]
 fn a_certificate_request_that_claims_more_gets_no_more() {
     scenario("excessive-request", |lab| {
-        let cluster = started(lab, &Plan::of(1))?;
+        let cluster = started(lab, &ClusterPlan::of(1))?;
         let (operator, node) =
             (OperatorCredentials::of(&cluster)?, cluster.node("cp-1").host.address());
         let request = excessive_request(&cluster.operator)?;
@@ -345,7 +345,7 @@ fn a_certificate_request_that_claims_more_gets_no_more() {
 
 /// Makes a request with OpenSSL that claims another common name, an organisation with full rights
 /// in Kubernetes, a node's names, and the rights of an authority.
-fn excessive_request(host: &Host) -> Result<PathBuf> {
+fn excessive_request(host: &LabHost) -> Result<PathBuf> {
     let (key, request) = (host.dir().join("excessive.key"), host.dir().join("excessive.der"));
     let mut command = host.command("openssl");
     command.args(["req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]);
@@ -371,7 +371,7 @@ fn excessive_request(host: &Host) -> Result<PathBuf> {
 #[test]
 fn rejections_are_audited_as_the_table_says() {
     scenario("audited", |lab| {
-        let mut cluster = started(lab, &Plan::of(1).workers(1))?;
+        let mut cluster = started(lab, &ClusterPlan::of(1).workers(1))?;
         cluster.until_members("worker-1", |m| m.to_string().contains("worker-1"))?;
         let to = target(&cluster, "cp-1");
         let hosts: BTreeMap<_, _> = ["member", "other-cluster", "removed", "stranger"]
@@ -427,7 +427,7 @@ fn rejections_are_audited_as_the_table_says() {
 #[test]
 fn a_member_of_another_cluster_is_a_stranger() {
     scenario("other-cluster", |lab| {
-        let ours = started(lab, &Plan::of(1))?;
+        let ours = started(lab, &ClusterPlan::of(1))?;
         let other = LoopbackMachine::new()?;
         let node = RunningNode::start(&other, || other.ctl(&["health"])?.success().map(drop))?;
         let attacker = lab.host("attacker")?;
@@ -441,7 +441,7 @@ fn a_member_of_another_cluster_is_a_stranger() {
 }
 
 /// Waits until a node has learned of the removal and rejects the stolen state.
-fn until_removed(attacker: &Host, stolen: &str, to: &str) -> Result<()> {
+fn until_removed(attacker: &LabHost, stolen: &str, to: &str) -> Result<()> {
     until(&format!("{to} to reject the stolen state"), TIMEOUT, || {
         let output = run_attacker(attacker, &["impersonate", stolen, to]);
         let output = output.map_err(|error| format!("{error:#}"))?;

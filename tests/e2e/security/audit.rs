@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
-use muster_tests::lab::Process;
-use muster_tests::{Cluster, Plan, eventually, scenario, until};
+use muster_tests::lab::LabProcess;
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
 /// Time limit for an entry to reach a follower.
 const SOON: Duration = Duration::from_mins(2);
 
 /// A command with `-f`, and its output.
-struct Follower(Process);
+struct Follower(LabProcess);
 
 impl Follower {
     /// Follows the log with the contexts in `contexts` of the operator's machine.
-    fn start(cluster: &Cluster, contexts: &str, args: &[&str]) -> Result<Self> {
+    fn start(cluster: &LabCluster, contexts: &str, args: &[&str]) -> Result<Self> {
         let mut command = cluster.operator.command(binary("musterctl")?);
         command.args(args).args(["-f", "-o", "json"]);
         command.env("MUSTER_CONFIG", cluster.operator.dir().join(contexts));
@@ -49,13 +49,13 @@ fn indices(entries: &[Value]) -> Vec<u64> {
     entries.iter().filter_map(|entry| entry["index"].as_u64()).collect()
 }
 
-fn create_token(cluster: &Cluster) -> Result<String> {
+fn create_token(cluster: &LabCluster) -> Result<String> {
     let created = cluster.ctl(&["token", "create", "--role", "worker", "-o", "json"])?.json()?;
     Ok(created["details"]["id"].as_str().context("no id")?.to_owned())
 }
 
 /// The same entries as in the cluster, each once, although the node that served them and the leader end.
-fn a_follower_misses_nothing_when_nodes_end(cluster: &mut Cluster) -> Result<()> {
+fn a_follower_misses_nothing_when_nodes_end(cluster: &mut LabCluster) -> Result<()> {
     let nodes = ["cp-1", "cp-2", "cp-3"].map(|name| cluster.node(name).host.address().to_string());
     let [one, two, three] = nodes.each_ref().map(String::as_str);
     let endpoints = ["-e", one, "-e", two, "-e", three];
@@ -88,7 +88,7 @@ fn a_follower_misses_nothing_when_nodes_end(cluster: &mut Cluster) -> Result<()>
     events_are_those_of_the_cluster(cluster, &events)
 }
 
-fn events_are_those_of_the_cluster(cluster: &Cluster, follower: &Follower) -> Result<()> {
+fn events_are_those_of_the_cluster(cluster: &LabCluster, follower: &Follower) -> Result<()> {
     for event in ["node-up", "leader-elected", "unit-started", r#"worker-1","event":"node-started"#]
     {
         follower.until_seen(event)?;
@@ -104,7 +104,7 @@ fn events_are_those_of_the_cluster(cluster: &Cluster, follower: &Follower) -> Re
 }
 
 /// Each node's file has each entry once, restarts included.
-fn every_node_has_written_every_entry_once(cluster: &Cluster) -> Result<()> {
+fn every_node_has_written_every_entry_once(cluster: &LabCluster) -> Result<()> {
     let all = cluster.ctl(&["audit", "--limit", "0", "-o", "json"])?.json()?;
     let all = indices(all["entries"].as_array().context("no entries")?);
     for name in ["cp-1", "cp-2", "cp-3"] {
@@ -119,7 +119,7 @@ fn every_node_has_written_every_entry_once(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &Cluster) -> Result<()> {
+fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &LabCluster) -> Result<()> {
     cluster.until_healthy()?;
     cluster.run("read /etc/passwd -n cp-1")?.success()?;
     cluster.run("read /etc/passwd -n worker-1")?.success()?;
@@ -139,12 +139,12 @@ fn a_worker_writes_what_was_done_to_it_with_the_results(cluster: &Cluster) -> Re
     })
 }
 
-fn audit_file(cluster: &Cluster, name: &str) -> PathBuf {
+fn audit_file(cluster: &LabCluster, name: &str) -> PathBuf {
     cluster.node(name).host.dir().join("audit.jsonl")
 }
 
 /// A reader whose key was stolen follows the log through a worker's relay.
-fn an_open_stream_ends_with_the_access(cluster: &Cluster) -> Result<()> {
+fn an_open_stream_ends_with_the_access(cluster: &LabCluster) -> Result<()> {
     let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
     let key = cluster.ctl(&["operator", "keygen", &path("mallory.key")])?.success()?;
     let add = ["operator", "add", "mallory", "--role", "reader", "--key", key.trim(), "--out"];
@@ -195,14 +195,14 @@ fn an_open_stream_ends_with_the_access(cluster: &Cluster) -> Result<()> {
 }
 
 /// Runs `musterd operator reset` on the console of a machine.
-fn reset(cluster: &Cluster, node: &str, key: &str, more: &[&str]) -> Result<CommandOutput> {
+fn reset(cluster: &LabCluster, node: &str, key: &str, more: &[&str]) -> Result<CommandOutput> {
     let host = &cluster.node(node).host;
     let mut command = host.command(binary("musterd")?);
     command.args(["operator", "reset", key, "--state-dir"]).arg(host.dir().join("state"));
     output_of(command.args(more))
 }
 
-fn lost_keys_are_replaced_by_a_majority_only(cluster: &Cluster) -> Result<()> {
+fn lost_keys_are_replaced_by_a_majority_only(cluster: &LabCluster) -> Result<()> {
     let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
     let key = cluster.ctl(&["operator", "keygen", &path("new.key")])?.success()?;
     let key = key.trim();
@@ -241,7 +241,7 @@ fn lost_keys_are_replaced_by_a_majority_only(cluster: &Cluster) -> Result<()> {
 #[test]
 fn the_audit_log_is_complete_and_operators_can_be_reset() {
     scenario("audit", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         let mut document = cluster.document()?;
         let patches = document["patches"].as_array_mut().context("no patches")?;
         for name in cluster.nodes.keys() {

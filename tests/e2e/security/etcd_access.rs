@@ -5,12 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::{Cluster, Host, until};
+use muster_tests::{LabCluster, LabHost, until};
 use serde_json::Value;
 
 use super::attacks::TIMEOUT;
 
-pub(super) fn until_etcd_has(cluster: &Cluster, members: usize) -> Result<()> {
+pub(super) fn until_etcd_has(cluster: &LabCluster, members: usize) -> Result<()> {
     until(&format!("etcd to have {members} voters"), TIMEOUT, || {
         let etcd = cluster.ctl(&["etcd", "members", "-o", "json"]).and_then(CommandOutput::json);
         let etcd = etcd.map_err(|error| format!("{error:#}"))?;
@@ -21,7 +21,7 @@ pub(super) fn until_etcd_has(cluster: &Cluster, members: usize) -> Result<()> {
 }
 
 /// Returns the ids of etcd's members by name, and of its cluster, as in etcd's headers.
-pub(super) fn etcd_ids(cluster: &Cluster) -> Result<BTreeMap<String, String>> {
+pub(super) fn etcd_ids(cluster: &LabCluster) -> Result<BTreeMap<String, String>> {
     let listed = cluster.etcdctl(&["member", "list", "-w", "json"])?.json()?;
     let hex = |id: &Value| id.as_u64().map(|id| format!("{id:x}")).context("no id");
     let mut ids = BTreeMap::from([("cluster".to_owned(), hex(&listed["header"]["cluster_id"])?)]);
@@ -34,7 +34,7 @@ pub(super) fn etcd_ids(cluster: &Cluster) -> Result<BTreeMap<String, String>> {
 
 /// Reads a key at etcd's client port, with a certificate from `stolen`.
 pub(super) fn etcd_get(
-    from: &Host,
+    from: &LabHost,
     stolen: &Path,
     certificate: &str,
     address: &str,
@@ -49,7 +49,7 @@ pub(super) fn etcd_get(
 
 /// Requests a path (the first of `words`) at etcd's peer port. The output includes the status.
 pub(super) fn etcd_peer(
-    from: &Host,
+    from: &LabHost,
     stolen: &Path,
     address: &str,
     words: &[&str],

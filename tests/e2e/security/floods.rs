@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::binary;
 use muster_tests::report::report;
 use muster_tests::resource_usage::measure;
-use muster_tests::{Cluster, Host, Plan, exclusive_scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, LabHost, exclusive_scenario, until};
 
 /// Maximum memory growth of the flooded node, in KiB; 7 to 12 MiB were measured. Strangers are
 /// bounded by the permits of the handshake limiter (48 for one source, each with at most 128 KiB in flight) and
@@ -34,7 +34,7 @@ const HANDLES: usize = 420;
 /// Timeout of the flood on a busy machine.
 const FLOOD: Duration = Duration::from_mins(5);
 
-fn leader(cluster: &Cluster) -> Result<String> {
+fn leader(cluster: &LabCluster) -> Result<String> {
     let members = cluster.members()?;
     Ok(members["leader"].as_str().context("no leader")?.to_owned())
 }
@@ -51,7 +51,11 @@ fn datagrams_read(pid: u32) -> Result<u64> {
 
 /// Floods the node from a separate host. Meanwhile an operator lists the members through the
 /// flooded node only. Returns the numbers of requests and replies, and the flood's output.
-fn under_flood(cluster: &Cluster, attacker: &Host, node: &str) -> Result<(usize, usize, String)> {
+fn under_flood(
+    cluster: &LabCluster,
+    attacker: &LabHost,
+    node: &str,
+) -> Result<(usize, usize, String)> {
     let to = format!("{}:{}", cluster.node(node).host.address(), muster_types::DEFAULT_PORT);
     let mut command = attacker.command(binary("attacker")?);
     command.args(["flood", &to]);
@@ -80,7 +84,7 @@ fn assert_flooded(output: &str) -> Result<()> {
 }
 
 /// Floods a node and checks that it continues in bounded memory and frees what it took.
-fn survives_flood(cluster: &Cluster, attacker: &Host, node: &str) -> Result<()> {
+fn survives_flood(cluster: &LabCluster, attacker: &LabHost, node: &str) -> Result<()> {
     let process = cluster.node(node).process.as_ref().context("the node is not running")?.pid();
     let (read, start) = (datagrams_read(process)?, Instant::now());
     let (usage, (asked, answered, output)) =
@@ -113,7 +117,7 @@ fn survives_flood(cluster: &Cluster, attacker: &Host, node: &str) -> Result<()> 
 #[test]
 fn a_node_that_is_flooded_on_both_ports_continues_in_bounded_memory() {
     exclusive_scenario("flood", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_members("the worker", |members| members.to_string().contains("worker-1"))?;
         cluster.until_healthy()?;

@@ -14,7 +14,7 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
-use muster_tests::{Cluster, Plan, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use muster_types::wire::NODE_METADATA;
 use tokio::time::timeout;
 use tonic::client::Grpc;
@@ -84,7 +84,7 @@ const CALLERS: [Caller; 8] = [
 ];
 
 /// Makes a key and, unless the cluster must not know it, adds its operator.
-fn add(cluster: &Cluster, caller: &Caller) -> Result<OperatorIdentity> {
+fn add(cluster: &LabCluster, caller: &Caller) -> Result<OperatorIdentity> {
     let file = cluster.operator.dir().join(caller.name);
     let key = cluster.ctl(&["operator", "keygen", &file.display().to_string()])?.success()?;
     if let Some(access) = caller.access {
@@ -139,7 +139,7 @@ async fn wrong_answers(
 }
 
 /// The calls and the rules come from the contract, so a new call is tested too.
-fn every_call_of_every_operator_has_the_answer_of_the_contract(cluster: &Cluster) -> Result<()> {
+fn every_call_of_every_operator_has_the_answer_of_the_contract(cluster: &LabCluster) -> Result<()> {
     let admin = OperatorCredentials::of(cluster)?;
     let mut callers = BTreeMap::new();
     for caller in &CALLERS {
@@ -160,7 +160,7 @@ fn every_call_of_every_operator_has_the_answer_of_the_contract(cluster: &Cluster
 
 /// Another person with contexts of its own.
 struct Person<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a LabCluster,
     config: PathBuf,
 }
 
@@ -171,7 +171,7 @@ impl Person<'_> {
     }
 }
 
-fn bob_gets_access_and_loses_it(cluster: &Cluster) -> Result<()> {
+fn bob_gets_access_and_loses_it(cluster: &LabCluster) -> Result<()> {
     let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
     let bob = Person { cluster, config: cluster.operator.dir().join("bobs-contexts") };
     let key = bob.ctl(&["operator", "keygen", &path("bob.key")])?.success()?;
@@ -233,7 +233,7 @@ fn bob_gets_access_and_loses_it(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn the_last_admin_stays(cluster: &Cluster) -> Result<()> {
+fn the_last_admin_stays(cluster: &LabCluster) -> Result<()> {
     let refused = cluster.ctl(&["operator", "remove", "an-admin"])?;
     refused.success().context("there is another admin")?;
     for change in [
@@ -251,7 +251,7 @@ fn the_last_admin_stays(cluster: &Cluster) -> Result<()> {
 #[test]
 fn operators_come_and_go_while_the_cluster_runs() {
     scenario("operators", |lab| {
-        let mut cluster = Cluster::plan(lab, &Plan::of(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         every_call_of_every_operator_has_the_answer_of_the_contract(&cluster)?;

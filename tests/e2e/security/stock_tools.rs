@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use muster_pki::inspect::describe;
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::{Cluster, Host, Plan, scenario};
+use muster_tests::{ClusterPlan, LabCluster, LabHost, scenario};
 
 /// Timeout of a tool in seconds.
 const TIMEOUT: &str = "90";
@@ -19,7 +19,7 @@ const TIMEOUT: &str = "90";
 struct Secrets(Vec<(&'static str, String)>);
 
 impl Secrets {
-    fn of(cluster: &Cluster) -> Result<Self> {
+    fn of(cluster: &LabCluster) -> Result<Self> {
         let document = cluster.document()?;
         let token = document["machine"]["token"].as_str().context("no token")?;
         let (id, secret) = token.split_once('.').context("a token without a dot")?;
@@ -56,7 +56,7 @@ impl Secrets {
 }
 
 /// Runs a tool on a host with a timeout and returns all its output.
-fn tool(host: &Host, words: &[&str]) -> Result<String> {
+fn tool(host: &LabHost, words: &[&str]) -> Result<String> {
     let mut command = host.command("timeout");
     let output = command.arg(TIMEOUT).args(words).stdin(Stdio::null()).output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -78,7 +78,7 @@ fn stock_tools_learn_no_more_than_that_a_server_is_there() {
         for name in ["nmap", "openssl", "gtlsclient"] {
             in_path(name)?;
         }
-        let mut cluster = Cluster::plan(lab, &Plan::of(1).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
         let mut document = cluster.document()?;
         document["cluster"]["clusterName"] = "umbrella-corp".into();
         cluster.write_config(&cluster.config, &document)?;
@@ -100,7 +100,7 @@ fn stock_tools_learn_no_more_than_that_a_server_is_there() {
 }
 
 /// Runs nmap's service and TLS probes on both ports.
-fn scanned(stranger: &Host, address: &str) -> Result<String> {
+fn scanned(stranger: &LabHost, address: &str) -> Result<String> {
     let tcp = ["nmap", "-n", "-Pn", "-sV", "--version-all", "-p", "T:50000", address];
     let scripts = ["--script", "ssl-cert,ssl-enum-ciphers,tls-alpn,tls-nextprotoneg,http-title"];
     let tcp = tool(stranger, &[&tcp[..], &scripts].concat())?;
@@ -113,7 +113,7 @@ fn scanned(stranger: &Host, address: &str) -> Result<String> {
 }
 
 /// Runs OpenSSL without and with a certificate. Returns its output and the server's certificate.
-fn over_tcp(stranger: &Host, address: &str) -> Result<Vec<u8>> {
+fn over_tcp(stranger: &LabHost, address: &str) -> Result<Vec<u8>> {
     let (key, own) = (stranger.dir().join("key.pem"), stranger.dir().join("own.pem"));
     let (key, own) = (key.display().to_string(), own.display().to_string());
     let make = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=x"];
@@ -142,7 +142,7 @@ fn over_tcp(stranger: &Host, address: &str) -> Result<Vec<u8>> {
 }
 
 /// Runs ngtcp2's client, which speaks HTTP/3. QUIC answers it and rejects it.
-fn over_quic(stranger: &Host, address: &str) -> Result<String> {
+fn over_quic(stranger: &LabHost, address: &str) -> Result<String> {
     let uri = format!("https://{address}:50000/");
     let words = ["gtlsclient", "--timeout=5s", "--exit-on-all-streams-close"];
     let output = tool(stranger, &[&words[..], &[address, "50000", &uri]].concat())?;
@@ -153,7 +153,7 @@ fn over_quic(stranger: &Host, address: &str) -> Result<String> {
 }
 
 /// Probes Muster's own protocols without a token.
-fn looked_at(stranger: &Host, address: &str, secrets: &Secrets) -> Result<()> {
+fn looked_at(stranger: &LabHost, address: &str, secrets: &Secrets) -> Result<()> {
     let mut command = stranger.command(binary("attacker")?);
     let target = format!("{address}:50000");
     let seen = output_of(command.args(["probe", &target]))?.success()?;

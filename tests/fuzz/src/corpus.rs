@@ -4,7 +4,7 @@ use std::env;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::Target;
+use crate::FuzzTarget;
 
 /// Returns the directory of this target's inputs.
 pub(crate) fn directory(target: &str) -> PathBuf {
@@ -15,7 +15,7 @@ pub(crate) fn directory(target: &str) -> PathBuf {
 const SEEDS: &str = "MUSTER_FUZZ_SEEDS";
 
 /// Writes the target's seeds if that is requested. Returns their directory.
-pub(crate) fn write_seeds(target: &Target) -> Option<PathBuf> {
+pub(crate) fn write_seeds(target: &FuzzTarget) -> Option<PathBuf> {
     let directory = PathBuf::from(env::var_os(SEEDS)?).join(target.name);
     fs::create_dir_all(&directory).expect("a directory for the seeds can be made");
     for (number, seed) in target.seeds.iter().enumerate() {

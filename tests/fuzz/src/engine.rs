@@ -7,7 +7,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::ptr;
 use std::sync::OnceLock;
 
-use crate::{Target, Verdict, corpus};
+use crate::{FuzzTarget, FuzzVerdict, corpus};
 
 /// Variable with this process's target. Tests of other targets end at once.
 const WHICH: &str = "MUSTER_FUZZ_TARGET";
@@ -15,7 +15,7 @@ const WHICH: &str = "MUSTER_FUZZ_TARGET";
 /// Variable with libFuzzer's arguments, one per line. The target's corpus is added as the last one.
 const ARGUMENTS: &str = "MUSTER_FUZZ_ARGUMENTS";
 
-type Check = Box<dyn Fn(&[u8]) -> Verdict + Send + Sync>;
+type Check = Box<dyn Fn(&[u8]) -> FuzzVerdict + Send + Sync>;
 
 static CHECK: OnceLock<Box<dyn Fn(&[u8]) + Send + Sync>> = OnceLock::new();
 
@@ -42,13 +42,13 @@ extern "C" fn one(bytes: *const u8, length: usize) -> c_int {
     0
 }
 
-pub(crate) fn run(target: &Target, check: Check) {
+pub(crate) fn run(target: &FuzzTarget, check: Check) {
     if env::var(WHICH).as_deref() != Ok(target.name) {
         return;
     }
     let name = target.name;
     let (longest, tries, memory) = (target.longest, target.tries, target.memory);
-    let bare = Target { name, seeds: Vec::new(), longest, tries, memory };
+    let bare = FuzzTarget { name, seeds: Vec::new(), longest, tries, memory };
     let run_one = move |bytes: &[u8]| {
         bare.one(bytes, &*check);
     };

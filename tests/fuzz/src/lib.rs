@@ -27,7 +27,7 @@ use std::fmt::Display;
 
 /// Outcome of one input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FuzzVerdict {
     /// The parser accepted it.
     Accepted,
     /// The parser rejected it with a reason.
@@ -39,16 +39,16 @@ const MAX_REASON: usize = 16 << 10;
 
 /// Returns a rejection after checking its reason, which must not be empty and must not repeat the
 /// whole input.
-pub fn refused(reason: impl Display) -> Verdict {
+pub fn refused(reason: impl Display) -> FuzzVerdict {
     let reason = reason.to_string();
     assert!(!reason.trim().is_empty(), "an input was rejected without a reason");
     assert!(reason.len() <= MAX_REASON, "a reason of {} bytes: {reason:.200}", reason.len());
-    Verdict::Refused
+    FuzzVerdict::Refused
 }
 
 /// A fuzz target; see [`target`].
 #[derive(Debug)]
-pub struct Target {
+pub struct FuzzTarget {
     name: &'static str,
     seeds: Vec<Vec<u8>>,
     longest: usize,
@@ -58,11 +58,11 @@ pub struct Target {
 }
 
 /// Returns the target of this name. Its corpus is the directory of the same name.
-pub fn target(name: &'static str) -> Target {
-    Target { name, seeds: Vec::new(), longest: 4 << 10, tries: 4000, memory: (256 << 10, 64) }
+pub fn target(name: &'static str) -> FuzzTarget {
+    FuzzTarget { name, seeds: Vec::new(), longest: 4 << 10, tries: 4000, memory: (256 << 10, 64) }
 }
 
-impl Target {
+impl FuzzTarget {
     /// Adds a well-formed input, which the parser must accept.
     #[must_use]
     pub fn seed(mut self, bytes: impl Into<Vec<u8>>) -> Self {
@@ -103,7 +103,7 @@ impl Target {
     ///
     /// # Panics
     /// When an input shows a defect. The input is saved and its path printed.
-    pub fn run(self, check: impl Fn(&[u8]) -> Verdict + Send + Sync + 'static) {
+    pub fn run(self, check: impl Fn(&[u8]) -> FuzzVerdict + Send + Sync + 'static) {
         #[cfg(not(fuzzing))]
         quick::run(&self, &check);
         #[cfg(fuzzing)]
@@ -111,7 +111,7 @@ impl Target {
     }
 
     /// Runs one input and checks the common properties.
-    fn one(&self, bytes: &[u8], check: &(impl Fn(&[u8]) -> Verdict + ?Sized)) -> Verdict {
+    fn one(&self, bytes: &[u8], check: &(impl Fn(&[u8]) -> FuzzVerdict + ?Sized)) -> FuzzVerdict {
         let (verdict, peak) = memory::peak_of(|| check(bytes));
         let (base, factor) = self.memory;
         let allowed = base + factor * bytes.len();

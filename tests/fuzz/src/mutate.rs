@@ -18,9 +18,9 @@ const EDGES: [u64; 12] = [
 
 /// splitmix64 (Steele, Lea, Flood 2014): small, and sufficient for mutations.
 #[derive(Debug)]
-pub(crate) struct Random(u64);
+pub(crate) struct MutationRng(u64);
 
-impl Random {
+impl MutationRng {
     /// Starts with a different state for each target.
     pub(crate) fn of(name: &str) -> Self {
         let hash = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
@@ -50,7 +50,7 @@ impl Random {
 }
 
 /// Returns one of `known`, changed one to four times and at most `longest` bytes long.
-pub(crate) fn mutate(known: &[Vec<u8>], longest: usize, random: &mut Random) -> Vec<u8> {
+pub(crate) fn mutate(known: &[Vec<u8>], longest: usize, random: &mut MutationRng) -> Vec<u8> {
     let mut bytes = random.pick(known).cloned().unwrap_or_default();
     for _ in 0..=random.below(4) {
         change(&mut bytes, known, random);
@@ -59,7 +59,7 @@ pub(crate) fn mutate(known: &[Vec<u8>], longest: usize, random: &mut Random) -> 
     bytes
 }
 
-fn change(bytes: &mut Vec<u8>, known: &[Vec<u8>], random: &mut Random) {
+fn change(bytes: &mut Vec<u8>, known: &[Vec<u8>], random: &mut MutationRng) {
     let at = random.below(bytes.len());
     let span = 1 + random.below(8);
     let end = (at + span).min(bytes.len());
@@ -92,7 +92,7 @@ fn change(bytes: &mut Vec<u8>, known: &[Vec<u8>], random: &mut Random) {
 }
 
 /// Writes a number at the edge of its type, in either byte order.
-fn edge(bytes: &mut [u8], at: usize, random: &mut Random) {
+fn edge(bytes: &mut [u8], at: usize, random: &mut MutationRng) {
     let number = *random.pick(&EDGES).expect("there are some");
     let width = 1 << random.below(4);
     let little = number.to_le_bytes();
@@ -113,7 +113,7 @@ mod tests {
     fn inputs_are_the_same_in_every_run_and_never_too_long() {
         let known = vec![b"some text of a kind".to_vec(), vec![0; 30], Vec::new()];
         let inputs = |name| {
-            let mut random = Random::of(name);
+            let mut random = MutationRng::of(name);
             (0..500).map(|_| mutate(&known, 32, &mut random)).collect::<Vec<_>>()
         };
         assert_eq!(inputs("a"), inputs("a"));

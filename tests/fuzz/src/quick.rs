@@ -5,8 +5,8 @@ use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::{Duration, Instant};
 
-use crate::mutate::{Random, mutate};
-use crate::{Target, Verdict, corpus};
+use crate::mutate::{MutationRng, mutate};
+use crate::{FuzzTarget, FuzzVerdict, corpus};
 
 /// Time limit for new inputs: a slow machine tries fewer.
 const SPAN: Duration = Duration::from_secs(2);
@@ -14,13 +14,13 @@ const SPAN: Duration = Duration::from_secs(2);
 /// Maximum processor time of one input. Not wall time, because other programs may use the machine.
 const PROCESSOR: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(target: &Target, check: &dyn Fn(&[u8]) -> Verdict) {
+pub(crate) fn run(target: &FuzzTarget, check: &dyn Fn(&[u8]) -> FuzzVerdict) {
     corpus::write_seeds(target);
     let kept = corpus::read(target.name);
     let mut tally = [0_usize; 2];
     let mut take = |bytes: &[u8], from: &str| {
         let verdict = guarded(target, bytes, check, from);
-        tally[usize::from(verdict == Verdict::Refused)] += 1;
+        tally[usize::from(verdict == FuzzVerdict::Refused)] += 1;
         verdict
     };
     for (name, bytes) in &kept {
@@ -28,11 +28,11 @@ pub(crate) fn run(target: &Target, check: &dyn Fn(&[u8]) -> Verdict) {
     }
     for (number, seed) in target.seeds.iter().enumerate() {
         let verdict = take(seed, &format!("seed {number}"));
-        assert_eq!(verdict, Verdict::Accepted, "{} refuses its seed {number}", target.name);
+        assert_eq!(verdict, FuzzVerdict::Accepted, "{} refuses its seed {number}", target.name);
     }
     // Not from the seeds, because some are signed again each time.
     let known: Vec<_> = kept.into_iter().map(|(_, bytes)| bytes).collect();
-    let mut random = Random::of(target.name);
+    let mut random = MutationRng::of(target.name);
     let begun = Instant::now();
     let mut tried = 0;
     while tried < target.tries && begun.elapsed() < SPAN {
@@ -55,7 +55,12 @@ fn print_line(line: &str) {
 }
 
 /// Runs one input. If it shows a defect, it is saved and its path printed before the test fails.
-fn guarded(target: &Target, bytes: &[u8], check: &dyn Fn(&[u8]) -> Verdict, from: &str) -> Verdict {
+fn guarded(
+    target: &FuzzTarget,
+    bytes: &[u8],
+    check: &dyn Fn(&[u8]) -> FuzzVerdict,
+    from: &str,
+) -> FuzzVerdict {
     let begun = Instant::now();
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| target.one(bytes, check)));
     let verdict = match outcome {

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 /// Forwards one dialler's packets from `address` to the target, and back.
 #[derive(Debug)]
-pub struct Cable {
+pub struct UdpProxy {
     /// Address to dial instead of the target's.
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
@@ -19,7 +19,7 @@ pub struct Cable {
     _tasks: JoinSet<()>,
 }
 
-impl Cable {
+impl UdpProxy {
     /// Opens a path to the target.
     pub async fn to(target: SocketAddr) -> Self {
         Self::on(Ipv4Addr::LOCALHOST.into(), target).await

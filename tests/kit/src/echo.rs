@@ -16,14 +16,14 @@ use muster_messages::node::{
     ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
-use muster_transport::endpoint::Caller;
+use muster_transport::endpoint::RpcCaller;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Echoes appends, counts snapshots, streams views indefinitely. Claims to have the one chunk of any release,
 /// and sends wrong bytes.
 #[derive(Debug, Default)]
-pub struct Echo {
+pub struct EchoService {
     /// Number of wrong chunks that it has sent.
     pub wrong_chunks: Arc<AtomicU32>,
 }
@@ -31,7 +31,7 @@ pub struct Echo {
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Node for Echo {
+impl Node for EchoService {
     type WatchStream = Streamed<ClusterView>;
     type ForwardStream = Streamed<ForwardReply>;
 
@@ -39,7 +39,7 @@ impl Node for Echo {
         &self,
         r: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        Caller::of(&r)?.require_control_plane()?;
+        RpcCaller::of(&r)?.require_control_plane()?;
         Ok(Response::new(r.into_inner()))
     }
 

@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use muster_messages::hello::{
     AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
 };
-use muster_pki::token::{Token, TokenId, Verifier};
-use muster_transport::endpoint::Caller;
-use muster_transport::hello::{AuthenticatedPeer, HelloHandler, Rejection};
+use muster_pki::token::{Token, TokenId, TokenVerifier};
+use muster_transport::endpoint::RpcCaller;
+use muster_transport::hello::{AuthenticatedPeer, HelloHandler, PeerRejection};
 use tonic::Status;
 
 /// Hello handler that knows some tokens, gives prepared replies and records rejections. Several nodes
 /// may share one.
 #[derive(Debug)]
 pub struct TestHelloHandler {
-    pub tokens: Mutex<BTreeMap<TokenId, Verifier>>,
+    pub tokens: Mutex<BTreeMap<TokenId, TokenVerifier>>,
     /// Token of a member that has not learned yet which tokens are valid.
-    pub undecided: Mutex<Option<(TokenId, Verifier)>>,
-    pub rejections: Mutex<Vec<Rejection>>,
+    pub undecided: Mutex<Option<(TokenId, TokenVerifier)>>,
+    pub rejections: Mutex<Vec<PeerRejection>>,
     pub peers: Mutex<Vec<AuthenticatedPeer>>,
     /// Reply to every `Anchor` call.
     pub anchor: Mutex<AnchorReply>,
@@ -48,11 +48,15 @@ impl TestHelloHandler {
 
 #[tonic::async_trait]
 impl HelloHandler for TestHelloHandler {
-    async fn verifier(&self, _: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
+    async fn verifier(
+        &self,
+        _: &RpcCaller,
+        token: &TokenId,
+    ) -> Result<Option<TokenVerifier>, Status> {
         Ok(self.tokens.lock().unwrap().get(token).cloned())
     }
 
-    async fn refused_verifier(&self, token: &TokenId) -> Option<Verifier> {
+    async fn refused_verifier(&self, token: &TokenId) -> Option<TokenVerifier> {
         let undecided = self.undecided.lock().unwrap().clone();
         undecided.filter(|(id, _)| id == token).map(|(_, verifier)| verifier)
     }
@@ -82,7 +86,7 @@ impl HelloHandler for TestHelloHandler {
         Ok(JoinReply::default())
     }
 
-    async fn renew(&self, _: Caller) -> Result<RenewReply, Status> {
+    async fn renew(&self, _: RpcCaller) -> Result<RenewReply, Status> {
         Ok(RenewReply::default())
     }
 
@@ -91,7 +95,7 @@ impl HelloHandler for TestHelloHandler {
         Ok(self.anchor.lock().unwrap().clone())
     }
 
-    fn on_rejection(&self, rejection: Rejection) {
+    fn on_rejection(&self, rejection: PeerRejection) {
         self.rejections.lock().unwrap().push(rejection);
     }
 }

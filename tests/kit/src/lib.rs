@@ -3,8 +3,8 @@
 //!
 //! - [`until`], [`bounded`], [`within`]: waits that name their condition when they fail;
 //! - [`TestNode`], [`form_cluster`]: running nodes, and their membership;
-//! - [`TestHelloHandler`], [`Echo`]: their services;
-//! - [`cable::Cable`]: a UDP path that can be cut;
+//! - [`TestHelloHandler`], [`EchoService`]: their services;
+//! - [`cable::UdpProxy`]: a UDP path that can be cut;
 //! - [`ports`]: free ports;
 //! - [`raw_client`]: a QUIC client with any protocol and certificate.
 
@@ -20,7 +20,7 @@ mod wait;
 
 use std::time::SystemTime;
 
-pub use echo::Echo;
+pub use echo::EchoService;
 pub use hello_handler::TestHelloHandler;
 pub use node::{TestNode, form_cluster, message};
 pub use wait::{TIMEOUT, bounded, until, within};

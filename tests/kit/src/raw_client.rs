@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::tls::hello_client_config;
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::sign::CertifiedKey;
@@ -12,7 +12,7 @@ use crate::now;
 /// Returns a client that presents a self-signed certificate of this identity, or none.
 pub fn raw_client(
     alpn: &[u8],
-    identity: Option<&Identity>,
+    identity: Option<&IdentityKey>,
 ) -> (quinn::Endpoint, quinn::ClientConfig) {
     raw_client_with(alpn, identity.map(|identity| identity.self_signed(now())))
 }
@@ -23,7 +23,7 @@ pub fn raw_client_with(
     certified: Option<Arc<CertifiedKey>>,
 ) -> (quinn::Endpoint, quinn::ClientConfig) {
     let no_certificate = certified.is_none();
-    let own = certified.unwrap_or_else(|| Identity::generate().self_signed(now()));
+    let own = certified.unwrap_or_else(|| IdentityKey::generate().self_signed(now()));
     let mut config = hello_client_config(own);
     if no_certificate {
         config.client_auth_cert_resolver = Arc::new(Nothing);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::wire::{ALPN_HELLO, ALPN_NODE};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -76,7 +76,7 @@ fn noise(target: SocketAddr) -> Result<()> {
 
 /// Returns the first packet of a handshake that will never continue.
 fn first_packet(alpn: &[u8], target: SocketAddr) -> Result<Vec<u8>> {
-    let config = client(alpn, &Identity::generate(), &RecordingVerifier::default())?;
+    let config = client(alpn, &IdentityKey::generate(), &RecordingVerifier::default())?;
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &[1; 32]);
     let endpoint = quinn::EndpointConfig::new(Arc::new(key));
     let mut endpoint = quinn_proto::Endpoint::new(Arc::new(endpoint), None, true, None);
@@ -180,7 +180,7 @@ async fn misbehave(connection: &quinn::Connection, number: usize) -> Result<()> 
 
 /// Retries until it has a session.
 async fn connect_with_retry(target: SocketAddr) -> Result<quinn::Connection> {
-    let (socket, identity) = (socket()?, Identity::generate());
+    let (socket, identity) = (socket()?, IdentityKey::generate());
     loop {
         let config = client(ALPN_HELLO, &identity, &RecordingVerifier::default())?;
         match socket.connect_with(config, target, "any")?.await {

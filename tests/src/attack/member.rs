@@ -13,15 +13,17 @@ use muster_messages::node::{
     ReportRequest, SnapshotChunk, WatchRequest,
 };
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::{Identity, node_id};
-use muster_pki::tls::Credentials;
+use muster_pki::identity::{IdentityKey, node_id};
+use muster_pki::tls::NodeCredentials;
 use muster_services::hello::hello_server::HelloServer;
 use muster_services::node::node_client::NodeClient;
-use muster_transport::endpoint::{self, Bind, Directory, Endpoint, Peer, Trust};
+use muster_transport::endpoint::{
+    self, ClusterTrust, DirectoryEntry, Endpoint, EndpointOptions, MemberDirectory,
+};
 use muster_transport::hello;
 use muster_types::Role;
 use muster_types::wire::ALPN_NODE;
-use musterd::membership::Membership;
+use musterd::membership::NodeMembership;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -41,32 +43,35 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// and to one for the stolen key from another authority.
 pub async fn impersonate(dir: &Path, target: SocketAddr) -> Result<()> {
     let key = std::fs::read(dir.join("identity.key")).context("the stolen key")?;
-    let identity = Arc::new(Identity::from_pkcs8(&key)?);
+    let identity = Arc::new(IdentityKey::from_pkcs8(&key)?);
     let stolen =
-        Membership::load(&dir.join("membership.json"))?.context("the stolen membership")?;
+        NodeMembership::load(&dir.join("membership.json"))?.context("the stolen membership")?;
     let certified = stolen.certificate().context("the stolen certificate")?;
     let bundle = TrustBundle::new(certified.authorities)?;
     // First without Muster's own client, which would itself reject a node of another cluster.
     let own = with_chain(&identity, certified.chain.clone());
     say(&format!("Handshake: {}", handshake(target, own).await?))?;
     say(&format!("Forged: {}", handshake(target, forged_certificate(&identity)?).await?))?;
-    let credentials = Credentials::new(&identity, certified.chain, bundle)?;
-    let (trust, seen) = watch::channel(Arc::new(Trust::default()));
+    let credentials = NodeCredentials::new(&identity, certified.chain, bundle)?;
+    let (trust, seen) = watch::channel(Arc::new(ClusterTrust::default()));
     let address = SocketAddr::from(([0, 0, 0, 0], 0));
-    let bind = Bind { address, identity: Arc::clone(&identity), trust: seen };
+    let bind = EndpointOptions { address, identity: Arc::clone(&identity), trust: seen };
     let (endpoint, listener) = Endpoint::bind(bind)?;
 
     // The handshake shows the target's key.
     let session = endpoint.dial_hello(target).await?;
-    let peer = Peer {
+    let peer = DirectoryEntry {
         public_key: session.peer(),
         name: "target".parse()?,
         role: Role::ControlPlane,
         addresses: vec![target],
     };
     let id = node_id(&peer.public_key);
-    let directory = Directory::from([(id, Arc::new(peer))]);
-    trust.send_replace(Arc::new(Trust { credentials: Some(Arc::new(credentials)), directory }));
+    let directory = MemberDirectory::from([(id, Arc::new(peer))]);
+    trust.send_replace(Arc::new(ClusterTrust {
+        credentials: Some(Arc::new(credentials)),
+        directory,
+    }));
 
     let renewed = timeout(TIMEOUT, session.client().renew(RenewRequest {})).await?;
     let outcome = renewed.map(|reply| match reply.into_inner().outcome {

@@ -10,10 +10,10 @@ use muster_messages::hello::{
     JoinRequest, ProveReply, ProveRequest, RenewReply, RenewRequest,
 };
 use muster_messages::node::RaftMessage;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_services::hello::hello_server::Hello;
 use muster_services::node::node_client::NodeClient;
-use muster_transport::endpoint::{Bind, Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
 use muster_types::wire::{ALPN_HELLO, ALPN_NODE};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(7);
 pub async fn probe(target: SocketAddr) -> Result<()> {
     for alpn in [ALPN_HELLO, ALPN_NODE, b"h3", b"h2", b"muster-hello/2"] {
         let verifier = RecordingVerifier::default();
-        let config = client(alpn, &Identity::generate(), &verifier)?;
+        let config = client(alpn, &IdentityKey::generate(), &verifier)?;
         let name = String::from_utf8_lossy(alpn).into_owned();
         let end = match socket()?.connect_with(config, target, "any")?.await {
             Err(error) => format!("no session: {error}"),
@@ -49,9 +49,10 @@ pub async fn probe(target: SocketAddr) -> Result<()> {
 
 /// Sends an empty proof, which every node audits and rejects.
 pub async fn send_empty_proof(target: SocketAddr) -> Result<()> {
-    let (_trust, seen) = watch::channel(Arc::new(Trust::default()));
+    let (_trust, seen) = watch::channel(Arc::new(ClusterTrust::default()));
     let address = SocketAddr::from(([0, 0, 0, 0], 0));
-    let bind = Bind { address, identity: Arc::new(Identity::generate()), trust: seen };
+    let bind =
+        EndpointOptions { address, identity: Arc::new(IdentityKey::generate()), trust: seen };
     let (endpoint, _listener) = Endpoint::bind(bind)?;
     let session = endpoint.dial_hello(target).await?;
     print_reply("Prove", session.client().prove(ProveRequest::default()).await)
@@ -59,9 +60,10 @@ pub async fn send_empty_proof(target: SocketAddr) -> Result<()> {
 
 /// Makes every call of `muster-hello/1` without a proof, and one of `muster-node/1`.
 async fn call_hello(target: SocketAddr) -> Result<()> {
-    let (trust, seen) = watch::channel(Arc::new(Trust::default()));
+    let (trust, seen) = watch::channel(Arc::new(ClusterTrust::default()));
     let address = SocketAddr::from(([0, 0, 0, 0], 0));
-    let bind = Bind { address, identity: Arc::new(Identity::generate()), trust: seen };
+    let bind =
+        EndpointOptions { address, identity: Arc::new(IdentityKey::generate()), trust: seen };
     let (endpoint, _listener) = Endpoint::bind(bind)?;
     let session = endpoint.dial_hello(target).await?;
     let mut hello = session.client();

@@ -7,9 +7,9 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
 use muster_pki::authority::{Authority, AuthorityKind};
-use muster_pki::identity::Identity;
-use muster_pki::leaf::{self, Profile};
-use muster_pki::tls::{Credentials, TrustSource, hello_client_config, quic_server_config};
+use muster_pki::identity::IdentityKey;
+use muster_pki::leaf::{self, CertificateProfile};
+use muster_pki::tls::{NodeCredentials, TrustSource, hello_client_config, quic_server_config};
 use muster_types::{ClusterId, NodeId, Role};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -76,22 +76,25 @@ pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\
 /// Returns a client for this protocol with a self-signed certificate of this identity.
 pub fn client(
     alpn: &[u8],
-    identity: &Identity,
+    identity: &IdentityKey,
     verifier: &RecordingVerifier,
 ) -> Result<quinn::ClientConfig> {
     client_with(alpn, identity.self_signed(now()), verifier)
 }
 
 /// Returns this identity's key with any certificate chain.
-pub fn with_chain(identity: &Identity, chain: Vec<CertificateDer<'static>>) -> Arc<CertifiedKey> {
+pub fn with_chain(
+    identity: &IdentityKey,
+    chain: Vec<CertificateDer<'static>>,
+) -> Arc<CertifiedKey> {
     Arc::new(CertifiedKey::new(chain, Arc::clone(&identity.self_signed(now()).key)))
 }
 
 /// Returns a certificate for this key from a newly made authority.
-pub fn forged_certificate(identity: &Identity) -> Result<Arc<CertifiedKey>> {
-    let cluster = ClusterId::from_bytes(*Identity::generate().node_id().as_bytes());
+pub fn forged_certificate(identity: &IdentityKey) -> Result<Arc<CertifiedKey>> {
+    let cluster = ClusterId::from_bytes(*IdentityKey::generate().node_id().as_bytes());
     let authority = Authority::create(AuthorityKind::Machine, "forged", &cluster, now());
-    let profile = Profile::Node { id: identity.node_id(), role: Role::ControlPlane };
+    let profile = CertificateProfile::Node { id: identity.node_id(), role: Role::ControlPlane };
     let leaf = leaf::issue(&authority, &profile, &identity.public_key().into(), now())?;
     Ok(with_chain(identity, leaf.chain))
 }
@@ -121,13 +124,13 @@ impl TrustSource for NoMembers {
         false
     }
 
-    fn credentials(&self) -> Option<Arc<Credentials>> {
+    fn credentials(&self) -> Option<Arc<NodeCredentials>> {
         None
     }
 }
 
 /// Returns a server configuration for one handshake on `muster-hello/1`, as a node has it.
-pub fn server(identity: &Identity) -> Result<quinn::ServerConfig> {
+pub fn server(identity: &IdentityKey) -> Result<quinn::ServerConfig> {
     let trust_source: Arc<dyn TrustSource> = Arc::new(NoMembers);
     let config = quic_server_config(&identity.self_signed(now()), &trust_source);
     Ok(quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(config)?)))

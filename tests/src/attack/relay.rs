@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::wire::ALPN_HELLO;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
@@ -16,7 +16,7 @@ use super::say;
 
 /// Relays indefinitely. Prints `passed UP DOWN` (bytes so far) whenever a stream ends.
 pub async fn relay(listen: SocketAddr, target: SocketAddr) -> Result<()> {
-    let identity = Arc::new(Identity::generate());
+    let identity = Arc::new(IdentityKey::generate());
     let endpoint = quinn::Endpoint::server(server(&identity)?, listen)?;
     let passed = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
     say("ready")?;
@@ -36,7 +36,7 @@ pub async fn relay(listen: SocketAddr, target: SocketAddr) -> Result<()> {
 async fn between(
     connecting: quinn::Connecting,
     target: SocketAddr,
-    identity: &Identity,
+    identity: &IdentityKey,
     passed: Arc<[AtomicU64; 2]>,
 ) -> Result<()> {
     let victim = connecting.await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::ctl::{CommandOutput, binary, output_of};
-use crate::{Cluster, Host, until};
+use crate::{LabCluster, LabHost, until};
 
 /// Files that are a node's identity.
 const IDENTITY: [&str; 2] = ["identity.key", "membership.json"];
@@ -15,14 +15,14 @@ const IDENTITY: [&str; 2] = ["identity.key", "membership.json"];
 const SOON: Duration = Duration::from_mins(3);
 
 /// Runs the attacker on a host to its end and returns its output.
-pub fn run_attacker(from: &Host, words: &[&str]) -> Result<String> {
+pub fn run_attacker(from: &LabHost, words: &[&str]) -> Result<String> {
     let mut command = from.command(binary("attacker")?);
     output_of(command.args(words))?.success()
 }
 
 /// Copies key and certificate of a running node to the attacker's host. The node's disk, if it has
 /// its own, is visible from its host only.
-pub fn steal_identity(cluster: &Cluster, name: &str, attacker: &Host) -> Result<PathBuf> {
+pub fn steal_identity(cluster: &LabCluster, name: &str, attacker: &LabHost) -> Result<PathBuf> {
     let host = &cluster.node(name).host;
     let state = host.dir().join("state");
     until(&format!("{name} to have a certificate"), SOON, || {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_boot::{
-    BootAction, BootEvent, BootSlot, BootSlots, Digest, Environment, Facts, InstalledRelease,
-    MUSTERD, Program, SlotDirectory, TrialLimits, step,
+    BootAction, BootEvent, BootFacts, BootSlot, BootSlots, Digest, InitEnvironment,
+    InstalledRelease, MUSTERD, ReleaseProgram, SlotDirectory, TrialLimits, step,
 };
 use muster_types::{FeatureLevel, UnixMillis};
 
@@ -32,7 +32,7 @@ fn main() -> Result<()> {
         };
         slots.install(
             &release,
-            &[Program { name: MUSTERD.to_owned(), path: path.clone(), digest }],
+            &[ReleaseProgram { name: MUSTERD.to_owned(), path: path.clone(), digest }],
         )?;
         say(&format!("switch {digest}"))?;
         slots.switch(&digest, TrialLimits::default())?;
@@ -44,7 +44,7 @@ fn main() -> Result<()> {
 /// Starts the release on trial as often as it needs.
 fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
     let (now, data_level) = (UnixMillis::default(), FeatureLevel::FIRST);
-    let facts = Facts { now, data_level, installed: None };
+    let facts = BootFacts { now, data_level, installed: None };
     let directory = SlotDirectory::of(&dir.join("state"));
     let mut event = BootEvent::Start;
     for attempt in 1.. {
@@ -69,7 +69,7 @@ fn attempt(dir: &Path, digest: Digest, fails: bool) -> Result<()> {
 fn slots(dir: &Path, slot: BootSlot) -> Result<BootSlots> {
     let state_dir = dir.join("state");
     let environment =
-        Environment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
+        InitEnvironment { state_dir: state_dir.clone(), slot, installed: dir.join(MUSTERD) };
     Ok(BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST)?)
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use muster_tests::store::script::{OPS_PER_PROCESS, StoreContents, script};
-use muster_tests::store::{Node, engines};
+use muster_tests::store::{StoreNode, engines};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
@@ -22,7 +22,7 @@ async fn main() -> Result<()> {
     for op in &ops[..from] {
         contents.perform(op);
     }
-    let mut node = Node::open(&dir, engine)?;
+    let mut node = StoreNode::open(&dir, engine)?;
     if let Some((committed, _)) = contents.committed {
         node.apply_up_to(committed).await?;
     }

@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient};
-use muster_init::units::etcd::{Credential, TrustedAuthorities};
+use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
+use muster_init::units::etcd::{CertificateWithKey, TrustedAuthorities};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
-use crate::cluster::Cluster;
-use crate::operator::{Client, OperatorCredentials};
+use crate::cluster::LabCluster;
+use crate::operator::{OperatorCredentials, OperatorGrpcClient};
 
 /// Timeout of one call: longer than an election, shorter than a partition.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,9 +25,9 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Current addresses of the nodes. A test that changes an address updates them.
 #[derive(Debug, Clone, Default)]
-pub struct Addresses(Arc<Mutex<BTreeMap<String, Ipv4Addr>>>);
+pub struct NodeAddresses(Arc<Mutex<BTreeMap<String, Ipv4Addr>>>);
 
-impl Addresses {
+impl NodeAddresses {
     pub fn set(&self, node: &str, address: Ipv4Addr) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), address);
     }
@@ -41,15 +41,15 @@ impl Addresses {
 
 /// Everything that a client needs. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Access {
+pub struct ClusterAccess {
     operator: OperatorCredentials,
     etcd: EtcdTls,
-    addresses: Addresses,
+    addresses: NodeAddresses,
 }
 
-impl Access {
+impl ClusterAccess {
     /// Reads the credentials on the operator's machine of a healthy cluster.
-    pub fn of(cluster: &Cluster, addresses: Addresses) -> Result<Self> {
+    pub fn of(cluster: &LabCluster, addresses: NodeAddresses) -> Result<Self> {
         let text = |path: &Path| {
             std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
         };
@@ -58,21 +58,21 @@ impl Access {
         let authorities = TrustedAuthorities::new(authorities).context("ca.crt is empty")?;
         let key = PrivatePkcs8KeyDer::from_pem_slice(text(&out.join("client.key"))?.as_bytes())?;
         let key = zeroize::Zeroizing::new(key.secret_pkcs8_der().to_vec());
-        let own = Credential::new(certificates(&text(&out.join("client.crt"))?)?, key);
+        let own = CertificateWithKey::new(certificates(&text(&out.join("client.crt"))?)?, key);
         let operator = OperatorCredentials::of(cluster)?;
         Ok(Self { operator, etcd: EtcdTls::new(&authorities, &own)?, addresses })
     }
 
     /// Returns a client of one node's operator API. It connects on first use and reconnects as
     /// needed.
-    pub fn operator(&self, node: &str) -> Client {
+    pub fn operator(&self, node: &str) -> OperatorGrpcClient {
         let (addresses, node) = (self.addresses.clone(), node.to_owned());
         self.operator.reconnecting(move || addresses.of(&node, DEFAULT_PORT), CONNECTION_TIMEOUT)
     }
 
     /// Returns a client of one node's etcd member, at its current address.
     pub fn etcd(&self, node: &str) -> MemberClient {
-        let deadlines = Deadlines { call: CALL_TIMEOUT, ..Deadlines::default() };
+        let deadlines = EtcdCallTimeouts { call: CALL_TIMEOUT, ..EtcdCallTimeouts::default() };
         MemberClient::new(self.addresses.of(node, ETCD_CLIENT_PORT), &self.etcd, deadlines)
     }
 }

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::access::{Access, Addresses};
-use super::history::History;
+use super::access::{ClusterAccess, NodeAddresses};
+use super::history::OperationHistory;
 use super::workload::{Client, Operation, Recorder};
-use crate::cluster::{Cluster, HEALTHY};
-use crate::lab::{Host, enter_network};
+use crate::cluster::{HEALTHY, LabCluster};
+use crate::lab::{LabHost, enter_network};
 use crate::wait::until;
 
 /// Timeout of the final reads once everything is healthy.
@@ -25,23 +25,23 @@ const BACKGROUND_PAUSE_MS: u64 = 140;
 
 /// Running clients.
 #[derive(Debug)]
-pub struct Clients {
+pub struct WorkloadClients {
     stop: watch::Sender<bool>,
     recorder: Arc<Recorder>,
     thread: JoinHandle<Result<()>>,
 }
 
-impl Clients {
+impl WorkloadClients {
     /// Starts every kind of client for each control-plane node of a healthy cluster, whose addresses stay the
     /// same.
-    pub fn of(cluster: &Cluster) -> Result<Self> {
-        let addresses = Addresses::default();
+    pub fn of(cluster: &LabCluster) -> Result<Self> {
+        let addresses = NodeAddresses::default();
         let mut names = cluster.names();
         names.retain(|name| name.starts_with("cp-"));
         for name in &names {
             addresses.set(name, cluster.node(name).host.address());
         }
-        let access = Access::of(cluster, addresses)?;
+        let access = ClusterAccess::of(cluster, addresses)?;
         let clients = Self::start(&cluster.operator, access, names, Instant::now());
         clients.slow_down(BACKGROUND_PAUSE_MS);
         Ok(clients)
@@ -49,7 +49,12 @@ impl Clients {
 
     /// Starts every kind of client for each of the nodes in `through`. Their clock counts from
     /// `since`.
-    pub fn start(operator: &Host, access: Access, through: Vec<String>, since: Instant) -> Self {
+    pub fn start(
+        operator: &LabHost,
+        access: ClusterAccess,
+        through: Vec<String>,
+        since: Instant,
+    ) -> Self {
         let (stop, stops) = watch::channel(false);
         let recorder = Arc::new(Recorder::new(since));
         let (path, shared) = (operator.namespace_path(), Arc::clone(&recorder));
@@ -73,7 +78,7 @@ impl Clients {
     }
 
     /// Returns the history so far.
-    pub fn history(&self) -> History {
+    pub fn history(&self) -> OperationHistory {
         self.recorder.history()
     }
 
@@ -91,7 +96,7 @@ impl Clients {
     }
 
     /// Stops the clients, then reads everything once more through every node.
-    pub fn finish(self) -> Result<History> {
+    pub fn finish(self) -> Result<OperationHistory> {
         self.stop.send_replace(true);
         self.thread.join().map_err(|_| anyhow!("the clients panicked"))??;
         Ok(self.recorder.history())
@@ -99,7 +104,7 @@ impl Clients {
 }
 
 async fn work(
-    access: &Access,
+    access: &ClusterAccess,
     through: &[String],
     recorder: &Arc<Recorder>,
     stop: watch::Receiver<bool>,

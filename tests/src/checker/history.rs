@@ -9,7 +9,7 @@ use serde::Serialize;
 
 /// A write of a value that is written only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Write {
+pub struct WriteOperation {
     pub value: u64,
     pub began: u64,
     /// Time of the acknowledgement; `None` if the outcome is unknown.
@@ -20,7 +20,7 @@ pub struct Write {
 
 /// A read that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Read<T> {
+pub struct ReadOperation<T> {
     pub seen: T,
     pub began: u64,
     pub ended: u64,
@@ -30,22 +30,22 @@ pub struct Read<T> {
 
 /// All operations on one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Object<T> {
-    pub writes: Vec<Write>,
-    pub reads: Vec<Read<T>>,
+pub struct ObjectHistory<T> {
+    pub writes: Vec<WriteOperation>,
+    pub reads: Vec<ReadOperation<T>>,
 }
 
-impl<T> Default for Object<T> {
+impl<T> Default for ObjectHistory<T> {
     fn default() -> Self {
         Self { writes: Vec::new(), reads: Vec::new() }
     }
 }
 
 /// Grow-only set: each write adds its value, a read returns all values.
-pub type Set = Object<BTreeSet<u64>>;
+pub type SetHistory = ObjectHistory<BTreeSet<u64>>;
 
 /// Register: a read returns the last value written, `None` before the first write.
-pub type Register = Object<Option<u64>>;
+pub type RegisterHistory = ObjectHistory<Option<u64>>;
 
 /// The cluster id that a node reported, or that its disk holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -57,12 +57,12 @@ pub struct ClusterIdReport {
 
 /// All operations of one run.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct History {
+pub struct OperationHistory {
     /// Tokens in Muster's replicated state.
-    pub tokens: Set,
+    pub tokens: SetHistory,
     /// Keys in etcd.
-    pub keys: Set,
+    pub keys: SetHistory,
     /// One key in etcd.
-    pub register: Register,
+    pub register: RegisterHistory,
     pub cluster_ids: Vec<ClusterIdReport>,
 }

@@ -4,14 +4,14 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
 
-use super::access::Addresses;
-use super::schedule::{Fault, Target};
-use crate::cluster::Cluster;
-use crate::lab::{Host, Lab};
+use super::access::NodeAddresses;
+use super::schedule::{Fault, FaultTarget};
+use crate::cluster::LabCluster;
+use crate::lab::{Lab, LabHost};
 
 /// Action that ends a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Undo {
+pub enum FaultUndo {
     Start(Vec<String>),
     Thaw(String),
     Resume(String),
@@ -24,18 +24,18 @@ pub enum Undo {
 #[derive(Debug)]
 pub struct FaultInjector<'a> {
     pub lab: &'a Lab,
-    pub cluster: Cluster,
-    pub addresses: Addresses,
+    pub cluster: LabCluster,
+    pub addresses: NodeAddresses,
 }
 
 impl FaultInjector<'_> {
-    /// Injects a fault. [`Target::Leader`] means `leader`. Returns how to undo it, and the node
+    /// Injects a fault. [`FaultTarget::Leader`] means `leader`. Returns how to undo it, and the node
     /// that it hit.
-    pub fn inject(&mut self, fault: Fault, leader: Option<&str>) -> Result<(Undo, String)> {
-        let who = |target: Target| match (target, leader) {
-            (Target::Leader, Some(leader)) => leader.to_owned(),
-            (Target::Leader, None) => name(0),
-            (Target::Node(node), _) => name(node),
+    pub fn inject(&mut self, fault: Fault, leader: Option<&str>) -> Result<(FaultUndo, String)> {
+        let who = |target: FaultTarget| match (target, leader) {
+            (FaultTarget::Leader, Some(leader)) => leader.to_owned(),
+            (FaultTarget::Leader, None) => name(0),
+            (FaultTarget::Node(node), _) => name(node),
         };
         let hit = match fault {
             Fault::Kill(t)
@@ -55,18 +55,18 @@ impl FaultInjector<'_> {
             Fault::PowerLoss => self.kill(self.cluster.names())?,
             Fault::Freeze(_) => {
                 self.host(&hit).freeze()?;
-                Undo::Thaw(hit.clone())
+                FaultUndo::Thaw(hit.clone())
             }
             Fault::Pause(_) => self.pause(&hit)?,
             Fault::Clock { seconds, .. } => {
                 self.host(&hit).set_clock(seconds)?;
-                Undo::SetClock(hit.clone())
+                FaultUndo::SetClock(hit.clone())
             }
             Fault::AddressChange(node) => {
                 let address = new_address(node);
                 self.cluster.node_mut(&hit).host.change_address(address)?;
                 self.addresses.set(&hit, address);
-                Undo::Nothing
+                FaultUndo::Nothing
             }
             Fault::Minority { .. }
             | Fault::Isolated
@@ -76,55 +76,56 @@ impl FaultInjector<'_> {
             | Fault::Bridge(_)
             | Fault::Loss { .. } => {
                 self.cut(fault, &hit)?;
-                Undo::Heal
+                FaultUndo::Heal
             }
         };
         Ok((undo, hit))
     }
 
     /// Ends a fault.
-    pub fn undo(&mut self, undo: Undo) -> Result<()> {
+    pub fn undo(&mut self, undo: FaultUndo) -> Result<()> {
         match undo {
-            Undo::Start(names) => names.iter().try_for_each(|name| self.cluster.start(name)),
-            Undo::Thaw(name) => self.host(&name).thaw(),
+            FaultUndo::Start(names) => names.iter().try_for_each(|name| self.cluster.start(name)),
+            FaultUndo::Thaw(name) => self.host(&name).thaw(),
             // The process may have been killed meanwhile.
-            Undo::Resume(name) => match &self.cluster.node(&name).process {
+            FaultUndo::Resume(name) => match &self.cluster.node(&name).process {
                 Some(process) => process.resume(),
                 None => Ok(()),
             },
-            Undo::Heal => self.lab.heal(),
-            Undo::SetClock(name) => self.host(&name).set_clock(0),
-            Undo::Nothing => Ok(()),
+            FaultUndo::Heal => self.lab.heal(),
+            FaultUndo::SetClock(name) => self.host(&name).set_clock(0),
+            FaultUndo::Nothing => Ok(()),
         }
     }
 
     /// Kills those that run. Undo starts them again.
-    fn kill(&mut self, names: Vec<String>) -> Result<Undo> {
+    fn kill(&mut self, names: Vec<String>) -> Result<FaultUndo> {
         let running = |name: &String| self.cluster.node(name).process.is_some();
         let names: Vec<_> = names.into_iter().filter(running).collect();
         for name in &names {
             self.cluster.kill(name).with_context(|| format!("kill {name}"))?;
         }
-        Ok(Undo::Start(names))
+        Ok(FaultUndo::Start(names))
     }
 
-    fn pause(&self, name: &str) -> Result<Undo> {
+    fn pause(&self, name: &str) -> Result<FaultUndo> {
         match &self.cluster.node(name).process {
             Some(process) => {
                 process.pause()?;
-                Ok(Undo::Resume(name.to_owned()))
+                Ok(FaultUndo::Resume(name.to_owned()))
             }
-            None => Ok(Undo::Nothing),
+            None => Ok(FaultUndo::Nothing),
         }
     }
 
     /// Injects a network fault around `hit`.
     fn cut(&self, fault: Fault, hit: &str) -> Result<()> {
         let names = self.cluster.names();
-        let all: Vec<&Host> = names.iter().map(|name| self.host(name)).collect();
+        let all: Vec<&LabHost> = names.iter().map(|name| self.host(name)).collect();
         let at = names.iter().position(|name| name == hit).unwrap_or(0);
         // All other hosts, in order from the next one.
-        let others: Vec<&Host> = (1..all.len()).map(|step| all[(at + step) % all.len()]).collect();
+        let others: Vec<&LabHost> =
+            (1..all.len()).map(|step| all[(at + step) % all.len()]).collect();
         match fault {
             Fault::Minority { with, .. } => {
                 let (near, far) = others.split_at(usize::from(with));
@@ -152,7 +153,7 @@ impl FaultInjector<'_> {
         }
     }
 
-    fn host(&self, name: &str) -> &Host {
+    fn host(&self, name: &str) -> &LabHost {
         &self.cluster.node(name).host
     }
 }

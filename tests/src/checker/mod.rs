@@ -15,6 +15,6 @@ pub mod run;
 pub mod schedule;
 pub mod workload;
 
-pub use history::History;
-pub use invariants::Violation;
-pub use schedule::Schedule;
+pub use history::OperationHistory;
+pub use invariants::InvariantViolation;
+pub use schedule::FaultSchedule;

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 
-use super::access::{Access, Addresses};
-use super::clients::Clients;
-use super::history::{ClusterIdReport, History, Write};
-use super::inject::{FaultInjector, Undo, name, new_address};
+use super::access::{ClusterAccess, NodeAddresses};
+use super::clients::WorkloadClients;
+use super::history::{ClusterIdReport, OperationHistory, WriteOperation};
+use super::inject::{FaultInjector, FaultUndo, name, new_address};
 use super::invariants::{self, one_cluster};
-use super::schedule::{Episode, Schedule, Step};
+use super::schedule::{BirthFaultStep, FaultEpisode, FaultSchedule};
 use crate::address_change::AddressChange;
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::{ClusterPlan, LabCluster};
 use crate::lab::Lab;
 use crate::wait::until;
 
@@ -31,14 +31,14 @@ const MIN_OPERATIONS: usize = 10;
 
 /// Amount of work in a run.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Coverage {
+pub struct RunCoverage {
     pub acknowledged: usize,
     pub unknown: usize,
     pub reads: usize,
     pub recovery: Duration,
 }
 
-impl fmt::Display for Coverage {
+impl fmt::Display for RunCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { acknowledged, unknown, reads, recovery } = self;
         write!(
@@ -51,8 +51,8 @@ impl fmt::Display for Coverage {
 
 /// Runs a seed. An error holds the schedule, the times of all events, the paths of logs and
 /// history, and the command that repeats the run.
-pub fn run_seed(seed: u64) -> Result<Coverage> {
-    let schedule = Schedule::of(seed);
+pub fn run_seed(seed: u64) -> Result<RunCoverage> {
+    let schedule = FaultSchedule::of(seed);
     let lab = Lab::new()?;
     let mut run = Run::new();
     let outcome = run.execute(&lab, &schedule);
@@ -75,7 +75,7 @@ pub fn repeat_command(seed: u64) -> String {
 }
 
 /// Runs a schedule that no seed gives. Saves nothing.
-pub fn run_schedule(schedule: &Schedule) -> Result<Coverage> {
+pub fn run_schedule(schedule: &FaultSchedule) -> Result<RunCoverage> {
     Run::new().execute(&Lab::new()?, schedule)
 }
 
@@ -83,7 +83,7 @@ pub fn run_schedule(schedule: &Schedule) -> Result<Coverage> {
 struct Run {
     start: Instant,
     lines: Vec<String>,
-    history: Option<History>,
+    history: Option<OperationHistory>,
     /// Cluster ids on the disks, each id of each machine once.
     cluster_ids: Vec<ClusterIdReport>,
 }
@@ -98,9 +98,10 @@ impl Run {
         self.lines.push(format!("  {:6.1} s  {line}", self.start.elapsed().as_secs_f64()));
     }
 
-    fn execute(&mut self, lab: &Lab, schedule: &Schedule) -> Result<Coverage> {
-        let cluster = Cluster::plan(lab, &Plan::of(schedule.nodes).expect(schedule.expect))?;
-        let addresses = Addresses::default();
+    fn execute(&mut self, lab: &Lab, schedule: &FaultSchedule) -> Result<RunCoverage> {
+        let cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(schedule.nodes).expect(schedule.expect))?;
+        let addresses = NodeAddresses::default();
         for (name, node) in &cluster.nodes {
             node.host.set_clock(0)?;
             addresses.set(name, node.host.address());
@@ -113,9 +114,9 @@ impl Run {
             Ok::<_, anyhow::Error>((AddressChange::before(&injector.cluster, &name(node))?, node))
         });
         let change = changes.transpose()?;
-        let access = Access::of(&injector.cluster, addresses)?;
+        let access = ClusterAccess::of(&injector.cluster, addresses)?;
         let names = injector.cluster.names();
-        let clients = Clients::start(&injector.cluster.operator, access, names, self.start);
+        let clients = WorkloadClients::start(&injector.cluster.operator, access, names, self.start);
         for episode in &schedule.episodes {
             let outcome = self.episode(&mut injector, episode, clients.leader().as_deref());
             self.history = Some(clients.history());
@@ -136,10 +137,10 @@ impl Run {
         history.cluster_ids.extend(self.cluster_ids.clone());
         let checked = self.check(&history);
         self.history = Some(history);
-        Ok(Coverage { recovery, ..checked? })
+        Ok(RunCoverage { recovery, ..checked? })
     }
 
-    fn form(&mut self, injector: &mut FaultInjector<'_>, schedule: &Schedule) -> Result<()> {
+    fn form(&mut self, injector: &mut FaultInjector<'_>, schedule: &FaultSchedule) -> Result<()> {
         let faults = schedule.birth.iter().flat_map(|birth| &birth.faults);
         let mut undos = Vec::new();
         for fault in faults {
@@ -151,8 +152,8 @@ impl Run {
         for (at_ms, step) in schedule.steps() {
             self.observe_until(&injector.cluster, began + Duration::from_millis(at_ms))?;
             match step {
-                Step::Start(node) => injector.cluster.start(&name(node))?,
-                Step::Kill(node) => injector.cluster.kill(&name(node))?,
+                BirthFaultStep::Start(node) => injector.cluster.start(&name(node))?,
+                BirthFaultStep::Kill(node) => injector.cluster.kill(&name(node))?,
             }
             self.note(&format!("{step:?}"));
         }
@@ -162,7 +163,7 @@ impl Run {
     }
 
     /// Waits until every machine belongs to the cluster, by its disk, and has a vote.
-    fn await_members(&mut self, cluster: &Cluster) -> Result<()> {
+    fn await_members(&mut self, cluster: &LabCluster) -> Result<()> {
         let names = cluster.names();
         until("every machine to belong to the cluster", RECOVERY, || {
             if let Err(error) = self.observe_disks(cluster) {
@@ -185,7 +186,7 @@ impl Run {
     }
 
     /// Records the cluster ids on all disks. Fails once there are two.
-    fn observe_disks(&mut self, cluster: &Cluster) -> Result<()> {
+    fn observe_disks(&mut self, cluster: &LabCluster) -> Result<()> {
         let at = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         for (node, clusters) in cluster.cluster_ids_on_disk()? {
             for cluster in clusters {
@@ -206,7 +207,7 @@ impl Run {
     }
 
     /// Observes the disks repeatedly until then.
-    fn observe_until(&mut self, cluster: &Cluster, until: Instant) -> Result<()> {
+    fn observe_until(&mut self, cluster: &LabCluster, until: Instant) -> Result<()> {
         loop {
             self.observe_disks(cluster)?;
             let left = until.saturating_duration_since(Instant::now());
@@ -220,10 +221,10 @@ impl Run {
     fn episode(
         &mut self,
         injector: &mut FaultInjector<'_>,
-        episode: &Episode,
+        episode: &FaultEpisode,
         leader: Option<&str>,
     ) -> Result<()> {
-        let mut undos: Vec<Undo> = Vec::new();
+        let mut undos: Vec<FaultUndo> = Vec::new();
         for fault in &episode.faults {
             let (undo, hit) = injector.inject(*fault, leader)?;
             self.note(&format!("{fault:?} ({hit}; leader: {})", leader.unwrap_or("none")));
@@ -242,7 +243,7 @@ impl Run {
     }
 
     /// Waits until the cluster is healthy, without intervention.
-    fn await_health(&mut self, cluster: &Cluster) -> Result<Duration> {
+    fn await_health(&mut self, cluster: &LabCluster) -> Result<Duration> {
         let began = Instant::now();
         until("`musterctl health` to succeed", RECOVERY, || match cluster.ctl(&["health"]) {
             Ok(said) if said.code == Some(0) => Ok(()),
@@ -253,7 +254,7 @@ impl Run {
         Ok(began.elapsed())
     }
 
-    fn check(&mut self, history: &History) -> Result<Coverage> {
+    fn check(&mut self, history: &OperationHistory) -> Result<RunCoverage> {
         let violations = invariants::check(history);
         if let Some((object, first)) = violations.first() {
             self.note(&format!("{} violations", violations.len()));
@@ -264,7 +265,7 @@ impl Run {
         let acknowledged = writes.map(|writes| acknowledged(writes)).iter().sum();
         let all: usize = writes.map(Vec::len).iter().sum();
         let sets = history.tokens.reads.len() + history.keys.reads.len();
-        Ok(Coverage {
+        Ok(RunCoverage {
             acknowledged,
             unknown: all - acknowledged,
             reads: sets + history.register.reads.len(),
@@ -273,13 +274,13 @@ impl Run {
     }
 }
 
-fn acknowledged(writes: &[Write]) -> usize {
+fn acknowledged(writes: &[WriteOperation]) -> usize {
     writes.iter().filter(|write| write.acknowledged.is_some()).count()
 }
 
 /// Checks that every object has enough acknowledged writes and reads.
-pub fn has_enough(history: &History) -> Result<(), String> {
-    let History { tokens, keys, register, .. } = history;
+pub fn has_enough(history: &OperationHistory) -> Result<(), String> {
+    let OperationHistory { tokens, keys, register, .. } = history;
     let writes = [&tokens.writes, &keys.writes, &register.writes].map(|w| acknowledged(w));
     let reads = [tokens.reads.len(), keys.reads.len(), register.reads.len()];
     if writes.iter().chain(&reads).all(|count| *count >= MIN_OPERATIONS) {

@@ -16,7 +16,7 @@ mod rng;
 
 /// Node that a fault hits. Nodes are numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub enum Target {
+pub enum FaultTarget {
     /// The last known Raft leader.
     Leader,
     Node(u8),
@@ -26,31 +26,31 @@ pub enum Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Fault {
     /// The machine loses its power. Undo starts it again.
-    Kill(Target),
+    Kill(FaultTarget),
     /// All machines lose their power at once.
     PowerLoss,
     /// All processes of the machine are paused, etcd included.
-    Freeze(Target),
+    Freeze(FaultTarget),
     /// `musterd` alone is paused.
-    Pause(Target),
+    Pause(FaultTarget),
     /// A node is cut off, together with as many others as still are a minority.
-    Minority { around: Target, with: u8 },
+    Minority { around: FaultTarget, with: u8 },
     /// Every node is cut off from every other: there is no majority.
     Isolated,
     /// The node receives nothing and still sends.
-    InboundCut(Target),
+    InboundCut(FaultTarget),
     /// The node sends in vain and still receives.
-    OutboundCut(Target),
+    OutboundCut(FaultTarget),
     /// Frames from one node to one other are lost; the other direction works.
     OneWayCut { to: u8, from: u8 },
     /// The others are two sides without a connection. This node reaches both.
-    Bridge(Target),
+    Bridge(FaultTarget),
     /// This percentage of all frames is lost.
     Loss { percent: u8 },
     /// The machine's address changes (not undone).
     AddressChange(u8),
     /// The machine's clock is off by so many seconds.
-    Clock { node: Target, seconds: i32 },
+    Clock { node: FaultTarget, seconds: i32 },
 }
 
 impl Fault {
@@ -113,7 +113,7 @@ impl Fault {
 
 /// Faults that hold together for some time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Episode {
+pub struct FaultEpisode {
     /// One or two.
     pub faults: Vec<Fault>,
     pub hold_ms: u64,
@@ -123,7 +123,7 @@ pub struct Episode {
 
 /// Everything that happens in one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Schedule {
+pub struct FaultSchedule {
     pub seed: u64,
     /// Number of founders.
     pub expect: u8,
@@ -133,15 +133,15 @@ pub struct Schedule {
     /// Order of the first starts, and the delay in ms after the one before.
     pub starts: Vec<(u8, u64)>,
     /// Faults during the birth.
-    pub birth: Option<Episode>,
+    pub birth: Option<FaultEpisode>,
     /// Power loss during the birth.
-    pub crash: Option<Crash>,
-    pub episodes: Vec<Episode>,
+    pub crash: Option<BirthCrash>,
+    pub episodes: Vec<FaultEpisode>,
 }
 
 /// Power loss of one machine, once enough have started to found the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Crash {
+pub struct BirthCrash {
     pub node: u8,
     /// Delay after the last start that the birth needs.
     pub after_ms: u64,
@@ -150,19 +150,19 @@ pub struct Crash {
 
 /// Action on a machine during the birth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum BirthFaultStep {
     Start(u8),
     Kill(u8),
 }
 
-impl Schedule {
+impl FaultSchedule {
     /// Returns the schedule of a seed.
     pub fn of(seed: u64) -> Self {
         let mut rng = SplitMix64::new(seed);
         let nodes = if rng.chance(1, 5) { 5 } else { 3 };
         let starts = rng.shuffled(nodes).into_iter();
         let starts = starts.map(|node| (node, rng.between(0, 1500))).collect();
-        let birth = rng.chance(1, 3).then(|| Episode {
+        let birth = rng.chance(1, 3).then(|| FaultEpisode {
             faults: vec![network(&mut rng, nodes)],
             hold_ms: rng.between(1000, 6000),
             pause_ms: 0,
@@ -193,22 +193,25 @@ impl Schedule {
         if rng.chance(1, 2) {
             let (node, _) = self.starts[usize::from(rng.node(self.expect))];
             let (after_ms, down_ms) = (rng.between(0, 2500), rng.between(200, 3000));
-            self.crash = Some(Crash { node, after_ms, down_ms });
+            self.crash = Some(BirthCrash { node, after_ms, down_ms });
         }
     }
 
     /// Returns the actions during the birth, with their times in ms from the beginning.
-    pub fn steps(&self) -> Vec<(u64, Step)> {
+    pub fn steps(&self) -> Vec<(u64, BirthFaultStep)> {
         let mut at = 0;
         let start = |(node, after_ms): &(u8, u64)| {
             at += after_ms;
-            (at, Step::Start(*node))
+            (at, BirthFaultStep::Start(*node))
         };
         let mut steps: Vec<_> = self.starts.iter().map(start).collect();
-        if let Some(Crash { node, after_ms, down_ms }) = self.crash {
+        if let Some(BirthCrash { node, after_ms, down_ms }) = self.crash {
             let (has_enough, _) = steps[usize::from(self.expect) - 1];
             let down = has_enough + after_ms;
-            steps.extend([(down, Step::Kill(node)), (down + down_ms, Step::Start(node))]);
+            steps.extend([
+                (down, BirthFaultStep::Kill(node)),
+                (down + down_ms, BirthFaultStep::Start(node)),
+            ]);
         }
         steps.sort_by_key(|(at, _)| *at);
         steps
@@ -229,7 +232,7 @@ impl Schedule {
     }
 }
 
-fn episode(rng: &mut SplitMix64, nodes: u8, address_change: &mut bool) -> Episode {
+fn episode(rng: &mut SplitMix64, nodes: u8, address_change: &mut bool) -> FaultEpisode {
     let mut faults = vec![match rng.between(0, 9) {
         0..5 => network(rng, nodes),
         5..9 => machine(rng, nodes),
@@ -242,7 +245,7 @@ fn episode(rng: &mut SplitMix64, nodes: u8, address_change: &mut bool) -> Episod
         faults.push(machine(rng, nodes));
     }
     let pause_ms = if rng.chance(1, 2) { rng.between(0, 1000) } else { rng.between(1000, 4000) };
-    Episode { faults, hold_ms: rng.between(800, 5000), pause_ms }
+    FaultEpisode { faults, hold_ms: rng.between(800, 5000), pause_ms }
 }
 
 fn network(rng: &mut SplitMix64, nodes: u8) -> Fault {
@@ -278,11 +281,11 @@ fn machine(rng: &mut SplitMix64, nodes: u8) -> Fault {
     }
 }
 
-fn target(rng: &mut SplitMix64, nodes: u8) -> Target {
-    if rng.chance(1, 2) { Target::Leader } else { Target::Node(rng.node(nodes)) }
+fn target(rng: &mut SplitMix64, nodes: u8) -> FaultTarget {
+    if rng.chance(1, 2) { FaultTarget::Leader } else { FaultTarget::Node(rng.node(nodes)) }
 }
 
-impl fmt::Display for Schedule {
+impl fmt::Display for FaultSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}: ", self.seed)?;
         if self.expect < self.nodes {
@@ -292,14 +295,14 @@ impl fmt::Display for Schedule {
         if let Some(birth) = &self.birth {
             write!(f, "; born under {:?} for {} ms", birth.faults, birth.hold_ms)?;
         }
-        if let Some(Crash { node, after_ms, down_ms }) = self.crash {
+        if let Some(BirthCrash { node, after_ms, down_ms }) = self.crash {
             write!(
                 f,
                 "; node {node} loses its power {after_ms} ms after enough have started, for \
                  {down_ms} ms"
             )?;
         }
-        for Episode { faults, hold_ms, pause_ms } in &self.episodes {
+        for FaultEpisode { faults, hold_ms, pause_ms } in &self.episodes {
             write!(f, "; {faults:?} for {hold_ms} ms, then a pause of {pause_ms} ms")?;
         }
         Ok(())
@@ -313,12 +316,12 @@ mod tests {
     #[test]
     fn a_seed_always_gives_the_same_schedule() {
         for seed in 0..200 {
-            assert_eq!(Schedule::of(seed), Schedule::of(seed));
+            assert_eq!(FaultSchedule::of(seed), FaultSchedule::of(seed));
         }
-        let different: BTreeSet<_> = (0..200).map(|s| Schedule::of(s).to_string()).collect();
+        let different: BTreeSet<_> = (0..200).map(|s| FaultSchedule::of(s).to_string()).collect();
         assert_eq!(different.len(), 200);
         // A reported seed must mean the same in every later version of this file.
-        assert_eq!(Schedule::of(1).to_string(), PINNED);
+        assert_eq!(FaultSchedule::of(1).to_string(), PINNED);
     }
 
     const PINNED: &str = "seed 1: 5 nodes; born under [Bridge(Leader)] for 4475 ms; node 2 \
@@ -331,8 +334,8 @@ mod tests {
 
     #[test]
     fn every_kind_of_fault_and_every_cluster_size_is_in_a_few_hundred_seeds() {
-        let schedules: Vec<_> = (0..300).map(Schedule::of).collect();
-        let kinds: BTreeSet<_> = schedules.iter().flat_map(Schedule::kinds).collect();
+        let schedules: Vec<_> = (0..300).map(FaultSchedule::of).collect();
+        let kinds: BTreeSet<_> = schedules.iter().flat_map(FaultSchedule::kinds).collect();
         assert_eq!(kinds, Fault::KINDS.into_iter().collect());
         assert!(schedules.iter().any(|s| s.birth.is_some()));
         let sizes: BTreeSet<_> = schedules.iter().map(|s| (s.expect, s.nodes)).collect();
@@ -344,15 +347,18 @@ mod tests {
 
     #[test]
     fn schedules_are_bounded_and_name_only_nodes_that_there_are() {
-        for schedule in (0..1000).map(Schedule::of) {
+        for schedule in (0..1000).map(FaultSchedule::of) {
             let nodes = schedule.nodes;
             assert!(nodes < 2 * schedule.expect, "{schedule}: two clusters are possible");
-            if let Some(Crash { node, .. }) = schedule.crash {
+            if let Some(BirthCrash { node, .. }) = schedule.crash {
                 let steps = schedule.steps().into_iter().map(|(_, step)| step);
-                let of_it: Vec<_> = steps.filter(|s| *s != Step::Start(node)).collect();
+                let of_it: Vec<_> = steps.filter(|s| *s != BirthFaultStep::Start(node)).collect();
                 assert_eq!(of_it.len(), usize::from(nodes), "{schedule}");
                 let at = |step| schedule.steps().iter().position(|(_, s)| *s == step);
-                assert!(at(Step::Start(node)) < at(Step::Kill(node)), "{schedule}");
+                assert!(
+                    at(BirthFaultStep::Start(node)) < at(BirthFaultStep::Kill(node)),
+                    "{schedule}"
+                );
             }
             let order: BTreeSet<_> = schedule.starts.iter().map(|(node, _)| *node).collect();
             assert_eq!(order, (0..nodes).collect());
@@ -369,8 +375,8 @@ mod tests {
                     }
                     Fault::Minority { with, .. } => assert!(2 * (with + 1) < nodes, "{schedule}"),
                     Fault::AddressChange(node)
-                    | Fault::Kill(Target::Node(node))
-                    | Fault::Freeze(Target::Node(node)) => assert!(node < nodes, "{schedule}"),
+                    | Fault::Kill(FaultTarget::Node(node))
+                    | Fault::Freeze(FaultTarget::Node(node)) => assert!(node < nodes, "{schedule}"),
                     _ => {}
                 }
             }

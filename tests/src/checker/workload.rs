@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::access::{Access, CALL_TIMEOUT};
-use super::history::{ClusterIdReport, History, Read, Write};
+use super::access::{CALL_TIMEOUT, ClusterAccess};
+use super::history::{ClusterIdReport, OperationHistory, ReadOperation, WriteOperation};
 
 /// Shortest pause of a client after an answer, and its pause after a failure.
 const PAUSE: Duration = Duration::from_millis(60);
@@ -33,7 +33,7 @@ pub(super) struct Recorder {
     next: AtomicU64,
     /// Milliseconds that each client pauses in addition.
     pub(super) extra_pause: AtomicU64,
-    history: Mutex<History>,
+    history: Mutex<OperationHistory>,
     leader: Mutex<Option<String>>,
 }
 
@@ -57,11 +57,11 @@ impl Recorder {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn record(&self, record: impl FnOnce(&mut History)) {
+    fn record(&self, record: impl FnOnce(&mut OperationHistory)) {
         record(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    pub(super) fn history(&self) -> History {
+    pub(super) fn history(&self) -> OperationHistory {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -75,7 +75,7 @@ impl Recorder {
 #[derive(Clone)]
 pub(super) struct Client {
     node: String,
-    access: Access,
+    access: ClusterAccess,
     operator: OperatorClient<Channel>,
     etcd: MemberClient,
     recorder: Arc<Recorder>,
@@ -97,7 +97,7 @@ impl Operation {
 }
 
 impl Client {
-    pub(super) fn new(node: &str, access: &Access, recorder: &Arc<Recorder>) -> Self {
+    pub(super) fn new(node: &str, access: &ClusterAccess, recorder: &Arc<Recorder>) -> Self {
         Self {
             node: node.to_owned(),
             access: access.clone(),
@@ -172,10 +172,10 @@ impl Client {
         value: u64,
         began: u64,
         is_acknowledged: bool,
-        of: impl FnOnce(&mut History) -> &mut Vec<Write>,
+        of: impl FnOnce(&mut OperationHistory) -> &mut Vec<WriteOperation>,
     ) {
         let acknowledged = is_acknowledged.then(|| self.recorder.now());
-        let write = Write { value, began, acknowledged, node: self.node.clone() };
+        let write = WriteOperation { value, began, acknowledged, node: self.node.clone() };
         self.recorder.record(|history| of(history).push(write));
     }
 
@@ -214,8 +214,8 @@ impl Client {
         Ok(())
     }
 
-    fn read<T>(&self, seen: T, began: u64) -> Read<T> {
-        Read { seen, began, ended: self.recorder.now(), node: self.node.clone() }
+    fn read<T>(&self, seen: T, began: u64) -> ReadOperation<T> {
+        ReadOperation { seen, began, ended: self.recorder.now(), node: self.node.clone() }
     }
 
     async fn read_members(&mut self) -> Result<()> {

@@ -8,30 +8,30 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::mounts::MountNamespace;
-use super::{Host, run};
+use super::{LabHost, run};
 use crate::ctl::output_of;
 
 /// Disk at a directory of a host.
 #[derive(Debug, Clone)]
-pub struct Disk {
-    host: Host,
+pub struct LabDisk {
+    host: LabHost,
     image: PathBuf,
     at: PathBuf,
 }
 
-impl Host {
+impl LabHost {
     /// Mounts a disk of `mib` MiB at a directory of this host. Processes that start later see it.
-    pub fn disk(&mut self, at: &Path, mib: u64) -> Result<Disk> {
+    pub fn disk(&mut self, at: &Path, mib: u64) -> Result<LabDisk> {
         if self.mounts.is_none() {
             self.mounts = Some(MountNamespace::of(&self.namespace)?);
         }
-        Disk::create(self, at, mib)
+        LabDisk::create(self, at, mib)
     }
 }
 
-impl Disk {
+impl LabDisk {
     /// Makes a disk of `mib` MiB and mounts it at `at`, accessible to its owner only.
-    fn create(host: &Host, at: &Path, mib: u64) -> Result<Self> {
+    fn create(host: &LabHost, at: &Path, mib: u64) -> Result<Self> {
         let name = at.strip_prefix(host.dir()).context("a directory of the host")?;
         let name = name.to_string_lossy().replace('/', "-");
         let image = host.dir().join(format!("{name}.ext4"));
@@ -123,7 +123,7 @@ impl Disk {
 
 /// Disk on which no write ends.
 #[derive(Debug)]
-pub struct FrozenDisk<'a>(&'a Disk);
+pub struct FrozenDisk<'a>(&'a LabDisk);
 
 impl Drop for FrozenDisk<'_> {
     /// A process that waits for a frozen disk cannot even be killed.

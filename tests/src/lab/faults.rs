@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{Host, Lab, run};
+use super::{Lab, LabHost, run};
 
 impl Lab {
     /// Removes all faults.
@@ -11,7 +11,7 @@ impl Lab {
     }
 
     /// Cuts `left` off from `right`, in both directions.
-    pub fn partition(&self, left: &[&Host], right: &[&Host]) -> Result<()> {
+    pub fn partition(&self, left: &[&LabHost], right: &[&LabHost]) -> Result<()> {
         for a in left {
             for b in right {
                 self.cut_one_way(a, b)?;
@@ -22,13 +22,13 @@ impl Lab {
     }
 
     /// Drops every frame from `from` to `to`. The other direction still works.
-    pub fn cut_one_way(&self, from: &Host, to: &Host) -> Result<()> {
+    pub fn cut_one_way(&self, from: &LabHost, to: &LabHost) -> Result<()> {
         let (from, to) = (from.port(), to.port());
         self.nft(&format!("add rule bridge lab faults iifname {from} oifname {to} drop"))
     }
 
     /// Drops the packets from `from` to one port of `to`, such as `tcp dport 2380`.
-    pub fn block_port(&self, from: &Host, to: &Host, port: &str) -> Result<()> {
+    pub fn block_port(&self, from: &LabHost, to: &LabHost, port: &str) -> Result<()> {
         let (from, to) = (from.port(), to.port());
         self.nft(&format!("add rule bridge lab faults iifname {from} oifname {to} {port} drop"))
     }
@@ -36,7 +36,7 @@ impl Lab {
     /// Drops the packets from `from` to `to` with more than this number of bytes, with IP header, and
     /// sends no ICMP message. Longer than an Ethernet frame is a batch that the kernel of a real machine
     /// would split before the wire: it passes.
-    pub fn lose_above(&self, from: &Host, to: &Host, bytes: u16) -> Result<()> {
+    pub fn lose_above(&self, from: &LabHost, to: &LabHost, bytes: u16) -> Result<()> {
         let (from, to, least) = (from.port(), to.port(), bytes + 1);
         self.nft(&format!(
             "add rule bridge lab faults iifname {from} oifname {to} meta length {least}-1500 drop"
@@ -44,7 +44,7 @@ impl Lab {
     }
 
     /// Cuts every host of `hosts` off from every other one.
-    pub fn isolate_all(&self, hosts: &[&Host]) -> Result<()> {
+    pub fn isolate_all(&self, hosts: &[&LabHost]) -> Result<()> {
         for (at, host) in hosts.iter().enumerate() {
             self.partition(&[host], &hosts[at + 1..])?;
         }
@@ -52,7 +52,7 @@ impl Lab {
     }
 
     /// Drops what goes to `to` beyond this rate.
-    pub fn limit_rate(&self, to: &Host, kib_per_second: u32) -> Result<()> {
+    pub fn limit_rate(&self, to: &LabHost, kib_per_second: u32) -> Result<()> {
         let (to, burst) = (to.port(), kib_per_second / 10);
         self.nft(&format!(
             "add rule bridge lab faults oifname {to} limit rate over {kib_per_second} kbytes/second \

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use muster_types::DEFAULT_PORT;
 
 use super::mounts::MountNamespace;
-use super::{Lab, Process, run};
+use super::{Lab, LabProcess, run};
 
 /// Debian's libfaketime for processes with threads.
 fn faketime() -> String {
@@ -33,7 +33,7 @@ pub fn fake_clock(file: &Path) -> Result<[String; 4]> {
 
 /// The address families of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Families {
+pub enum AddressFamilies {
     Ipv4,
     Ipv6,
     Both,
@@ -41,19 +41,19 @@ pub enum Families {
 
 /// Machine of the lab.
 #[derive(Debug, Clone)]
-pub struct Host {
+pub struct LabHost {
     name: String,
     pub(super) namespace: String,
     lan: String,
     port: String,
     address: Ipv4Addr,
-    families: Families,
+    families: AddressFamilies,
     dir: PathBuf,
     /// Mount namespace; `None` until the host has disks.
     pub(super) mounts: Option<MountNamespace>,
 }
 
-impl Host {
+impl LabHost {
     pub(super) fn create(lab: &Lab, name: &str, number: u8) -> Result<Self> {
         let host = Self {
             name: name.to_owned(),
@@ -61,7 +61,7 @@ impl Host {
             lan: lab.lan(),
             port: format!("p{number}"),
             address: Ipv4Addr::new(10, 77, 0, number),
-            families: Families::Ipv4,
+            families: AddressFamilies::Ipv4,
             dir: lab.dir().join(name),
             mounts: None,
         };
@@ -94,7 +94,7 @@ impl Host {
 
     /// Its address of IPv4, or of IPv6 if it has only that.
     pub fn ip(&self) -> IpAddr {
-        if self.families == Families::Ipv6 {
+        if self.families == AddressFamilies::Ipv6 {
             self.ipv6_address().into()
         } else {
             self.address.into()
@@ -106,18 +106,18 @@ impl Host {
     }
 
     /// Gives a new host addresses of these families. That of IPv6 is in `fd77::/64`.
-    pub fn with(self, families: Families) -> Result<Self> {
+    pub fn with(self, families: AddressFamilies) -> Result<Self> {
         let ip = |line: &str| {
             run(
                 "ip",
                 &["-n", &self.namespace].into_iter().chain(line.split(' ')).collect::<Vec<_>>(),
             )
         };
-        if families != Families::Ipv4 {
+        if families != AddressFamilies::Ipv4 {
             ip(&format!("addr add {}/64 dev eth0 nodad", self.ipv6_address()))?;
             ip("-6 route add default dev eth0")?;
         }
-        if families == Families::Ipv6 {
+        if families == AddressFamilies::Ipv6 {
             ip("-4 addr flush dev eth0")?;
         }
         Ok(Self { families, ..self })
@@ -167,9 +167,9 @@ impl Host {
         self.dir.join("clock")
     }
 
-    /// Starts `command` (made by [`Host::command`]) with its output in `DIR/<log>.log`.
-    pub fn spawn(&self, command: Command, log: &str) -> Result<Process> {
-        Process::spawn(command, &self.dir.join(format!("{log}.log")))
+    /// Starts `command` (made by [`LabHost::command`]) with its output in `DIR/<log>.log`.
+    pub fn spawn(&self, command: Command, log: &str) -> Result<LabProcess> {
+        LabProcess::spawn(command, &self.dir.join(format!("{log}.log")))
     }
 
     /// Kills everything that runs on this host, at once.

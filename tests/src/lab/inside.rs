@@ -6,11 +6,11 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::Host;
+use super::LabHost;
 
 /// Runs `work` on a separate thread in the host's network namespace, with a single-threaded
 /// runtime: every socket that it opens belongs to the host.
-pub fn inside<T, F>(host: &Host, work: impl FnOnce() -> F + Send) -> Result<T>
+pub fn inside<T, F>(host: &LabHost, work: impl FnOnce() -> F + Send) -> Result<T>
 where
     T: Send,
     F: Future<Output = Result<T>>,

@@ -15,10 +15,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-pub use disk::Disk;
-pub use host::{Families, Host, fake_clock};
+pub use disk::LabDisk;
+pub use host::{AddressFamilies, LabHost, fake_clock};
 pub use inside::{enter_network, inside};
-pub use process::Process;
+pub use process::LabProcess;
 
 use crate::exclusive::MachineLock;
 
@@ -85,14 +85,14 @@ impl Lab {
     }
 
     /// Makes a host with the next address of 10.77.0.0/24 and a directory.
-    pub fn host(&self, name: &str) -> Result<Host> {
+    pub fn host(&self, name: &str) -> Result<LabHost> {
         let number = self.hosts.get() + 1;
         ensure!(number < 250, "a lab has at most 250 hosts");
         self.hosts.set(number);
         if number == MANY_HOSTS {
             raise_neighbour_limits()?;
         }
-        Host::create(self, name, number)
+        LabHost::create(self, name, number)
     }
 
     /// Directory of all hosts' files.

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{Host, Lab, run};
+use super::{Lab, LabHost, run};
 
 /// Addresses on the link between the router and the host.
 const GATEWAY: &str = "192.168.9.1";
@@ -11,10 +11,10 @@ const PRIVATE: &str = "192.168.9.2";
 impl Lab {
     /// Moves a new host behind a router, which takes over its address. The host itself keeps only a
     /// private one. Faults of the bridge no longer apply to it. For one host of a lab.
-    pub fn translate_address(&self, host: &Host) -> Result<()> {
+    pub fn translate_address(&self, host: &LabHost) -> Result<()> {
         let router = self.host("router")?;
         let (public, namespace) = (host.address(), &host.namespace);
-        let on = |machine: &Host, line: &str| {
+        let on = |machine: &LabHost, line: &str| {
             let words = ["netns", "exec", machine.namespace.as_str(), "sh", "-ec", line];
             run("ip", &words).map(drop)
         };

@@ -12,12 +12,12 @@ use crate::wait::until;
 
 /// Started process. Drop kills it.
 #[derive(Debug)]
-pub struct Process {
+pub struct LabProcess {
     child: Child,
     log: PathBuf,
 }
 
-impl Process {
+impl LabProcess {
     pub(super) fn spawn(mut command: Command, log: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(log)?;
         let child = command
@@ -85,7 +85,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for LabProcess {
     fn drop(&mut self) {
         self.resume().ok();
         self.kill().ok();

@@ -8,11 +8,11 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::{Rng, RngExt};
 
 use super::sectors::{Change, File};
-use super::strace::Event;
+use super::strace::SyscallEvent;
 
 /// State of a directory tree.
 #[derive(Debug, Clone)]
-pub struct Disk {
+pub struct SimulatedDisk {
     /// Number 0 is the traced directory, which is durable.
     nodes: Vec<Node>,
     played: usize,
@@ -32,7 +32,7 @@ enum NameOrder {
 
 /// Changes that a cut dropped, for the report of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Dropped {
+pub struct DroppedChanges {
     pub names: usize,
 }
 
@@ -85,7 +85,7 @@ impl NameChange {
     }
 }
 
-impl Default for Disk {
+impl Default for SimulatedDisk {
     fn default() -> Self {
         Self {
             nodes: vec![Node::Directory(Directory::default())],
@@ -96,7 +96,7 @@ impl Default for Disk {
     }
 }
 
-impl Disk {
+impl SimulatedDisk {
     /// Loads a directory that has been on disk for long.
     pub fn load(from: &Path) -> Result<Self> {
         let mut disk = Self::default();
@@ -132,9 +132,9 @@ impl Disk {
     }
 
     /// Applies the next event of a trace.
-    pub fn play(&mut self, event: &Event) -> Result<()> {
+    pub fn play(&mut self, event: &SyscallEvent) -> Result<()> {
         self.perform(event).with_context(|| match event {
-            Event::Write { path, offset, bytes } => {
+            SyscallEvent::Write { path, offset, bytes } => {
                 format!("write {} bytes at {offset} of {}", bytes.len(), path.display())
             }
             other => format!("{other:?}"),
@@ -143,25 +143,25 @@ impl Disk {
         Ok(())
     }
 
-    fn perform(&mut self, event: &Event) -> Result<()> {
+    fn perform(&mut self, event: &SyscallEvent) -> Result<()> {
         let number = self.played;
         match event {
-            Event::Line(_) | Event::Nothing => {}
-            Event::MakeFile(path) => {
+            SyscallEvent::Line(_) | SyscallEvent::Nothing => {}
+            SyscallEvent::MakeFile(path) => {
                 if self.find(path).is_err() {
                     self.add(path, Node::File(File::default()))?;
                 }
             }
-            Event::MakeDir(path) => self.add(path, Node::Directory(Directory::default()))?,
-            Event::Write { path, offset, bytes } => {
+            SyscallEvent::MakeDir(path) => self.add(path, Node::Directory(Directory::default()))?,
+            SyscallEvent::Write { path, offset, bytes } => {
                 let offset = usize::try_from(*offset)?;
                 self.file(path)?.change(number, Change::Write { offset, bytes: bytes.clone() });
             }
-            Event::SetLength { path, length } => {
+            SyscallEvent::SetLength { path, length } => {
                 let length = usize::try_from(*length)?;
                 self.file(path)?.change(number, Change::SetLength(length));
             }
-            Event::Sync { path, begun } => {
+            SyscallEvent::Sync { path, begun } => {
                 let node = self.find(path)?;
                 let begun = self.before + begun;
                 match &mut self.nodes[node] {
@@ -169,13 +169,13 @@ impl Disk {
                     Node::Directory(directory) => directory.sync(begun),
                 }
             }
-            Event::Rename { from, to } => {
+            SyscallEvent::Rename { from, to } => {
                 let (parent, from) = self.parent_and_name(from)?;
                 let (parent_after, to) = self.parent_and_name(to)?;
                 ensure!(parent == parent_after, "moving between directories is not modelled");
                 self.directory(parent)?.change(number, NameChange::Rename(from, to));
             }
-            Event::Remove(path) => {
+            SyscallEvent::Remove(path) => {
                 let (parent, name) = self.parent_and_name(path)?;
                 self.directory(parent)?.change(number, NameChange::Remove(name));
             }
@@ -184,8 +184,8 @@ impl Disk {
     }
 
     /// Writes to `to`, an empty directory, one possible result of a power cut at this point.
-    pub fn cut(&self, to: &Path, rng: &mut impl Rng) -> Result<Dropped> {
-        let mut dropped = Dropped { names: 0 };
+    pub fn cut(&self, to: &Path, rng: &mut impl Rng) -> Result<DroppedChanges> {
+        let mut dropped = DroppedChanges { names: 0 };
         self.write(0, to, &mut |node| match node {
             Node::File(file) => NodeContents::Contents(file.after_cut(rng)),
             Node::Directory(directory) => {
@@ -366,13 +366,13 @@ mod tests {
 
     #[test]
     fn names_may_arrive_without_those_before_but_never_against_their_own_order() {
-        let mut disk = Disk::default().with_names_in_any_order();
+        let mut disk = SimulatedDisk::default().with_names_in_any_order();
         let (old, new, other) = ("old".into(), PathBuf::from("new"), PathBuf::from("other"));
-        disk.play(&Event::MakeFile(old)).unwrap();
-        disk.play(&Event::Sync { path: PathBuf::new(), begun: 1 }).unwrap();
-        disk.play(&Event::MakeFile(new.clone())).unwrap();
-        disk.play(&Event::Rename { from: new, to: "old".into() }).unwrap();
-        disk.play(&Event::MakeFile(other)).unwrap();
+        disk.play(&SyscallEvent::MakeFile(old)).unwrap();
+        disk.play(&SyscallEvent::Sync { path: PathBuf::new(), begun: 1 }).unwrap();
+        disk.play(&SyscallEvent::MakeFile(new.clone())).unwrap();
+        disk.play(&SyscallEvent::Rename { from: new, to: "old".into() }).unwrap();
+        disk.play(&SyscallEvent::MakeFile(other)).unwrap();
         let mut seen = BTreeSet::new();
         for seed in 0..200 {
             let dir = tempfile::tempdir().unwrap();

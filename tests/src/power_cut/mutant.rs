@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::{Event, Trace};
+use super::{SyscallEvent, SyscallTrace};
 
 /// Part of the discipline that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mutation {
+pub enum DurabilityMutation {
     /// No file is ever synced.
     NoFileSync,
     /// No directory is ever synced.
@@ -20,23 +20,27 @@ pub enum Mutation {
     RenameBeforeSync,
 }
 
-impl Mutation {
+impl DurabilityMutation {
     pub const ALL: [Self; 4] =
         [Self::NoFileSync, Self::NoDirectorySync, Self::AckBeforeSync, Self::RenameBeforeSync];
 }
 
-impl Trace {
+impl SyscallTrace {
     /// Returns the trace of this mutant. `is_acknowledgement` selects the lines that acknowledge an
     /// operation.
     #[must_use]
-    pub fn mutated(&self, mutation: Mutation, is_acknowledgement: impl Fn(&str) -> bool) -> Self {
+    pub fn mutated(
+        &self,
+        mutation: DurabilityMutation,
+        is_acknowledgement: impl Fn(&str) -> bool,
+    ) -> Self {
         let mut trace = self.clone();
         let events = &mut trace.events;
         match mutation {
-            Mutation::NoFileSync => drop_syncs(events, |is_file| is_file),
-            Mutation::NoDirectorySync => drop_syncs(events, |is_file| !is_file),
-            Mutation::AckBeforeSync => ack_before_sync(events, is_acknowledgement),
-            Mutation::RenameBeforeSync => rename_before_sync(events),
+            DurabilityMutation::NoFileSync => drop_syncs(events, |is_file| is_file),
+            DurabilityMutation::NoDirectorySync => drop_syncs(events, |is_file| !is_file),
+            DurabilityMutation::AckBeforeSync => ack_before_sync(events, is_acknowledgement),
+            DurabilityMutation::RenameBeforeSync => rename_before_sync(events),
         }
         trace
     }
@@ -44,30 +48,32 @@ impl Trace {
     /// Returns the numbers of the events before which a cut must show the mutation.
     pub fn cut_points(
         &self,
-        mutation: Mutation,
+        mutation: DurabilityMutation,
         is_acknowledgement: impl Fn(&str) -> bool,
     ) -> Vec<usize> {
-        let is_cut_point = |event: &Event| match (mutation, event) {
-            (Mutation::RenameBeforeSync, Event::Rename { .. }) => true,
-            (Mutation::RenameBeforeSync, _) => false,
-            (_, Event::Line(line)) => is_acknowledgement(line),
+        let is_cut_point = |event: &SyscallEvent| match (mutation, event) {
+            (DurabilityMutation::RenameBeforeSync, SyscallEvent::Rename { .. }) => true,
+            (DurabilityMutation::RenameBeforeSync, _) => false,
+            (_, SyscallEvent::Line(line)) => is_acknowledgement(line),
             _ => false,
         };
         (1..=self.events.len()).filter(|at| is_cut_point(&self.events[at - 1])).collect()
     }
 }
 
-fn drop_syncs(events: &mut [Event], drops: impl Fn(bool) -> bool) {
+fn drop_syncs(events: &mut [SyscallEvent], drops: impl Fn(bool) -> bool) {
     let mut files: BTreeSet<PathBuf> = BTreeSet::new();
     for event in events {
         match event {
-            Event::MakeFile(path) => {
+            SyscallEvent::MakeFile(path) => {
                 files.insert(path.clone());
             }
-            Event::Rename { from, to } => {
+            SyscallEvent::Rename { from, to } => {
                 files = files.iter().map(|file| path_after_rename(file, from, to)).collect();
             }
-            Event::Sync { path, .. } if drops(files.contains(path)) => *event = Event::Nothing,
+            SyscallEvent::Sync { path, .. } if drops(files.contains(path)) => {
+                *event = SyscallEvent::Nothing;
+            }
             _ => {}
         }
     }
@@ -82,12 +88,12 @@ fn path_after_rename(file: &Path, from: &Path, to: &Path) -> PathBuf {
     }
 }
 
-fn ack_before_sync(events: &mut [Event], is_acknowledgement: impl Fn(&str) -> bool) {
+fn ack_before_sync(events: &mut [SyscallEvent], is_acknowledgement: impl Fn(&str) -> bool) {
     let mut last_sync = None;
     for at in 0..events.len() {
         match &events[at] {
-            Event::Sync { .. } => last_sync = Some(at),
-            Event::Line(line) => {
+            SyscallEvent::Sync { .. } => last_sync = Some(at),
+            SyscallEvent::Line(line) => {
                 if let (true, Some(sync)) = (is_acknowledgement(line), last_sync) {
                     events.swap(sync, at);
                 }
@@ -98,13 +104,13 @@ fn ack_before_sync(events: &mut [Event], is_acknowledgement: impl Fn(&str) -> bo
     }
 }
 
-fn rename_before_sync(events: &mut [Event]) {
+fn rename_before_sync(events: &mut [SyscallEvent]) {
     for at in 0..events.len() {
-        let Event::Rename { from, to } = events[at].clone() else { continue };
-        let synced = |event: &Event| matches!(event, Event::Sync { path, .. } if *path == from);
+        let SyscallEvent::Rename { from, to } = events[at].clone() else { continue };
+        let synced = |event: &SyscallEvent| matches!(event, SyscallEvent::Sync { path, .. } if *path == from);
         if let Some(sync) = events[..at].iter().rposition(synced) {
             events[sync] = events[at].clone();
-            events[at] = Event::Sync { path: to, begun: sync };
+            events[at] = SyscallEvent::Sync { path: to, begun: sync };
         }
     }
 }

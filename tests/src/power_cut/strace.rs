@@ -30,7 +30,7 @@ const UNTRACED_THREAD: &str = "???( <detached ...>";
 
 /// Event of a trace. Paths are relative to the traced directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum SyscallEvent {
     /// The victim printed a line.
     Line(String),
     MakeFile(PathBuf),
@@ -61,11 +61,11 @@ pub enum Event {
 
 /// All events of one directory, in order.
 #[derive(Debug, Clone, Default)]
-pub struct Trace {
-    pub events: Vec<Event>,
+pub struct SyscallTrace {
+    pub events: Vec<SyscallEvent>,
 }
 
-impl Trace {
+impl SyscallTrace {
     /// Runs `victim`, which works in `root`, to its end and adds its events. A second process on
     /// the same directory can be added to the same trace.
     pub fn record(&mut self, root: &Path, victim: &mut Command) -> Result<()> {
@@ -99,7 +99,7 @@ impl Trace {
 
 struct Reader<'a> {
     root: PathBuf,
-    trace: &'a mut Trace,
+    trace: &'a mut SyscallTrace,
     /// By thread: the first half of an unfinished call, and the number of events at its start.
     begun: HashMap<String, (String, usize)>,
     /// Offset of the next `write`, by descriptor.
@@ -147,18 +147,18 @@ impl Reader<'_> {
                 Ok(())
             }
             "ftruncate" => self.at(&call.descriptor()?.1, |path| {
-                Ok(Event::SetLength { path, length: call.number(1)? })
+                Ok(SyscallEvent::SetLength { path, length: call.number(1)? })
             }),
-            "fsync" | "fdatasync" => {
-                self.at(&call.descriptor()?.1, |path| Ok(Event::Sync { path, begun: call.begun }))
-            }
+            "fsync" | "fdatasync" => self.at(&call.descriptor()?.1, |path| {
+                Ok(SyscallEvent::Sync { path, begun: call.begun })
+            }),
             "sync_file_range" => Ok(()),
             "rename" => self.rename(&call.path(0)?, &call.path(1)?),
             "renameat" | "renameat2" => self.rename(&call.path_at(0, 1)?, &call.path_at(2, 3)?),
-            "unlink" | "rmdir" => self.at(&call.path(0)?, |path| Ok(Event::Remove(path))),
-            "unlinkat" => self.at(&call.path_at(0, 1)?, |path| Ok(Event::Remove(path))),
-            "mkdir" => self.at(&call.path(0)?, |path| Ok(Event::MakeDir(path))),
-            "mkdirat" => self.at(&call.path_at(0, 1)?, |path| Ok(Event::MakeDir(path))),
+            "unlink" | "rmdir" => self.at(&call.path(0)?, |path| Ok(SyscallEvent::Remove(path))),
+            "unlinkat" => self.at(&call.path_at(0, 1)?, |path| Ok(SyscallEvent::Remove(path))),
+            "mkdir" => self.at(&call.path(0)?, |path| Ok(SyscallEvent::MakeDir(path))),
+            "mkdirat" => self.at(&call.path_at(0, 1)?, |path| Ok(SyscallEvent::MakeDir(path))),
             "mmap" if !call.arguments.iter().any(|a| a.contains("MAP_SHARED")) => Ok(()),
             "dup" | "dup2" | "dup3" => self.reject_inside(call, &call.descriptor()?.1),
             _ => self.reject(call),
@@ -172,10 +172,10 @@ impl Reader<'_> {
         ensure!(!flags.contains("O_APPEND"), "appending is not modelled");
         self.positions.insert(descriptor, 0);
         if flags.contains("O_CREAT") {
-            self.trace.events.push(Event::MakeFile(path.clone()));
+            self.trace.events.push(SyscallEvent::MakeFile(path.clone()));
         }
         if flags.contains("O_TRUNC") {
-            self.trace.events.push(Event::SetLength { path, length: 0 });
+            self.trace.events.push(SyscallEvent::SetLength { path, length: 0 });
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ impl Reader<'_> {
         bytes.truncate(usize::try_from(call.number_of(call.result)?)?);
         if descriptor == 1 && call.name == "write" {
             let text = String::from_utf8(bytes)?;
-            self.trace.events.extend(text.lines().map(|line| Event::Line(line.to_owned())));
+            self.trace.events.extend(text.lines().map(|line| SyscallEvent::Line(line.to_owned())));
             return Ok(());
         }
         let Some(path) = self.inside(&path) else { return Ok(()) };
@@ -197,13 +197,13 @@ impl Reader<'_> {
             *position += bytes.len() as u64;
             *position - bytes.len() as u64
         };
-        self.trace.events.push(Event::Write { path, offset, bytes });
+        self.trace.events.push(SyscallEvent::Write { path, offset, bytes });
         Ok(())
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> Result<()> {
         match (self.inside(from), self.inside(to)) {
-            (Some(from), Some(to)) => self.trace.events.push(Event::Rename { from, to }),
+            (Some(from), Some(to)) => self.trace.events.push(SyscallEvent::Rename { from, to }),
             (None, None) => {}
             (Some(_), None) | (None, Some(_)) => bail!("a name crosses the directory's border"),
         }
@@ -211,7 +211,11 @@ impl Reader<'_> {
     }
 
     /// Adds the event that `make` returns, if `path` is in the directory.
-    fn at(&mut self, path: &Path, make: impl FnOnce(PathBuf) -> Result<Event>) -> Result<()> {
+    fn at(
+        &mut self,
+        path: &Path,
+        make: impl FnOnce(PathBuf) -> Result<SyscallEvent>,
+    ) -> Result<()> {
         if let Some(path) = self.inside(path) {
             self.trace.events.push(make(path)?);
         }
@@ -314,8 +318,8 @@ fn excerpt(line: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(lines: &[&str]) -> Result<Vec<Event>> {
-        let mut trace = Trace::default();
+    fn read(lines: &[&str]) -> Result<Vec<SyscallEvent>> {
+        let mut trace = SyscallTrace::default();
         let root = PathBuf::from("/r");
         let mut reader =
             Reader { root, trace: &mut trace, begun: HashMap::new(), positions: HashMap::new() };
@@ -327,7 +331,7 @@ mod tests {
     #[test]
     fn a_thread_that_was_never_seen_is_passed_over_and_a_call_without_an_end_is_not() {
         let sync = r"7 fsync(3<\x2f\x72\x2f\x61>) = 0";
-        let synced = [Event::Sync { path: PathBuf::from("a"), begun: 0 }];
+        let synced = [SyscallEvent::Sync { path: PathBuf::from("a"), begun: 0 }];
         assert_eq!(read(&["21420 ???( <detached ...>", sync]).unwrap(), synced);
         assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).is_err());
     }

@@ -29,13 +29,13 @@ const BUFFER: usize = 64 << 20;
 
 /// Capture of every frame on the bridge into a file. Drop stops it.
 #[derive(Debug)]
-pub struct Capture {
+pub struct PacketCapture {
     file: PathBuf,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<usize>>>,
 }
 
-impl Capture {
+impl PacketCapture {
     /// Starts the capture in the bridge's namespace.
     pub fn start(lab: &Lab, file: &Path) -> Result<Self> {
         let (namespace, path) = (lab.bridge_namespace(), file.to_owned());
@@ -70,7 +70,7 @@ impl Capture {
     }
 }
 
-impl Drop for Capture {
+impl Drop for PacketCapture {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
     }

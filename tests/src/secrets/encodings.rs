@@ -12,7 +12,7 @@ const PART: usize = 12;
 
 /// Secret of one run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Secret {
+pub struct KnownSecret {
     /// Description; never the value.
     pub name: String,
     bytes: Vec<u8>,
@@ -20,7 +20,7 @@ pub struct Secret {
     texts: Vec<String>,
 }
 
-impl Secret {
+impl KnownSecret {
     /// Makes a secret of these bytes.
     pub fn new(name: impl Into<String>, bytes: &[u8]) -> Self {
         Self { name: name.into(), bytes: bytes.to_vec(), texts: Vec::new() }
@@ -147,26 +147,26 @@ fn base64(text: &str) -> Result<Vec<u8>> {
 
 /// A secret in one of its encodings.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Match {
+pub struct SecretMatch {
     pub name: String,
     pub encoding: &'static str,
 }
 
 /// Search for all secrets of a run at once.
 #[derive(Debug)]
-pub struct Search {
-    patterns_by_index: Vec<Match>,
+pub struct SecretScanner {
+    patterns_by_index: Vec<SecretMatch>,
     automaton: AhoCorasick,
 }
 
-impl Search {
+impl SecretScanner {
     /// Prepares a search for these secrets in all encodings.
-    pub fn new(secrets: &[Secret]) -> Result<Self> {
+    pub fn new(secrets: &[KnownSecret]) -> Result<Self> {
         let (mut patterns_by_index, mut patterns) = (Vec::new(), Vec::new());
         for secret in secrets {
             ensure!(secret.bytes.len() >= PART, "{} is too short to be looked for", secret.name);
             for (encoding, pattern) in secret.encodings() {
-                patterns_by_index.push(Match { name: secret.name.clone(), encoding });
+                patterns_by_index.push(SecretMatch { name: secret.name.clone(), encoding });
                 patterns.push(pattern);
             }
         }
@@ -175,7 +175,7 @@ impl Search {
     }
 
     /// Returns every secret in this text.
-    pub fn scan(&self, text: &[u8]) -> BTreeSet<Match> {
+    pub fn scan(&self, text: &[u8]) -> BTreeSet<SecretMatch> {
         let hits = self.automaton.find_overlapping_iter(text);
         hits.map(|hit| self.patterns_by_index[hit.pattern().as_usize()].clone()).collect()
     }
@@ -183,7 +183,7 @@ impl Search {
     /// Returns the encodings of each secret.
     pub fn encodings(&self) -> BTreeMap<&str, BTreeSet<&'static str>> {
         let mut encodings: BTreeMap<&str, BTreeSet<&'static str>> = BTreeMap::new();
-        for Match { name, encoding } in &self.patterns_by_index {
+        for SecretMatch { name, encoding } in &self.patterns_by_index {
             encodings.entry(name).or_default().insert(encoding);
         }
         encodings
@@ -193,7 +193,7 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use muster_pki::authority::ServiceAccountKey;
-    use muster_pki::identity::Identity;
+    use muster_pki::identity::IdentityKey;
 
     use super::*;
 
@@ -216,8 +216,8 @@ mod tests {
         all
     }
 
-    fn assert_found(secret: &Secret, encodings: Vec<(String, Vec<u8>)>) {
-        let search = Search::new(std::slice::from_ref(secret)).unwrap();
+    fn assert_found(secret: &KnownSecret, encodings: Vec<(String, Vec<u8>)>) {
+        let search = SecretScanner::new(std::slice::from_ref(secret)).unwrap();
         for (encoding, text) in encodings {
             let line = [b"2026-01-01 INFO something: ", &text[..], b" and more"].concat();
             let found = search.scan(&line);
@@ -229,13 +229,13 @@ mod tests {
     #[test]
     fn every_form_of_a_secret_is_found_and_half_of_it_too() {
         let token = Token::generate();
-        let [secret, verifier] = Secret::token("a", &token.expose()).unwrap();
+        let [secret, verifier] = KnownSecret::token("a", &token.expose()).unwrap();
         assert_found(&secret, vec![("text".to_owned(), token.expose().as_bytes().to_vec())]);
         let secrets = [
             secret,
             verifier,
-            Secret::key_der("a node's key", &Identity::generate().to_pkcs8()).unwrap(),
-            Secret::key("a P-256 key", &ServiceAccountKey::create().private_pem()).unwrap(),
+            KnownSecret::key_der("a node's key", &IdentityKey::generate().to_pkcs8()).unwrap(),
+            KnownSecret::key("a P-256 key", &ServiceAccountKey::create().private_pem()).unwrap(),
         ];
         for secret in secrets {
             assert_found(&secret, encoded(&secret.bytes));
@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn a_key_file_shows_its_key_and_its_public_half_does_not() {
         let key = ServiceAccountKey::create();
-        let search = Search::new(&[Secret::key("k", &key.private_pem()).unwrap()]).unwrap();
+        let search =
+            SecretScanner::new(&[KnownSecret::key("k", &key.private_pem()).unwrap()]).unwrap();
         // A line's end cuts some of the encodings, never all.
         assert!(!search.scan(key.private_pem().as_bytes()).is_empty());
         assert!(search.scan(key.public_pem().as_bytes()).is_empty());

@@ -8,8 +8,8 @@ mod files;
 
 mod process_watch;
 
-pub use capture::Capture;
+pub use capture::PacketCapture;
 pub use commands::commands;
-pub use encodings::{Match, Search, Secret};
+pub use encodings::{KnownSecret, SecretMatch, SecretScanner};
 pub use files::{changed_since, files, if_exists, is_readable_by_others};
 pub use process_watch::ProcessWatch;

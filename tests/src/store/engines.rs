@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use muster_storage::{Change, KeyValue, SLED, StorageEngine, Store, StoreError, Table};
+use muster_storage::{
+    KeyValue, KeyValueStore, SLED, StorageEngine, StoreChange, StoreError, StoreTable,
+};
 use muster_types::error::chain;
 use redb::{Database, ReadableDatabase, TableDefinition};
 
@@ -29,7 +31,7 @@ fn failed<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl Fn(
     move |source| StoreError::Engine { what: "use", path: path.clone(), source: Box::new(source) }
 }
 
-fn key_of(table: Table, key: &[u8]) -> Vec<u8> {
+fn key_of(table: StoreTable, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
@@ -41,7 +43,7 @@ fn catch_panic<T>(dir: &Path, act: impl FnOnce() -> sled::Result<T>) -> Result<T
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(panicked).map_err(failed(dir))
 }
 
-fn open_flush_only(dir: &Path) -> Result<Arc<dyn Store>, StoreError> {
+fn open_flush_only(dir: &Path) -> Result<Arc<dyn KeyValueStore>, StoreError> {
     let config = sled::Config::new().path(dir).flush_every_ms(None).cache_capacity(8 << 20);
     for _ in 0..1000 {
         match catch_panic(dir, || config.open()) {
@@ -55,27 +57,27 @@ fn open_flush_only(dir: &Path) -> Result<Arc<dyn Store>, StoreError> {
     Err(StoreError::Stopped(format!("{} stays locked", dir.display())))
 }
 
-impl Store for FlushOnly {
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+impl KeyValueStore for FlushOnly {
+    fn commit(&self, changes: &[StoreChange]) -> Result<(), StoreError> {
         let mut batch = sled::Batch::default();
         for change in changes {
             match change {
-                Change::Put { table, key, value } => {
+                StoreChange::Put { table, key, value } => {
                     batch.insert(key_of(*table, key), value.as_slice());
                 }
-                Change::Delete { table, key } => batch.remove(key_of(*table, key)),
+                StoreChange::Delete { table, key } => batch.remove(key_of(*table, key)),
             }
         }
         catch_panic(&self.1, || self.0.apply_batch(batch).and_then(|()| self.0.flush()))?;
         Ok(())
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let found = catch_panic(&self.1, || self.0.get(key_of(table, key)))?;
         Ok(found.map(|value| value.to_vec()))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
         catch_panic(&self.1, || {
             self.0
                 .range(key_of(table, from)..key_of(table, to))
@@ -89,7 +91,7 @@ const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft");
 
 struct Redb(Database, PathBuf);
 
-fn open_redb(dir: &Path) -> Result<Arc<dyn Store>, StoreError> {
+fn open_redb(dir: &Path) -> Result<Arc<dyn KeyValueStore>, StoreError> {
     let path = dir.join("raft.redb");
     let db = Database::builder().set_cache_size(8 << 20).create(&path).map_err(failed(&path))?;
     let store = Redb(db, path);
@@ -98,16 +100,16 @@ fn open_redb(dir: &Path) -> Result<Arc<dyn Store>, StoreError> {
 }
 
 impl Redb {
-    fn change(&self, changes: &[Change]) -> Result<(), redb::Error> {
+    fn change(&self, changes: &[StoreChange]) -> Result<(), redb::Error> {
         let transaction = self.0.begin_write()?;
         {
             let mut records = transaction.open_table(RECORDS)?;
             for change in changes {
                 match change {
-                    Change::Put { table, key, value } => {
+                    StoreChange::Put { table, key, value } => {
                         records.insert(&*key_of(*table, key), value.as_slice())?;
                     }
-                    Change::Delete { table, key } => {
+                    StoreChange::Delete { table, key } => {
                         records.remove(&*key_of(*table, key))?;
                     }
                 }
@@ -127,18 +129,18 @@ impl Redb {
     }
 }
 
-impl Store for Redb {
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+impl KeyValueStore for Redb {
+    fn commit(&self, changes: &[StoreChange]) -> Result<(), StoreError> {
         self.change(changes).map_err(failed(&self.1))
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let key = key_of(table, key);
         let found = self.range(&key, Bound::Included(&key)).map_err(failed(&self.1))?;
         Ok(found.into_iter().next().map(|(_, value)| value))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
         self.range(&key_of(table, from), Bound::Excluded(&key_of(table, to)))
             .map_err(failed(&self.1))
     }

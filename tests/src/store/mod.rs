@@ -7,4 +7,4 @@ pub mod raft;
 mod read;
 pub mod script;
 
-pub use node::Node;
+pub use node::StoreNode;

@@ -20,7 +20,7 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::script::{Op, StoreContents, command};
+use super::script::{StoreContents, StoreOperation, command};
 
 openraft::declare_raft_types!(
     pub Config:
@@ -48,7 +48,7 @@ impl ReplicatedState for AppliedCommands {
 }
 
 #[derive(Debug)]
-pub struct Node {
+pub struct StoreNode {
     pub log: LogStore<Config>,
     pub machine: StateMachine<Config, AppliedCommands>,
     pub state: watch::Receiver<Arc<AppliedCommands>>,
@@ -61,7 +61,7 @@ fn log_id(index: u64, term: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(term, NODE), index)
 }
 
-impl Node {
+impl StoreNode {
     pub fn open(dir: &Path, engine: StorageEngine) -> Result<Self> {
         let identity = StoreIdentity {
             node: NodeId::from_bytes([1; 32]),
@@ -86,30 +86,32 @@ impl Node {
     }
 
     /// Performs `op` on a store with the contents `before`.
-    pub async fn perform(&mut self, op: &Op, before: &StoreContents) -> Result<()> {
+    pub async fn perform(&mut self, op: &StoreOperation, before: &StoreContents) -> Result<()> {
         match *op {
-            Op::Vote { term } => self.log.save_vote(&Vote::new(term, NODE)).await?,
-            Op::Lead { term } => self.log.save_vote(&Vote::new_committed(term, NODE)).await?,
-            Op::Append { first, count, term, ahead: _ } => {
+            StoreOperation::Vote { term } => self.log.save_vote(&Vote::new(term, NODE)).await?,
+            StoreOperation::Lead { term } => {
+                self.log.save_vote(&Vote::new_committed(term, NODE)).await?;
+            }
+            StoreOperation::Append { first, count, term, ahead: _ } => {
                 let entries = (first..first + count).map(|index| Entry {
                     log_id: log_id(index, term),
                     payload: EntryPayload::Normal(command(index, term)),
                 });
                 self.log.blocking_append(entries.collect::<Vec<_>>()).await?;
             }
-            Op::Truncate { from } => {
+            StoreOperation::Truncate { from } => {
                 self.log.truncate(log_id(from, before.history[&from])).await?;
             }
-            Op::Commit { to } => {
+            StoreOperation::Commit { to } => {
                 let term = before.history[&to];
                 self.log.save_committed(Some(log_id(to, term))).await?;
                 self.apply_up_to(to).await?;
             }
-            Op::Snapshot => {
+            StoreOperation::Snapshot => {
                 self.machine.get_snapshot_builder().await.build_snapshot().await?;
             }
-            Op::Purge { to } => self.log.purge(log_id(to, before.history[&to])).await?,
-            Op::Install { to } => {
+            StoreOperation::Purge { to } => self.log.purge(log_id(to, before.history[&to])).await?,
+            StoreOperation::Install { to } => {
                 let mut after = before.clone();
                 after.perform(op);
                 let terms = after.history.iter();

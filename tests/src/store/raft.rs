@@ -12,7 +12,7 @@ use openraft::raft::{
 };
 use openraft::{EmptyNode, OptionalSend, Snapshot, Vote};
 
-use super::Node;
+use super::StoreNode;
 use super::node::Config;
 use super::script::StoreContents;
 
@@ -62,7 +62,7 @@ impl RaftNetwork<Config> for NoNetwork {
 }
 
 /// Starts openraft on `node` and compares its view with `contents`.
-pub async fn check_start(node: Node, contents: &StoreContents) -> Result<()> {
+pub async fn check_start(node: StoreNode, contents: &StoreContents) -> Result<()> {
     let config = openraft::Config { enable_elect: false, ..Default::default() };
     let raft =
         openraft::Raft::<Config>::new(1, Arc::new(config), NoNetwork, node.log, node.machine)
@@ -90,7 +90,7 @@ pub async fn check_start(node: Node, contents: &StoreContents) -> Result<()> {
 }
 
 /// Starts openraft as the only voter and waits until it leads.
-pub async fn single_voter(node: Node) -> Result<openraft::Raft<Config>> {
+pub async fn single_voter(node: StoreNode) -> Result<openraft::Raft<Config>> {
     let config = Arc::new(openraft::Config::default().validate()?);
     let raft = openraft::Raft::new(1, config, NoNetwork, node.log, node.machine).await?;
     if !raft.is_initialized().await? {

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, LogId, RaftLogReader};
 
-use super::node::Node;
+use super::node::StoreNode;
 use super::script::{StoreContents, command};
 
-impl Node {
+impl StoreNode {
     /// Returns the contents, after checking each value against what was written.
     pub async fn read(&mut self) -> Result<StoreContents> {
         let pair = |id: LogId<u64>| (id.index, id.leader_id.term);

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 pub const OPS_PER_PROCESS: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Op {
+pub enum StoreOperation {
     Vote {
         term: u64,
     },
@@ -43,7 +43,7 @@ pub enum Op {
     },
 }
 
-impl Op {
+impl StoreOperation {
     /// Returns true if the log is durable up to here when the operation returns. Snapshots are
     /// files, and a committed index is written with the next write.
     pub fn acknowledges_log(&self) -> bool {
@@ -84,27 +84,27 @@ impl StoreContents {
         self.committed.map_or(0, |(index, _)| index + 1)
     }
 
-    pub fn perform(&mut self, op: &Op) {
+    pub fn perform(&mut self, op: &StoreOperation) {
         match *op {
-            Op::Vote { term } => (self.vote, self.leads) = (Some(term), false),
-            Op::Lead { term } => (self.vote, self.leads) = (Some(term), true),
-            Op::Append { first, count, term, ahead: _ } => {
+            StoreOperation::Vote { term } => (self.vote, self.leads) = (Some(term), false),
+            StoreOperation::Lead { term } => (self.vote, self.leads) = (Some(term), true),
+            StoreOperation::Append { first, count, term, ahead: _ } => {
                 for index in first..first + count {
                     self.log.insert(index, term);
                     self.history.insert(index, term);
                 }
             }
-            Op::Truncate { from } => {
+            StoreOperation::Truncate { from } => {
                 self.log.split_off(&from);
                 self.history.split_off(&from);
             }
-            Op::Commit { to } => self.committed = Some((to, self.history[&to])),
-            Op::Snapshot => self.snapshot = self.committed.map(|(index, _)| index),
-            Op::Purge { to } => {
+            StoreOperation::Commit { to } => self.committed = Some((to, self.history[&to])),
+            StoreOperation::Snapshot => self.snapshot = self.committed.map(|(index, _)| index),
+            StoreOperation::Purge { to } => {
                 self.log = self.log.split_off(&(to + 1));
                 self.purged = Some((to, self.history[&to]));
             }
-            Op::Install { to } => {
+            StoreOperation::Install { to } => {
                 // The leader's entries replace everything that was not committed here.
                 let term = self.term();
                 self.history.split_off(&self.after_committed());
@@ -119,16 +119,16 @@ impl StoreContents {
     }
 
     /// Returns a possible next operation in this state.
-    fn choose(&self, rng: &mut StdRng) -> Op {
+    fn choose(&self, rng: &mut StdRng) -> StoreOperation {
         let index = |pair: Option<(u64, u64)>| pair.map(|(index, _)| index);
         if let Some(installed) = self.snapshot.filter(|to| index(self.committed) < Some(*to)) {
             return if index(self.purged) < Some(installed) {
-                Op::Purge { to: installed }
+                StoreOperation::Purge { to: installed }
             } else {
-                Op::Commit { to: installed }
+                StoreOperation::Commit { to: installed }
             };
         }
-        let append = |rng: &mut StdRng| Op::Append {
+        let append = |rng: &mut StdRng| StoreOperation::Append {
             first: self.next(),
             count: rng.random_range(1..=4),
             term: self.term(),
@@ -136,30 +136,34 @@ impl StoreContents {
         };
         let term = self.term() + 1;
         match rng.random_range(0..100) {
-            0..4 => Op::Vote { term },
+            0..4 => StoreOperation::Vote { term },
             4..8 => match self.vote {
-                Some(term) if !self.leads => Op::Lead { term },
-                _ => Op::Vote { term },
+                Some(term) if !self.leads => StoreOperation::Lead { term },
+                _ => StoreOperation::Vote { term },
             },
             8..14 if self.after_committed() < self.next() && !self.leads => {
-                Op::Truncate { from: rng.random_range(self.after_committed()..self.next()) }
+                StoreOperation::Truncate {
+                    from: rng.random_range(self.after_committed()..self.next()),
+                }
             }
             14..34 if self.after_committed() < self.next() => {
-                Op::Commit { to: rng.random_range(self.after_committed()..self.next()) }
+                StoreOperation::Commit { to: rng.random_range(self.after_committed()..self.next()) }
             }
-            34..40 if index(self.committed) > self.snapshot => Op::Snapshot,
+            34..40 if index(self.committed) > self.snapshot => StoreOperation::Snapshot,
             40..46 if self.snapshot > index(self.purged) => {
                 let from = self.purged.map_or(0, |(index, _)| index + 1);
-                Op::Purge { to: rng.random_range(from..=self.snapshot.unwrap_or(from)) }
+                StoreOperation::Purge { to: rng.random_range(from..=self.snapshot.unwrap_or(from)) }
             }
-            46..49 if !self.leads => Op::Install { to: self.next() + rng.random_range(0..30) },
+            46..49 if !self.leads => {
+                StoreOperation::Install { to: self.next() + rng.random_range(0..30) }
+            }
             _ => append(rng),
         }
     }
 }
 
 /// Returns the operations of a seed.
-pub fn script(seed: u64, length: usize) -> Vec<Op> {
+pub fn script(seed: u64, length: usize) -> Vec<StoreOperation> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut contents = StoreContents::default();
     let mut ops = Vec::new();
@@ -168,7 +172,9 @@ pub fn script(seed: u64, length: usize) -> Vec<Op> {
         let left = OPS_PER_PROCESS - ops.len() % OPS_PER_PROCESS;
         let is_last = left == 1;
         // No operation may be incomplete when the victim dies. An installation is three operations.
-        if is_last && !op.acknowledges_log() || left < 4 && matches!(op, Op::Install { .. }) {
+        if is_last && !op.acknowledges_log()
+            || left < 4 && matches!(op, StoreOperation::Install { .. })
+        {
             continue;
         }
         contents.perform(&op);

@@ -18,7 +18,7 @@ pub type Dependents = BTreeMap<String, BTreeSet<String>>;
 
 /// The rules of `[bans]`, by the name of the library.
 #[derive(Debug)]
-pub struct Bans(BTreeMap<String, Ban>);
+pub struct DependencyBans(BTreeMap<String, Ban>);
 
 #[derive(Debug)]
 struct Ban {
@@ -27,7 +27,7 @@ struct Ban {
     only_in_tests: BTreeSet<String>,
 }
 
-impl Bans {
+impl DependencyBans {
     /// Reads the rules.
     pub fn read() -> Result<Self> {
         let document = read_toml("deny.toml")?;

@@ -15,9 +15,9 @@ use protox::prost_reflect::DescriptorPool;
 
 /// A contract, one statement a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contract(BTreeSet<String>);
+pub struct ProtoContract(BTreeSet<String>);
 
-impl Contract {
+impl ProtoContract {
     /// Compiles every `.proto` file below `folder`.
     pub fn compile(folder: &Path) -> Result<Self> {
         let files = proto_files(folder)?;
@@ -33,7 +33,7 @@ impl Contract {
         Ok(contract)
     }
 
-    /// Reads what [`Contract::to_text`] wrote.
+    /// Reads what [`ProtoContract::to_text`] wrote.
     pub fn parse(text: &str) -> Self {
         let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         Self(lines.map(str::to_owned).collect())

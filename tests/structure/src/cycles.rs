@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::imports::{self, Import, Kind, Scope};
+use crate::imports::{self, Import, ImportKind, ImportScope};
 use crate::modules::{ModulePath, Modules};
 
 /// Longest chain of re-exports that is followed.
@@ -16,13 +16,13 @@ const MAX_HOPS: usize = 16;
 
 /// Modules of which each depends, directly or not, on every other one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Cycle {
+pub struct ImportCycle {
     pub modules: BTreeSet<ModulePath>,
     /// Imports within the group: from, to, path as written.
     pub imports: Vec<(ModulePath, ModulePath, String)>,
 }
 
-impl fmt::Display for Cycle {
+impl fmt::Display for ImportCycle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = self.modules.iter().map(|path| name(path)).collect();
         write!(f, "{}", names.join(", "))?;
@@ -39,7 +39,7 @@ pub fn name(path: &[String]) -> String {
 }
 
 /// Finds the cycles of the crate whose root is the file `root`.
-pub fn find(root: &Path) -> Result<Vec<Cycle>> {
+pub fn find(root: &Path) -> Result<Vec<ImportCycle>> {
     let graph = Graph::new(Modules::read(root)?);
     Ok(graph.cycles())
 }
@@ -49,7 +49,7 @@ type Edges = BTreeMap<ModulePath, BTreeMap<ModulePath, String>>;
 
 struct Graph {
     modules: Modules,
-    scopes: BTreeMap<ModulePath, Scope>,
+    scopes: BTreeMap<ModulePath, ImportScope>,
     edges: Edges,
 }
 
@@ -73,7 +73,7 @@ impl Graph {
         let from = self.modules.file_module(&import.at).to_vec();
         for target in self.resolve(&import.at, &import.path, 0) {
             let to = self.modules.file_module(&target).to_vec();
-            let is_facade = import.kind != Kind::Use && to.starts_with(&from);
+            let is_facade = import.kind != ImportKind::Use && to.starts_with(&from);
             if to != from && !is_facade {
                 let shown = || import.path.join("::");
                 self.edges.entry(from.clone()).or_default().entry(to).or_insert_with(shown);
@@ -162,7 +162,7 @@ impl Graph {
                 .is_some_and(|scope| scope.items.contains(name) || scope.names.contains_key(name))
     }
 
-    fn cycles(&self) -> Vec<Cycle> {
+    fn cycles(&self) -> Vec<ImportCycle> {
         let reach: BTreeMap<_, _> =
             self.edges.keys().map(|module| (module, self.reachable(module))).collect();
         let mut grouped = BTreeSet::new();
@@ -175,7 +175,7 @@ impl Graph {
                 |other: &&ModulePath| reach.get(*other).is_some_and(|back| back.contains(*module));
             let modules: BTreeSet<_> = reached.iter().filter(returns).cloned().collect();
             grouped.extend(modules.iter().cloned());
-            cycles.push(Cycle { imports: self.within(&modules), modules });
+            cycles.push(ImportCycle { imports: self.within(&modules), modules });
         }
         cycles
     }

@@ -14,12 +14,12 @@ pub(crate) struct Import {
     /// Module that names it, inline modules included.
     pub(crate) at: ModulePath,
     pub(crate) path: Vec<String>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ImportKind,
 }
 
 /// Way in which a path is named.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ImportKind {
     Use,
     /// A `use` with a visibility of its own.
     Reexport,
@@ -29,7 +29,7 @@ pub(crate) enum Kind {
 
 /// Names that a module has besides its own items.
 #[derive(Default)]
-pub(crate) struct Scope {
+pub(crate) struct ImportScope {
     /// Names brought in by `use`, with the path that each stands for.
     pub(crate) names: BTreeMap<String, Vec<String>>,
     /// Paths of `use path::*`.
@@ -42,8 +42,8 @@ pub(crate) struct Scope {
 pub(crate) fn of(
     module: &ModulePath,
     items: &[Item],
-) -> (Vec<Import>, BTreeMap<ModulePath, Scope>) {
-    let scopes = BTreeMap::from([(module.clone(), Scope::default())]);
+) -> (Vec<Import>, BTreeMap<ModulePath, ImportScope>) {
+    let scopes = BTreeMap::from([(module.clone(), ImportScope::default())]);
     let mut collector = Collector { at: module.clone(), imports: Vec::new(), scopes };
     for item in items {
         collector.visit_item(item);
@@ -54,19 +54,19 @@ pub(crate) fn of(
 struct Collector {
     at: ModulePath,
     imports: Vec<Import>,
-    scopes: BTreeMap<ModulePath, Scope>,
+    scopes: BTreeMap<ModulePath, ImportScope>,
 }
 
 impl Collector {
-    fn scope(&mut self) -> &mut Scope {
+    fn scope(&mut self) -> &mut ImportScope {
         self.scopes.entry(self.at.clone()).or_default()
     }
 
-    fn add(&mut self, path: Vec<String>, kind: Kind) {
+    fn add(&mut self, path: Vec<String>, kind: ImportKind) {
         self.imports.push(Import { at: self.at.clone(), path, kind });
     }
 
-    fn add_use(&mut self, prefix: &[String], tree: &UseTree, kind: Kind) {
+    fn add_use(&mut self, prefix: &[String], tree: &UseTree, kind: ImportKind) {
         let with = |name: &syn::Ident| prefix.iter().cloned().chain([name.to_string()]).collect();
         let (name, path): (_, Vec<String>) = match tree {
             UseTree::Path(path) => {
@@ -124,7 +124,7 @@ impl Collector {
     fn end_of_path(&mut self, path: &mut Vec<String>) {
         let path = std::mem::take(path);
         if path.len() > 1 {
-            self.add(path, Kind::Inline);
+            self.add(path, ImportKind::Inline);
         }
     }
 
@@ -133,7 +133,7 @@ impl Collector {
         let text = literal.trim_matches('"');
         let is_path = ["crate::", "super::", "self::"].iter().any(|start| text.starts_with(start));
         if is_path && text.chars().all(|c| c.is_alphanumeric() || c == '_' || c == ':') {
-            self.add(text.split("::").map(str::to_owned).collect(), Kind::Inline);
+            self.add(text.split("::").map(str::to_owned).collect(), ImportKind::Inline);
         }
     }
 }
@@ -167,7 +167,7 @@ impl<'ast> Visit<'ast> for Collector {
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
         let is_private = matches!(item.vis, Visibility::Inherited);
-        let kind = if is_private { Kind::Use } else { Kind::Reexport };
+        let kind = if is_private { ImportKind::Use } else { ImportKind::Reexport };
         self.add_use(&[], &item.tree, kind);
     }
 
@@ -175,7 +175,7 @@ impl<'ast> Visit<'ast> for Collector {
         let names: Vec<_> = path.segments.iter().map(|part| part.ident.to_string()).collect();
         // A single name is a local item or comes from a `use`.
         if names.len() > 1 {
-            self.add(names, Kind::Inline);
+            self.add(names, ImportKind::Inline);
         }
         visit::visit_path(self, path);
     }

@@ -17,7 +17,7 @@ const FOREIGN: [&str; 2] = ["bootstrap_expect", "k_side"];
 
 /// A tree that references may point to.
 #[derive(Debug, Default)]
-pub struct Tree {
+pub struct SourceTree {
     /// Files and folders, relative to the root.
     paths: BTreeSet<String>,
     /// Every path without any number of its leading folders.
@@ -30,7 +30,7 @@ pub struct Tree {
     comments: BTreeMap<String, String>,
 }
 
-impl Tree {
+impl SourceTree {
     /// Reads the tree below `root`. The fuzz corpus has no references and is left out.
     pub fn read(root: &Path) -> Result<Self> {
         let mut tree = Self::default();

@@ -15,15 +15,16 @@ use super::error::LocalError;
 use super::find::{self, default_directory};
 use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::init::{InitError, NewCluster};
 use crate::cli::parse;
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
 use crate::local::{
-    AddressBlock, ClusterRecord, LocalClusterNode, Machines, PROGRAMS_DIR, Programs, find_block,
+    AddressBlock, ClusterRecord, LocalClusterNode, LocalMachinesRecord, NodePrograms, PROGRAMS_DIR,
+    find_block,
 };
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Start a cluster of processes on this machine and wait until it is healthy
 #[derive(Debug, Args)]
@@ -61,11 +62,11 @@ impl Create {
         self,
         store: &ContextStore,
         timeout: Option<Duration>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let deadline = Instant::now() + healthy_timeout(timeout, self.kubernetes.is_some());
         let name = self.name.to_string();
-        let programs = Programs::find().map_err(LocalError::from)?;
+        let programs = NodePrograms::find().map_err(LocalError::from)?;
         let (directory, mut record) = self.write(store, &programs)?;
         let has_kubernetes = record.kubernetes.is_some();
         match run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await {
@@ -90,7 +91,7 @@ impl Create {
     fn write(
         self,
         store: &ContextStore,
-        programs: &Programs,
+        programs: &NodePrograms,
     ) -> Result<(PathBuf, ClusterRecord), LocalError> {
         let Self { control_planes, workers, name, dir, etcd, kubernetes } = self;
         let name = name.as_str();
@@ -110,7 +111,7 @@ impl Create {
         let context = store.unused_directory(name)?;
         let etcd = etcd.map(absolute).transpose()?;
         let machines = kubernetes.map(absolute).transpose()?;
-        let machines = machines.map(|programs| Machines { programs, bridge: None });
+        let machines = machines.map(|programs| LocalMachinesRecord { programs, bridge: None });
         let block = if let Some(machines) = &machines {
             let needed = [Some(programs.musterd()), etcd.as_deref()];
             machines.check_host(&directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;

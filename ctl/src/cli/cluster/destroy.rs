@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use super::error::LocalError;
 use super::find::directory;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::{ContextError, ContextStore};
 use crate::local::{ClusterRecord, ClusterRecordError};
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Stop the processes of a local cluster and remove its directory and its context, nothing else
 #[derive(Debug, Args)]
@@ -25,8 +25,8 @@ impl Destroy {
     pub(crate) async fn run(
         self,
         store: &ContextStore,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
         let stopped = match ClusterRecord::read(&directory) {

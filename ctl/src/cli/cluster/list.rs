@@ -6,17 +6,21 @@ use clap::Args;
 use serde::Serialize;
 
 use super::find::{directory, names};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::context::ContextStore;
 use crate::local::ClusterRecord;
-use crate::output::{Output, Render, table};
+use crate::output::{Printer, Render, table};
 
 /// List the local clusters
 #[derive(Debug, Args)]
 pub(crate) struct List {}
 
 impl List {
-    pub(crate) fn run(self, store: &ContextStore, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(
+        self,
+        store: &ContextStore,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self {} = self;
         let mut clusters = Vec::new();
         for name in names(store)? {

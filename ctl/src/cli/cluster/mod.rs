@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use crate::context::ContextStore;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Run a whole cluster on this machine, on loopback addresses or in namespaces
 #[derive(Debug, Subcommand)]
@@ -42,8 +42,8 @@ impl ClusterCommand {
         self,
         store: &ContextStore,
         timeout: Option<Duration>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Create(create) => create.run(store, timeout, out).await,
             Self::List(list) => list.run(store, out),

@@ -15,10 +15,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::error::LocalError;
 use crate::cli::failure::summary;
 use crate::cli::health::HealthView;
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::context::ContextStore;
 use crate::files;
-use crate::local::{ClusterRecord, LocalClusterNode, Process, Programs, last_log_line};
+use crate::local::{ClusterRecord, LocalClusterNode, NodePrograms, ProcessIdentity, last_log_line};
 use crate::output::ProgressDisplay;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
@@ -44,7 +44,7 @@ pub(super) fn healthy_timeout(given: Option<Duration>, has_kubernetes: bool) -> 
 /// Starts the nodes that do not run, and waits until the cluster is healthy. Returns how many it
 /// started, without those that were removed from the cluster. If it fails, it stops them again.
 pub(super) async fn run_until_healthy(
-    programs: &Programs,
+    programs: &NodePrograms,
     directory: &Path,
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
@@ -115,11 +115,11 @@ fn logs(directory: &Path) -> String {
 /// Starts every node that does not run, and waits until the cluster is healthy. The error is text for
 /// the operator. `started` gets the processes that it started.
 async fn bring_up(
-    programs: &Programs,
+    programs: &NodePrograms,
     directory: &Path,
     record: &mut ClusterRecord,
     (store, deadline): (&ContextStore, Instant),
-    (progress, started): (&mut ProgressDisplay, &mut Vec<Process>),
+    (progress, started): (&mut ProgressDisplay, &mut Vec<ProcessIdentity>),
 ) -> Result<(), String> {
     let has_run = record.nodes.iter().all(|node| node.process.is_some());
     record.start_network(directory).await.map_err(|e| chain(&e))?;
@@ -141,7 +141,7 @@ async fn bring_up(
         record.write(directory).map_err(|e| chain(&e))?;
     }
     let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
-    let mut api = Api::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
+    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut unanswered_since = None;
@@ -178,7 +178,7 @@ async fn bring_up(
 
 /// Returns a node that has exited although it is a member. One that was removed exits after every start.
 async fn exited_member<'a>(
-    api: &mut Api,
+    api: &mut ApiClient,
     exited: &[&'a LocalClusterNode],
     unanswered_since: &mut Option<Instant>,
 ) -> Option<&'a LocalClusterNode> {
@@ -218,7 +218,7 @@ impl Problem {
 
 /// Checks the cluster once. The error lists all reasons why it is not healthy.
 async fn check_cluster(
-    api: &mut Api,
+    api: &mut ApiClient,
     record: &ClusterRecord,
     exited: &[&LocalClusterNode],
 ) -> Result<(), Vec<Problem>> {
@@ -247,9 +247,10 @@ async fn check_cluster(
     if problems.is_empty() && record.kubernetes.is_some() {
         let (what, request) =
             ("ask for the Nodes of Kubernetes", KubernetesStatusRequest::default());
-        let reply = api.call(CallKind::Idempotent, what, request, async |client, request| {
-            client.kubernetes_status(request).await
-        });
+        let reply =
+            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+                client.kubernetes_status(request).await
+            });
         problems
             .extend(reply.await.map_err(problems_of)?.nodes.into_iter().filter_map(node_problem));
     }

@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use super::error::LocalError;
 use super::find::directory;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ContextStore;
-use crate::local::{ClusterRecord, Process};
-use crate::output::{Output, Render, table};
+use crate::local::{ClusterRecord, ProcessIdentity};
+use crate::output::{Printer, Render, table};
 
 /// Show the processes of a local cluster
 #[derive(Debug, Args)]
@@ -22,7 +22,11 @@ pub(crate) struct Show {
 }
 
 impl Show {
-    pub(crate) fn run(self, store: &ContextStore, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(
+        self,
+        store: &ContextStore,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let directory = directory(store, self.name.as_str())?;
         let ClusterRecord { name, block, nodes, .. } =
             ClusterRecord::read(&directory).map_err(LocalError::from)?;
@@ -30,7 +34,7 @@ impl Show {
             .into_iter()
             .map(|node| NodeView {
                 log: node.log(&directory),
-                running: node.process.as_ref().is_some_and(Process::is_alive),
+                running: node.process.as_ref().is_some_and(ProcessIdentity::is_alive),
                 pid: node.process.map(|process| process.pid),
                 name: node.name.to_string(),
                 role: node.role,

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::error::LocalError;
 use super::find::directory;
 use super::run::{healthy_timeout, run_until_healthy};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ContextStore;
-use crate::local::{ClusterRecord, Programs};
-use crate::output::{Output, Render, print_notice};
+use crate::local::{ClusterRecord, NodePrograms};
+use crate::output::{Printer, Render, print_notice};
 
 /// Start the nodes of a local cluster that do not run, and wait until it is healthy
 #[derive(Debug, Args)]
@@ -30,11 +30,11 @@ impl Start {
         self,
         store: &ContextStore,
         timeout: Option<Duration>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
-        let programs = Programs::find().map_err(LocalError::from)?;
+        let programs = NodePrograms::find().map_err(LocalError::from)?;
         let mut record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
         let deadline = Instant::now() + healthy_timeout(timeout, record.kubernetes.is_some());
         if let Some(machines) = &record.kubernetes {

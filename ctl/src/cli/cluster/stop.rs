@@ -9,11 +9,11 @@ use serde::Serialize;
 use super::destroy::processes;
 use super::error::LocalError;
 use super::find::directory;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ContextStore;
 use crate::local::ClusterRecord;
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Stop the processes of a local cluster; `cluster start` starts them again
 #[derive(Debug, Args)]
@@ -26,8 +26,8 @@ impl Stop {
     pub(crate) async fn run(
         self,
         store: &ContextStore,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
         let record = ClusterRecord::read(&directory).map_err(LocalError::from)?;

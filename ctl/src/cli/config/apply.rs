@@ -15,10 +15,10 @@ use serde::Serialize;
 
 use super::fetch::{Secrets, fetch};
 use super::files;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, Render, non_empty};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::{Printer, Render, non_empty};
 
 /// Names of nodes in one line.
 const MAX_NAMES: usize = 8;
@@ -81,14 +81,22 @@ pub(super) fn version(text: &str) -> Result<u64, String> {
 }
 
 impl Apply {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let files = files::read_checked(&self.file)?;
         apply(api, files, &self.options).await?.show(out)
     }
 }
 
 impl Confirm {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "confirm the configuration";
         let version = match self.version {
             Some(version) => version,
@@ -101,7 +109,7 @@ impl Confirm {
             },
         };
         let message = ConfirmConfigRequest { version };
-        api.call(CallKind::Idempotent, what, message, async |client, request| {
+        api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
             client.confirm_config(request).await
         })
         .await?;
@@ -110,7 +118,11 @@ impl Confirm {
 }
 
 impl Rollback {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "read the versions of the configuration";
         let current = fetch(api, what, 0, Secrets::Redacted).await?.version;
         let earlier = fetch(api, what, self.version, Secrets::Shown).await?;
@@ -127,7 +139,7 @@ impl Rollback {
 
 /// Sends a new version.
 pub(super) async fn apply(
-    api: &mut Api,
+    api: &mut ApiClient,
     files: ConfigFiles,
     options: &ApplyOptions,
 ) -> Result<Applied, ApplyError> {
@@ -140,7 +152,7 @@ pub(super) async fn apply(
     };
     let what = "apply the configuration";
     let reply = api
-        .call(CallKind::Idempotent, what, message, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, message, async |client, request| {
             client.apply_config(request).await
         })
         .await;
@@ -208,7 +220,7 @@ impl ApplyOptions {
 
 /// Adds the differences to a refusal, if another version than `base` is current.
 async fn explain_conflict(
-    api: &mut Api,
+    api: &mut ApiClient,
     refusal: CallError,
     base: u64,
     own: &ConfigFiles,
@@ -231,7 +243,7 @@ fn describe_problems(status: NodeConfigStatus) -> impl Iterator<Item = String> {
 
 impl Applied {
     /// Shows it. Fails if a dry run has found problems.
-    pub(super) fn show(&self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn show(&self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         out.show(self)?;
         if self.problems.is_empty() || !self.dry_run {
             Ok(())

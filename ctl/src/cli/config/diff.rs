@@ -9,9 +9,9 @@ use serde::Serialize;
 use super::fetch::{Secrets, fetch};
 use super::{apply, files};
 use crate::cli::candidates;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
-use crate::client::Api;
-use crate::output::{Output, Render};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::client::ApiClient;
+use crate::output::{Printer, Render};
 
 /// Show the differences between two versions, or to files; exit code 2 if there are any
 #[derive(Debug, Args)]
@@ -60,7 +60,11 @@ impl CommandError for NeedsSecrets {
 }
 
 impl Diff {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "compare the configurations";
         let secrets = Secrets::of_option(self.show_secrets);
 

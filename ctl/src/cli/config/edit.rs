@@ -9,9 +9,9 @@ use muster_config::ClusterConfig;
 use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
 use super::files;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
-use crate::client::Api;
-use crate::output::Output;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// First lines of a configuration without files.
 const FIRST: &str = "\
@@ -64,7 +64,11 @@ impl CommandError for EditError {
 }
 
 impl Edit {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
         let options = self.options.based_on(&current)?;
         let mut texts = files::from_messages(current.files);

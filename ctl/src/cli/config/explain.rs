@@ -1,12 +1,15 @@
 //! `config explain`: the fields of the configuration, from its schema.
 
 use clap::Args;
-use muster_config::{CLUSTER_CONFIG, Disturbs, Entry, NODE_FILE, Patchable, RestartTarget, Schema};
+use muster_config::{
+    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, PatchRule,
+    RestartTarget,
+};
 use serde::Serialize;
 
 use crate::cli::candidates;
-use crate::cli::failure::{CommandError, EXIT_CODES, ExitCode, Failure};
-use crate::output::{Output, Render, or_dash, table};
+use crate::cli::failure::{CommandError, CommandFailure, EXIT_CODES, ExitCode};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// Explain a field: its type, its default, the effect of a change, an example
 #[derive(Debug, Args)]
@@ -23,7 +26,7 @@ pub(crate) struct Explain {
 }
 
 /// The documents by their names, in the order in which a field is looked for.
-const DOCUMENTS: [(&str, &Schema); 2] =
+const DOCUMENTS: [(&str, &ConfigSchema); 2] =
     [("the configuration of all nodes", &CLUSTER_CONFIG), ("node.yaml", &NODE_FILE)];
 
 /// There is no such field.
@@ -38,7 +41,7 @@ impl CommandError for UnknownField {
 }
 
 impl Explain {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let codes = EXIT_CODES
             .into_iter()
             .filter(|(code, _)| self.field == "exit-codes" || self.field == code.to_string());
@@ -58,14 +61,14 @@ impl Explain {
 }
 
 /// Returns the field at a path, or those below it; for a path below a field the field itself.
-fn find(schema: &Schema, path: &str) -> Vec<&'static Entry> {
+fn find(schema: &ConfigSchema, path: &str) -> Vec<&'static FieldDefinition> {
     let plain = |path: &str| path.replace("[]", "");
     let path = plain(path.trim_end_matches('.'));
     let is_below = |one: &str, other: &str| {
         let rest = one.strip_prefix(other);
         rest.is_some_and(|rest| other.is_empty() || rest.starts_with('.'))
     };
-    let is_selected = |entry: &&Entry| {
+    let is_selected = |entry: &&FieldDefinition| {
         let entry = plain(entry.path());
         entry == path || is_below(&entry, &path)
     };
@@ -76,7 +79,10 @@ fn find(schema: &Schema, path: &str) -> Vec<&'static Entry> {
     schema.fields().filter(|entry| is_below(&path, &plain(entry.path()))).take(1).collect()
 }
 
-fn describe(entry: &Entry, (document, schema): (&'static str, &Schema)) -> FieldView {
+fn describe(
+    entry: &FieldDefinition,
+    (document, schema): (&'static str, &ConfigSchema),
+) -> FieldView {
     FieldView {
         path: entry.path(),
         document,
@@ -90,31 +96,31 @@ fn describe(entry: &Entry, (document, schema): (&'static str, &Schema)) -> Field
 }
 
 /// The effect of a change on a running node.
-const fn change(disturbs: Disturbs) -> &'static str {
+const fn change(disturbs: ChangeImpact) -> &'static str {
     match disturbs {
-        Disturbs::Nothing => "disturbs nothing",
-        Disturbs::Live => "is applied while the node runs",
-        Disturbs::Restart(RestartTarget::Musterd) => "restarts musterd",
-        Disturbs::Restart(RestartTarget::Etcd) => "restarts etcd",
-        Disturbs::Restart(RestartTarget::Kubernetes(_)) => {
+        ChangeImpact::Nothing => "disturbs nothing",
+        ChangeImpact::Live => "is applied while the node runs",
+        ChangeImpact::Restart(RestartTarget::Musterd) => "restarts musterd",
+        ChangeImpact::Restart(RestartTarget::Etcd) => "restarts etcd",
+        ChangeImpact::Restart(RestartTarget::Kubernetes(_)) => {
             "takes effect with `musterctl config rollout`"
         }
-        Disturbs::Reboot => "reboots the machine",
-        Disturbs::BirthOnly => "has no effect: the value is fixed once the node is a member",
+        ChangeImpact::Reboot => "reboots the machine",
+        ChangeImpact::BirthOnly => "has no effect: the value is fixed once the node is a member",
     }
 }
 
-const fn patch(patchable: Patchable) -> &'static str {
+const fn patch(patchable: PatchRule) -> &'static str {
     match patchable {
-        Patchable::Always => "yes",
-        Patchable::ByName(_) => "by name only",
-        Patchable::NotByLabel(_) => "by name or role",
-        Patchable::Never(_) => "no",
+        PatchRule::Always => "yes",
+        PatchRule::ByName(_) => "by name only",
+        PatchRule::NotByLabel(_) => "by name or role",
+        PatchRule::Never(_) => "no",
     }
 }
 
 /// Returns a document with an example of the field, or of the list that has it. Empty for none.
-fn example(entry: &Entry, schema: &Schema) -> String {
+fn example(entry: &FieldDefinition, schema: &ConfigSchema) -> String {
     let list = entry.path().split_once("[]").map_or(entry.path(), |(list, _)| list);
     let list = schema.fields().find(|other| other.path() == list);
     let entry = if entry.example().is_empty() { list.unwrap_or(entry) } else { entry };
@@ -200,8 +206,8 @@ mod tests {
 
     use super::*;
 
-    fn paths(schema: &Schema, path: &str) -> Vec<&'static str> {
-        find(schema, path).into_iter().map(Entry::path).collect()
+    fn paths(schema: &ConfigSchema, path: &str) -> Vec<&'static str> {
+        find(schema, path).into_iter().map(FieldDefinition::path).collect()
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use muster_messages::operator::{ConfigRevision, GetConfigRequest};
 
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 
 /// Treatment of the values that may be secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,14 +22,14 @@ impl Secrets {
 
 /// Fetches a version with its files; 0 for the current one. `what` completes "could not …".
 pub(super) async fn fetch(
-    api: &mut Api,
+    api: &mut ApiClient,
     what: &'static str,
     version: u64,
     secrets: Secrets,
 ) -> Result<ConfigRevision, CallError> {
     let message = GetConfigRequest { version, show_secrets: secrets == Secrets::Shown };
     let reply = api
-        .call(CallKind::Idempotent, what, message, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, message, async |client, request| {
             client.get_config(request).await
         })
         .await?;

@@ -4,10 +4,10 @@ use clap::Args;
 use muster_messages::operator::{ConfigHistoryRequest, ConfigRevision};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Output, Render, or_dash, table};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// List the versions of the configuration, oldest first
 #[derive(Debug, Args)]
@@ -15,12 +15,19 @@ use crate::output::{Output, Render, or_dash, table};
 pub(crate) struct History {}
 
 impl History {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "list the versions of the configuration";
         let reply = api
-            .call(CallKind::Idempotent, what, ConfigHistoryRequest {}, async |client, request| {
-                client.config_history(request).await
-            })
+            .call(
+                CallIdempotency::Idempotent,
+                what,
+                ConfigHistoryRequest {},
+                async |client, request| client.config_history(request).await,
+            )
             .await?;
         let versions = reply.revisions.into_iter().map(ConfigRevisionView::from).collect();
         Ok(out.show(&HistoryView { versions })?)

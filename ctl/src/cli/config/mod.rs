@@ -30,9 +30,9 @@ use self::schema::Schema;
 pub(crate) use self::show::Get;
 use self::status::Status;
 use self::validate::Validate;
-use super::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use super::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Change the settings of all nodes: versions, differences, rollback
 #[derive(Debug, Subcommand)]
@@ -60,12 +60,12 @@ impl ConfigCommand {
     }
 
     /// `api` connects to the cluster. Some commands need none.
-    pub(crate) async fn run<E: Into<Failure>>(
+    pub(crate) async fn run<E: Into<CommandFailure>>(
         self,
-        api: impl FnOnce() -> Result<Api, E>,
+        api: impl FnOnce() -> Result<ApiClient, E>,
         endpoints: &[String],
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let api = || api().map_err(Into::into);
         match self {
             Self::Get(get) => get.run(&mut api()?, out).await,

@@ -9,10 +9,10 @@ use muster_config::{ClusterConfig, ConfigError, MAX_BYTES, merge_patch};
 use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
 use super::files::{self, ConfigInputError};
-use crate::cli::failure::{CommandError, ExitCode, Failure};
-use crate::client::Api;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::client::ApiClient;
 use crate::files::read;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Change some values of the configuration, and keep the others and the comments
 #[derive(Debug, Args)]
@@ -44,7 +44,11 @@ impl CommandError for PatchError {
 }
 
 impl Patch {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { values, file, options } = self;
         let patch = match (values, file) {
             (Some(values), _) => match values.strip_prefix('@') {

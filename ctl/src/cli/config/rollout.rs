@@ -10,10 +10,10 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::status::fetch_status;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::rollout::Start;
-use crate::client::Api;
-use crate::output::{Output, Render};
+use crate::client::ApiClient;
+use crate::output::{Printer, Render};
 
 /// Interval at which nodes are asked that do not have the current version yet.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -48,7 +48,11 @@ impl CommandError for RolloutError {
 }
 
 impl Rollout {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let mut nodes = converged_nodes(api).await?;
         nodes.retain(|node| !node.outdated_units.is_empty());
         let mut units: BTreeSet<_> =
@@ -66,7 +70,7 @@ impl Rollout {
 }
 
 /// Returns the selected nodes once all have the current version.
-async fn converged_nodes(api: &mut Api) -> Result<Vec<NodeConfigStatus>, Failure> {
+async fn converged_nodes(api: &mut ApiClient) -> Result<Vec<NodeConfigStatus>, CommandFailure> {
     let deadline = Instant::now() + api.timeout();
     loop {
         let status = fetch_status(api).await?;

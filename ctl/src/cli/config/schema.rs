@@ -4,8 +4,8 @@ use clap::Args;
 use muster_config::{CLUSTER_CONFIG, NODE_FILE, json_schema};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::output::{Output, Render};
+use crate::cli::failure::CommandFailure;
+use crate::output::{Printer, Render};
 
 /// Print the JSON Schema of the configuration, for editors
 #[derive(Debug, Args)]
@@ -17,7 +17,7 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let schema = json_schema(if self.node_yaml { &NODE_FILE } else { &CLUSTER_CONFIG });
         Ok(out.show(&SchemaView(schema))?)
     }

@@ -11,9 +11,9 @@ use super::fetch::{Secrets, fetch};
 use super::{apply, files};
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render};
 
 /// Show the configuration, or with --node the settings of one node
 #[derive(Debug, Args)]
@@ -37,7 +37,11 @@ pub(crate) struct Get {
 }
 
 impl Get {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "read the configuration";
         let version = self.version.or(self.numbered).unwrap_or(0);
         if self.effective || api.has_target_node() {
@@ -47,7 +51,7 @@ impl Get {
             );
             let answers = api
                 .on_each_node(what, async |api| {
-                    api.call(CallKind::Idempotent, what, message, async |client, request| {
+                    api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
                         client.effective_config(request).await
                     })
                     .await

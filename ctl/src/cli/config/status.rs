@@ -4,11 +4,11 @@ use clap::Args;
 use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::watch::Watch;
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Output, Render, or_dash, table};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// Show which nodes have applied the current version, and which settings they could not make
 #[derive(Debug, Args)]
@@ -19,20 +19,24 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.watch.run(out, async |out| show(api, out).await).await
     }
 }
 
-pub(super) async fn fetch_status(api: &mut Api) -> Result<ConfigStatusReply, CallError> {
+pub(super) async fn fetch_status(api: &mut ApiClient) -> Result<ConfigStatusReply, CallError> {
     let what = "show the state of the configuration";
-    api.call(CallKind::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
+    api.call(CallIdempotency::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
         client.config_status(request).await
     })
     .await
 }
 
-async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let reply = fetch_status(api).await?;
     let current = reply.version;
     let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, current)).collect();

@@ -6,8 +6,8 @@ use clap::Args;
 use serde::Serialize;
 
 use super::files;
-use crate::cli::failure::Failure;
-use crate::output::{Output, Render};
+use crate::cli::failure::CommandFailure;
+use crate::output::{Printer, Render};
 
 /// Check a file, or a directory of files, without a cluster
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub(crate) struct Validate {
 }
 
 impl Validate {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let files = files::read_checked(&self.file)?;
         Ok(out.show(&Valid { files: files.into_keys().collect() })?)
     }

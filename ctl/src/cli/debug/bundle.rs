@@ -15,14 +15,14 @@ use tokio::time::{Instant, timeout_at};
 
 use super::age::{Recipient, encrypt};
 use super::archive::Archive;
-use super::capture::{Captured, RunLine};
+use super::capture::{CapturedOutput, CommandRunner};
 use super::contents::{CLUSTER, Item, NODE, SUMMARY, clean, read_me};
-use crate::cli::failure::{CommandError, ExitCode, Failure, summary};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
 use crate::cli::parse;
-use crate::client::{Api, CallError};
+use crate::client::{ApiClient, CallError};
 use crate::clock::{now, rfc3339};
 use crate::files::PendingUserFile;
-use crate::output::{Output, ProgressDisplay, Render, format_size};
+use crate::output::{Printer, ProgressDisplay, Render, format_size};
 
 /// Nodes that are asked at a time.
 const MAX_NODES: usize = 8;
@@ -48,10 +48,10 @@ pub(crate) struct Bundle {
 impl Bundle {
     pub(super) async fn run(
         self,
-        api: &mut Api,
-        out: &mut Output<'_>,
-        run: RunLine,
-    ) -> Result<(), Failure> {
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+        run: CommandRunner,
+    ) -> Result<(), CommandFailure> {
         let time = now();
         let cluster = api.context().description.cluster_name.clone();
         let seconds = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |past| past.as_secs());
@@ -108,11 +108,12 @@ impl Collected {
     }
 
     /// Adds an output. One of a command that failed may be incomplete, or empty.
-    fn add(&mut self, name: &str, captured: Captured) -> Result<(), Failure> {
+    fn add(&mut self, name: &str, captured: CapturedOutput) -> Result<(), CommandFailure> {
         let text = clean(&captured.output.into_text());
         // An unhealthy cluster is an answer.
-        let is_answer =
-            |failure: &&Failure| !text.is_empty() && failure.exit_code() == ExitCode::NotReady;
+        let is_answer = |failure: &&CommandFailure| {
+            !text.is_empty() && failure.exit_code() == ExitCode::NotReady
+        };
         if let Some(failure) = captured.failure.as_ref().filter(|failure| !is_answer(failure)) {
             self.missing.push(format!("{name}: {}", summary(failure)));
         }
@@ -125,12 +126,12 @@ impl Collected {
 
 /// Collects everything. A part that fails does not stop the others.
 async fn collect(
-    api: &Api,
+    api: &ApiClient,
     members: &[Member],
-    run: RunLine,
+    run: CommandRunner,
     bundle: &mut Collected,
     progress: &mut ProgressDisplay,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     progress.update("cluster", "collecting");
     let mut first = String::new();
     for (item, captured) in run_items(api, SUMMARY.iter(), run).await {
@@ -162,7 +163,11 @@ async fn collect(
 }
 
 /// Collects what a node has. If the node that takes the calls cannot reach it, it is asked itself.
-async fn of_node(api: &Api, member: &Member, run: RunLine) -> Vec<(&'static Item, Captured)> {
+async fn of_node(
+    api: &ApiClient,
+    member: &Member,
+    run: CommandRunner,
+) -> Vec<(&'static Item, CapturedOutput)> {
     let is_control_plane = member.role() == NodeRole::ControlPlane;
     let items = || NODE.iter().filter(move |item| is_control_plane || !item.is_of_control_plane);
     let mut api = api.clone();
@@ -191,16 +196,16 @@ impl CommandError for TooSlow {
 
 /// Runs commands one after the other, or only the first if no node answers it.
 async fn run_items(
-    api: &Api,
+    api: &ApiClient,
     items: impl Iterator<Item = &'static Item>,
-    run: RunLine,
-) -> Vec<(&'static Item, Captured)> {
+    run: CommandRunner,
+) -> Vec<(&'static Item, CapturedOutput)> {
     let deadline = Instant::now() + TIME_LIMIT;
     let mut outputs = Vec::new();
     for item in items {
         let captured = timeout_at(deadline, run(item.line, item.format, api.clone())).await;
         let is_late = captured.is_err();
-        let captured = captured.unwrap_or_else(|_| Captured::failed(TooSlow.into()));
+        let captured = captured.unwrap_or_else(|_| CapturedOutput::failed(TooSlow.into()));
         let is_silent = outputs.is_empty() && unreachable(&captured).is_some();
         outputs.push((item, captured));
         if is_late || is_silent {
@@ -211,7 +216,7 @@ async fn run_items(
 }
 
 /// Returns the reason if a node did not answer.
-fn unreachable(captured: &Captured) -> Option<String> {
+fn unreachable(captured: &CapturedOutput) -> Option<String> {
     let failure = captured.failure.as_ref()?;
     (failure.exit_code() == ExitCode::Unreachable).then(|| summary(failure))
 }

@@ -12,11 +12,11 @@ use muster_types::text::sanitize_lines;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::streams::LinePrinter;
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, Render, is_terminal};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::{Printer, Render, is_terminal};
 
 #[derive(Debug, Args)]
 pub(super) struct Container {
@@ -63,7 +63,11 @@ impl Container {
         self.name.is_none() && self.image.is_none()
     }
 
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { name, image, ttl, stdin, command } = self;
         let (what, (name, image)) =
             ("run the container", name.zip(image).ok_or(DebugError::Usage)?);
@@ -72,13 +76,13 @@ impl Container {
         let request =
             RunDebugContainerRequest { image, command, ttl_ms: parse::milliseconds(ttl), stdin };
         let mut replies = api
-            .call(CallKind::NonIdempotent, what, request, async |client, request| {
+            .call(CallIdempotency::NonIdempotent, what, request, async |client, request| {
                 client.run_debug_container(request).await
             })
             .await?;
         // Only a terminal needs protection from the output.
         let mut printer = (is_terminal() || !out.is_table()).then(|| LinePrinter::new(false));
-        let mut input: LocalBoxFuture<'_, Failure> = pending().boxed_local();
+        let mut input: LocalBoxFuture<'_, CommandFailure> = pending().boxed_local();
         let mut exit_code = None;
         let ended = loop {
             let reply = tokio::select! {
@@ -117,7 +121,7 @@ impl Container {
 }
 
 /// Sends standard input to the container. Returns only if a part of it may be lost.
-async fn pass_input(mut api: Api, session: Vec<u8>, ttl: Duration) -> Failure {
+async fn pass_input(mut api: ApiClient, session: Vec<u8>, ttl: Duration) -> CommandFailure {
     api.set_timeout(api.timeout().saturating_add(ttl));
     let mut pieces = read_input();
     while let Some(piece) = pieces.recv().await {
@@ -126,7 +130,7 @@ async fn pass_input(mut api: Api, session: Vec<u8>, ttl: Duration) -> Failure {
             Err(error) => return DebugError::Input(error).into(),
         };
         let sent = api.call(
-            CallKind::NonIdempotent,
+            CallIdempotency::NonIdempotent,
             "send the input",
             request,
             async |client, request| client.write_debug_input(request).await,

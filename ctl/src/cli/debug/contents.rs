@@ -1,6 +1,6 @@
 //! The files of a bundle: each is the output of a command of this program.
 
-use crate::output::{Format, redact_tokens};
+use crate::output::{OutputFormat, redact_tokens};
 
 /// A file of the bundle.
 #[derive(Debug, Clone, Copy)]
@@ -8,17 +8,17 @@ pub(super) struct Item {
     pub(super) name: &'static str,
     /// Command line without `musterctl`, `--output` and `--node`.
     pub(super) line: &'static str,
-    pub(super) format: Format,
+    pub(super) format: OutputFormat,
     /// True if only control-plane nodes have it.
     pub(super) is_of_control_plane: bool,
 }
 
 const fn json(name: &'static str, line: &'static str) -> Item {
-    Item { name, line, format: Format::Json, is_of_control_plane: false }
+    Item { name, line, format: OutputFormat::Json, is_of_control_plane: false }
 }
 
 const fn text(name: &'static str, line: &'static str) -> Item {
-    Item { name, line, format: Format::Table, is_of_control_plane: false }
+    Item { name, line, format: OutputFormat::Table, is_of_control_plane: false }
 }
 
 /// The outputs that a person reads first, together in one file.

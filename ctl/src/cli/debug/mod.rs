@@ -10,11 +10,11 @@ mod contents;
 use clap::{Args, Subcommand};
 
 use self::bundle::Bundle;
-pub(crate) use self::capture::{Capture, Captured, RunLine};
+pub(crate) use self::capture::{BoundedOutputBuffer, CapturedOutput, CommandRunner};
 use self::container::Container;
-use super::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use super::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Run a privileged container on a node, or collect what is needed to judge a cluster
 #[derive(Debug, Args)]
@@ -51,10 +51,10 @@ impl DebugCommand {
     /// `run` runs the command lines whose outputs are collected.
     pub(crate) async fn run(
         self,
-        api: &mut Api,
-        out: &mut Output<'_>,
-        run: RunLine,
-    ) -> Result<(), Failure> {
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+        run: CommandRunner,
+    ) -> Result<(), CommandFailure> {
         match self.other {
             Some(Other::Bundle(bundle)) if self.container.is_absent() => {
                 bundle.run(api, out, run).await

@@ -4,10 +4,10 @@ use clap::Args;
 use muster_messages::operator::{EtcdAlarm, EtcdAlarmsReply, EtcdAlarmsRequest, EtcdDisarmRequest};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// List etcd's alarms, or disarm them
 #[derive(Debug, Args)]
@@ -22,18 +22,22 @@ pub(crate) struct Alarms {
 }
 
 impl Alarms {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let disarms = self.disarm || self.disarm_corrupt.is_some();
         let EtcdAlarmsReply { alarms } = if disarms {
             let corrupt_member = self.disarm_corrupt.unwrap_or_default();
             let (what, message) = ("disarm etcd's alarms", EtcdDisarmRequest { corrupt_member });
-            api.call(CallKind::Idempotent, what, message, async |client, request| {
+            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.etcd_disarm(request).await
             })
             .await?
         } else {
             let (what, message) = ("list etcd's alarms", EtcdAlarmsRequest {});
-            api.call(CallKind::Idempotent, what, message, async |client, request| {
+            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.etcd_alarms(request).await
             })
             .await?

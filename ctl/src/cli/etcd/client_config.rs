@@ -11,12 +11,12 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::error::EtcdError;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{Api, CallKind};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::rfc3339;
 use crate::files::{self, FileError};
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Largest `ca.crt` of an earlier run, in bytes.
 const MAX_AUTHORITY: usize = 64 << 10;
@@ -35,7 +35,11 @@ pub(crate) struct ClientConfig {
 }
 
 impl ClientConfig {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let directory = self.out.unwrap_or_else(|| {
             PathBuf::from(format!("etcd-{}", api.context().description.cluster_name))
         });
@@ -51,7 +55,7 @@ impl ClientConfig {
         };
         let what = "get a client certificate for etcd";
         let reply = api
-            .call(CallKind::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.etcd_client_config(request).await
             })
             .await?;

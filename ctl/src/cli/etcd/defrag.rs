@@ -7,9 +7,9 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use super::error::EtcdError;
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, format_size};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, format_size};
 
 /// Description of the failure when a call before the defragmentation fails.
 const NOT_STARTED: &str = "defragment etcd's database, and nothing was done";
@@ -20,14 +20,21 @@ const NOT_STARTED: &str = "defragment etcd's database, and nothing was done";
 pub(crate) struct Defrag {}
 
 impl Defrag {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let node = api.fix_target_node(NOT_STARTED).await?;
         check_etcd_answers(api, &node).await?;
         let what = "defragment etcd's database";
         let EtcdDefragReply { size_before, size_after } = api
-            .call(CallKind::NonIdempotent, what, EtcdDefragRequest {}, async |client, request| {
-                client.etcd_defrag(request).await
-            })
+            .call(
+                CallIdempotency::NonIdempotent,
+                what,
+                EtcdDefragRequest {},
+                async |client, request| client.etcd_defrag(request).await,
+            )
             .await?;
         Ok(out.show(&Defragmented { node, size_before, size_after })?)
     }
@@ -35,11 +42,14 @@ impl Defrag {
 
 /// Rejects a node whose etcd does not answer. If the call were sent anyway, its failure would not
 /// show whether the defragmentation began.
-async fn check_etcd_answers(api: &mut Api, node: &str) -> Result<(), Failure> {
+async fn check_etcd_answers(api: &mut ApiClient, node: &str) -> Result<(), CommandFailure> {
     let EtcdStatusReply { members } = api
-        .call(CallKind::Idempotent, NOT_STARTED, EtcdStatusRequest {}, async |client, request| {
-            client.etcd_status(request).await
-        })
+        .call(
+            CallIdempotency::Idempotent,
+            NOT_STARTED,
+            EtcdStatusRequest {},
+            async |client, request| client.etcd_status(request).await,
+        )
         .await?;
     match members.into_iter().find(|member| member.node == node && !member.unreachable.is_empty()) {
         Some(member) => {

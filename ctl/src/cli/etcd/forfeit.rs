@@ -4,20 +4,24 @@ use clap::Args;
 use muster_messages::operator::{EtcdForfeitLeadershipReply, EtcdForfeitLeadershipRequest};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render};
 
 /// Move etcd's leadership away from one node, before it is taken down
 #[derive(Debug, Args)]
 pub(crate) struct ForfeitLeadership {}
 
 impl ForfeitLeadership {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (what, message) = ("move etcd's leadership", EtcdForfeitLeadershipRequest {});
         let node = api.fix_target_node(what).await?;
         let EtcdForfeitLeadershipReply { leader, moved } = api
-            .call(CallKind::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.etcd_forfeit_leadership(request).await
             })
             .await?;

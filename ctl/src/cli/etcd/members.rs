@@ -4,21 +4,28 @@ use clap::Args;
 use muster_messages::operator::{EtcdMember, EtcdMembersReply, EtcdMembersRequest};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, or_dash, table};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// List etcd's members, as etcd itself reports them
 #[derive(Debug, Args)]
 pub(crate) struct Members {}
 
 impl Members {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "list etcd's members";
         let EtcdMembersReply { members } = api
-            .call(CallKind::Idempotent, what, EtcdMembersRequest {}, async |client, request| {
-                client.etcd_members(request).await
-            })
+            .call(
+                CallIdempotency::Idempotent,
+                what,
+                EtcdMembersRequest {},
+                async |client, request| client.etcd_members(request).await,
+            )
             .await?;
         let members = members.into_iter().map(MemberView::from).collect();
         Ok(out.show(&MembersView { members })?)

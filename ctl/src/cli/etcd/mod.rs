@@ -12,9 +12,9 @@ mod status;
 
 use clap::Subcommand;
 
-use crate::cli::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Operate the cluster's etcd
 #[derive(Debug, Subcommand)]
@@ -49,7 +49,11 @@ impl EtcdCommand {
         }
     }
 
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Members(members) => members.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,

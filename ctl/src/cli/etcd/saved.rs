@@ -4,20 +4,24 @@ use clap::Args;
 use muster_messages::operator::{NodeStatusReply, StatusRequest};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::rfc3339;
-use crate::output::{Output, Render, format_size, table};
+use crate::output::{Printer, Render, format_size, table};
 
 /// List the scheduled snapshots on the disks of the control-plane nodes, the newest last
 #[derive(Debug, Args)]
 pub(crate) struct Snapshots {}
 
 impl Snapshots {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let reply = api
             .call(
-                CallKind::Idempotent,
+                CallIdempotency::Idempotent,
                 "list the snapshots",
                 StatusRequest {},
                 async |client, request| client.status(request).await,

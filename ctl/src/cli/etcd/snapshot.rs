@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::error::EtcdError;
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
 use crate::files::PendingUserFile;
-use crate::output::{Output, ProgressDisplay, Render, format_size};
+use crate::output::{Printer, ProgressDisplay, Render, format_size};
 
 /// Length of the SHA-256 at the end of every snapshot that etcd streams: the hash of all bytes
 /// before it (`etcdserver/api/v3rpc/maintenance.go`). `etcdctl snapshot restore` checks it again.
@@ -34,7 +34,11 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         if self.file.as_os_str() == "-" {
             return to_standard_output(api, out).await;
         }
@@ -47,7 +51,10 @@ impl Snapshot {
 }
 
 /// Writes the snapshot to standard output. The report goes to standard error.
-async fn to_standard_output(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn to_standard_output(
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
     if io::stdout().is_terminal() {
         return Err(EtcdError::Terminal.into());
     }
@@ -62,14 +69,14 @@ async fn to_standard_output(api: &mut Api, out: &mut Output<'_>) -> Result<(), F
 /// Takes a snapshot and passes its bytes to `write`. Returns the node, the size and the hash. `left`
 /// says what is left if it fails.
 async fn save(
-    api: &mut Api,
+    api: &mut ApiClient,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
     left: &'static str,
-) -> Result<(String, u64, String), Failure> {
+) -> Result<(String, u64, String), CommandFailure> {
     let what = "take a snapshot of etcd";
     let node = api.target_or_answering_node(what).await?;
     let stream = api
-        .call(CallKind::Idempotent, what, EtcdSnapshotRequest {}, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, EtcdSnapshotRequest {}, async |client, request| {
             client.etcd_snapshot(request).await
         })
         .await?;
@@ -81,7 +88,7 @@ async fn save(
 }
 
 async fn receive(
-    api: &Api,
+    api: &ApiClient,
     mut stream: Streaming<EtcdSnapshotChunk>,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
     (node, left): (&str, &'static str),

@@ -4,21 +4,28 @@ use clap::Args;
 use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusRequest};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, format_size, non_empty, or_dash, table};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, format_size, non_empty, or_dash, table};
 
 /// Show the status of every etcd member
 #[derive(Debug, Args)]
 pub(crate) struct Status {}
 
 impl Status {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "ask etcd's members for their status";
         let EtcdStatusReply { members } = api
-            .call(CallKind::Idempotent, what, EtcdStatusRequest {}, async |client, request| {
-                client.etcd_status(request).await
-            })
+            .call(
+                CallIdempotency::Idempotent,
+                what,
+                EtcdStatusRequest {},
+                async |client, request| client.etcd_status(request).await,
+            )
             .await?;
         let mut members = api.keep_target_nodes(members, |member| &member.node).await?;
         members.sort_by(|one, other| one.node.cmp(&other.node));

@@ -7,9 +7,9 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use super::view::short_archive;
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, format_size, table};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, format_size, table};
 
 /// List the imported archives that are kept for nodes that were off or join later
 #[derive(Debug, Args)]
@@ -23,17 +23,21 @@ pub(crate) struct Archives {
 }
 
 impl Archives {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let removes = self.remove.is_some();
         let ImageArchivesReply { archives } = if let Some(digest) = self.remove {
             let (what, request) = ("remove the archive", RemoveImageArchiveRequest { digest });
-            api.call(CallKind::NonIdempotent, what, request, async |client, request| {
+            api.call(CallIdempotency::NonIdempotent, what, request, async |client, request| {
                 client.remove_image_archive(request).await
             })
             .await?
         } else {
             let (what, request) = ("list the archives", ListImageArchivesRequest {});
-            api.call(CallKind::Idempotent, what, request, async |client, request| {
+            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.list_image_archives(request).await
             })
             .await?

@@ -17,10 +17,10 @@ use ring::digest::{Context, SHA256};
 
 use super::view::ImagesView;
 use crate::cli::answers::show_answers;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
-use crate::client::{Api, CALL_TIMEOUT, CallError, CallKind};
-use crate::output::{Output, ProgressDisplay, format_size};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
+use crate::output::{Printer, ProgressDisplay, format_size};
 
 /// Time limit for all nodes to take one chunk.
 const CHUNK_WAIT: Duration = Duration::from_mins(2);
@@ -127,10 +127,10 @@ impl Archive {
     /// Sends it to the nodes. Removes those that fail from the list, and returns their errors.
     async fn upload(
         &mut self,
-        api: &mut Api,
+        api: &mut ApiClient,
         nodes: &mut Vec<String>,
         progress: &mut ProgressDisplay,
-    ) -> Result<Vec<(String, CallError)>, Failure> {
+    ) -> Result<Vec<(String, CallError)>, CommandFailure> {
         let (what, size, mut failures) = ("send the archive", self.size, Vec::new());
         for offset in self.offsets() {
             let (archive, body) = (self.digest.clone(), self.read(offset)?);
@@ -138,7 +138,7 @@ impl Archive {
             let request =
                 UploadImageChunkRequest { archive, size, offset, body, nodes: nodes.clone() };
             let reply = api
-                .call(CallKind::Idempotent, what, request, async |client, request| {
+                .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                     client.upload_image_chunk(request).await
                 })
                 .await?;
@@ -167,9 +167,9 @@ impl Import {
     pub(super) async fn run(
         self,
         is_for_cluster: bool,
-        api: &mut Api,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (what, usual_timeout) = ("import the images", api.timeout());
         let mut archive = Archive::open(&self.file)?;
         let mut nodes = api.fix_selected_nodes(what).await?;
@@ -183,10 +183,13 @@ impl Import {
         let manifest = if is_for_cluster { archive.manifest } else { Vec::new() };
         let request = ImportImagesRequest { archive: archive.digest, manifest: manifest.clone() };
         // A node discards the archive with the first call.
-        let import = async |api: &mut Api| {
-            api.call(CallKind::NonIdempotent, what, request.clone(), async |client, request| {
-                client.import_images(request).await
-            })
+        let import = async |api: &mut ApiClient| {
+            api.call(
+                CallIdempotency::NonIdempotent,
+                what,
+                request.clone(),
+                async |client, request| client.import_images(request).await,
+            )
             .await
         };
         let mut answered = api.call_nodes(&nodes, false, &import).await?;
@@ -206,7 +209,7 @@ impl Import {
         api.set_timeout(usual_timeout);
         let what = "keep the imported archive for other nodes";
         let request = AddImageArchiveRequest { manifest, images };
-        api.call(CallKind::Idempotent, what, request, async |client, request| {
+        api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.add_image_archive(request).await
         })
         .await

@@ -14,9 +14,9 @@ use self::archives::Archives;
 use self::import::Import;
 use self::view::ImagesView;
 use super::answers::show_answers;
-use super::failure::Failure;
-use crate::client::{Api, CALL_TIMEOUT, CallKind};
-use crate::output::{Output, ProgressDisplay};
+use super::failure::CommandFailure;
+use crate::client::{ApiClient, CALL_TIMEOUT, CallIdempotency};
+use crate::output::{Printer, ProgressDisplay};
 
 /// Time limit for a pull. The node's own error comes before it.
 const PULL_WAIT: Duration = PULL_TIMEOUT.saturating_add(CALL_TIMEOUT);
@@ -44,7 +44,11 @@ pub(crate) struct Pull {
 }
 
 impl ImageCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let is_for_cluster = !api.has_target_node();
         api.select_all_by_default();
         match self {
@@ -56,13 +60,16 @@ impl ImageCommand {
     }
 }
 
-async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let what = "list the images";
     let answered = api
         .on_each_node(what, async |api| {
-            api.call(CallKind::Idempotent, what, ListImagesRequest {}, async |client, request| {
-                client.list_images(request).await
-            })
+            api.call(
+                CallIdempotency::Idempotent,
+                what,
+                ListImagesRequest {},
+                async |client, request| client.list_images(request).await,
+            )
             .await
         })
         .await?;
@@ -70,16 +77,19 @@ async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
 }
 
 impl Pull {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let (what, request) = ("pull the image", PullImageRequest { image: self.image });
         let mut progress = ProgressDisplay::new();
         progress.update("image", "the nodes pull it");
         let answered = api
             .on_each_node(what, async |api| {
                 api.set_timeout(api.timeout().max(PULL_WAIT));
-                api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
-                    client.pull_image(request).await
-                })
+                api.call(
+                    CallIdempotency::Idempotent,
+                    what,
+                    request.clone(),
+                    async |client, request| client.pull_image(request).await,
+                )
                 .await
             })
             .await;

@@ -19,12 +19,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::merge::{Entries, MergeError};
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{now, rfc3339};
 use crate::files::{self, FileError};
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Largest kubeconfig that is read, in bytes.
 const MAX_FILE: usize = 16 << 20;
@@ -101,10 +101,10 @@ impl Kubeconfig {
     /// `endpoints` are those of the command line.
     pub(crate) async fn run(
         self,
-        api: &mut Api,
+        api: &mut ApiClient,
         endpoints: &[String],
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         if self.credential {
             return Ok(out.raw(self.exec_credential(api).await?.to_string().as_bytes())?);
         }
@@ -128,7 +128,7 @@ impl Kubeconfig {
             cluster: json!({"server": server, "certificate-authority-data": encoded(&reply.authority_pem)}),
             user,
         };
-        let merged = |text: &str| -> Result<String, Failure> {
+        let merged = |text: &str| -> Result<String, CommandFailure> {
             let config = entries
                 .merge_into(text, self.force)
                 .map_err(|why| KubeconfigError::Merge { path: path.clone(), why })?;
@@ -146,7 +146,7 @@ impl Kubeconfig {
         Ok(out.show(&KubeconfigView { file: path, context: entries.name, server, expires })?)
     }
 
-    async fn request(&self, api: &mut Api) -> Result<(KubeconfigReply, KeyPair), CallError> {
+    async fn request(&self, api: &mut ApiClient) -> Result<(KubeconfigReply, KeyPair), CallError> {
         let key = KeyPair::generate();
         let message = KubeconfigRequest {
             certificate_request: key.request(),
@@ -154,14 +154,15 @@ impl Kubeconfig {
             role: self.role.parts().1.into(),
         };
         let what = "get a client certificate for Kubernetes";
-        let reply = api.call(CallKind::Idempotent, what, message, async |client, request| {
-            client.kubeconfig(request).await
-        });
+        let reply =
+            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
+                client.kubeconfig(request).await
+            });
         Ok((reply.await?, key))
     }
 
     /// Returns the command by which kubectl gets its credential, in any directory and environment.
-    fn exec_config(&self, api: &Api, endpoints: &[String]) -> Result<Value, KubeconfigError> {
+    fn exec_config(&self, api: &ApiClient, endpoints: &[String]) -> Result<Value, KubeconfigError> {
         let context = std::path::absolute(&api.context().directory)?;
         let mut arguments = vec![
             "kubeconfig".to_owned(),
@@ -177,7 +178,7 @@ impl Kubeconfig {
     }
 
     /// Returns the file in which the credential is kept.
-    fn cache_path(&self, api: &Api) -> Result<Option<PathBuf>, Failure> {
+    fn cache_path(&self, api: &ApiClient) -> Result<Option<PathBuf>, CommandFailure> {
         let context = api.context();
         let inputs = format!(
             "{:?}",
@@ -194,7 +195,7 @@ impl Kubeconfig {
 
     /// Returns an `ExecCredential`. kubectl asks at each of its runs, and each certificate is an entry of the
     /// audit log. So one is kept for most of its lifetime.
-    async fn exec_credential(&self, api: &mut Api) -> Result<Value, Failure> {
+    async fn exec_credential(&self, api: &mut ApiClient) -> Result<Value, CommandFailure> {
         let path = self.cache_path(api)?;
         let kept = path.as_ref().and_then(|path| {
             serde_json::from_str::<Value>(&files::read(path, MAX_FILE).ok()?).ok()

@@ -6,9 +6,9 @@ mod status;
 use clap::Subcommand;
 
 pub(crate) use self::scheduling::SchedulingCommand;
-use super::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use super::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Show Kubernetes on the nodes
 #[derive(Debug, Subcommand)]
@@ -17,7 +17,11 @@ pub(crate) enum KubernetesCommand {
 }
 
 impl KubernetesCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self::Status(status) = self;
         status.run(api, out).await
     }

@@ -9,10 +9,10 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use super::status::CordonView;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, ProgressDisplay, Render};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::{Printer, ProgressDisplay, Render};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SchedulingCommand {
@@ -46,25 +46,33 @@ pub(crate) struct Drain {
 }
 
 impl SchedulingCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (node, reply) = match self {
             Self::Drain(drain) => return drain.run(api, out).await,
             Self::Cordon(target) => {
                 let (what, request) = ("cordon the node", CordonNodeRequest {});
                 let node = target.select(api, what).await?;
-                let call =
-                    api.call(CallKind::Idempotent, what, request, async |client, request| {
-                        client.cordon_node(request).await
-                    });
+                let call = api.call(
+                    CallIdempotency::Idempotent,
+                    what,
+                    request,
+                    async |client, request| client.cordon_node(request).await,
+                );
                 (node, call.await?)
             }
             Self::Uncordon(target) => {
                 let (what, request) = ("uncordon the node", UncordonNodeRequest {});
                 let node = target.select(api, what).await?;
-                let call =
-                    api.call(CallKind::Idempotent, what, request, async |client, request| {
-                        client.uncordon_node(request).await
-                    });
+                let call = api.call(
+                    CallIdempotency::Idempotent,
+                    what,
+                    request,
+                    async |client, request| client.uncordon_node(request).await,
+                );
                 (node, call.await?)
             }
         };
@@ -76,19 +84,19 @@ impl SchedulingCommand {
 
 impl Target {
     /// Makes the next calls about this node, and returns its name.
-    async fn select(self, api: &mut Api, what: &'static str) -> Result<String, CallError> {
+    async fn select(self, api: &mut ApiClient, what: &'static str) -> Result<String, CallError> {
         api.select_node(self.name);
         api.fix_target_node(what).await
     }
 }
 
 impl Drain {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let what = "drain the node";
         let node = self.target.select(api, what).await?;
         let request = DrainNodeRequest { deadline_ms: parse::milliseconds(self.deadline) };
         let mut replies = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.drain_node(request).await
             })
             .await?;

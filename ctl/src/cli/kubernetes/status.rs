@@ -8,10 +8,10 @@ use muster_messages::operator::{
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::watch::Watch;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, non_empty, or_dash, table};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Show readiness, cordons, units and versions of Kubernetes; also while its API is away
 #[derive(Debug, Args)]
@@ -24,15 +24,19 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.watch.run(out, async |out| show(api, out).await).await
     }
 }
 
-async fn show(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
     let mut reply = api
-        .call(CallKind::Idempotent, what, request, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.kubernetes_status(request).await
         })
         .await?;

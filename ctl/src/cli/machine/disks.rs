@@ -5,11 +5,11 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{Disk, FileSystem};
 use serde::Serialize;
 
-use super::{Row, show};
-use crate::cli::failure::Failure;
-use crate::client::Api;
+use super::{MachineTableRow, show};
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
 use crate::clock::format_span;
-use crate::output::{Output, format_size, non_empty, or_dash};
+use crate::output::{Printer, format_size, non_empty, or_dash};
 
 /// Show the disks and partitions of nodes
 #[derive(Debug, Args)]
@@ -27,21 +27,33 @@ pub(crate) struct Df {}
 pub(crate) struct Mounts {}
 
 impl Disks {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("list the disks", Subject::Disks);
         show(api, out, what, |reply| reply.disks.into_iter().map(DiskRow::from).collect()).await
     }
 }
 
 impl Df {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("read the sizes of the file systems", Subject::FileSystems);
         show(api, out, what, |reply| with_space(reply.file_systems)).await
     }
 }
 
 impl Mounts {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("list the mounts", Subject::FileSystems);
         let row = |mount: FileSystem| MountRow {
             mount_point: mount.mount_point,
@@ -100,7 +112,7 @@ impl From<Disk> for DiskRow {
     }
 }
 
-impl Row for DiskRow {
+impl MachineTableRow for DiskRow {
     const LIST: &'static str = "disks";
     const HEADS: &'static [&'static str] =
         &["DISK", "SIZE", "READ", "WRITTEN", "BUSY", "READ ONLY", "MODEL"];
@@ -140,7 +152,7 @@ impl From<FileSystem> for SpaceRow {
     }
 }
 
-impl Row for SpaceRow {
+impl MachineTableRow for SpaceRow {
     const LIST: &'static str = "fileSystems";
     const HEADS: &'static [&'static str] =
         &["MOUNTED ON", "SIZE", "USED", "AVAILABLE", "USE", "FILES", "TYPE", "SOURCE"];
@@ -173,7 +185,7 @@ struct MountRow {
     options: String,
 }
 
-impl Row for MountRow {
+impl MachineTableRow for MountRow {
     const LIST: &'static str = "mounts";
     const HEADS: &'static [&'static str] = &["MOUNTED ON", "TYPE", "SOURCE", "OPTIONS"];
 

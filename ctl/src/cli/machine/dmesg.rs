@@ -7,12 +7,12 @@ use clap::Args;
 use muster_messages::operator::{KernelLogReply, KernelLogRequest, KernelMessage};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::cli::streams::show_streams;
-use crate::client::{Api, CallKind};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::rfc3339;
-use crate::output::{Output, Render, print_notice};
+use crate::output::{Printer, Render, print_notice};
 
 /// Severities of syslog (RFC 5424, section 6.2.1), by their number.
 const SEVERITIES: [&str; 8] =
@@ -29,7 +29,7 @@ pub(crate) struct Dmesg {
     follow: bool,
     /// Only the last N messages, or `all` [default: all]
     #[arg(long, value_name = "N", value_parser = parse::tail)]
-    tail: Option<parse::Tail>,
+    tail: Option<parse::TailLines>,
     /// Only messages of the last time, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     since: Option<Duration>,
@@ -54,18 +54,22 @@ impl Render for MessageView<'_> {
 }
 
 impl Dmesg {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { follow, tail, since } = self;
         let tail = match tail {
-            Some(parse::Tail::Last(messages)) => Some(messages),
-            Some(parse::Tail::All) | None => None,
+            Some(parse::TailLines::Last(messages)) => Some(messages),
+            Some(parse::TailLines::All) | None => None,
         };
         let since_ms = since.map(parse::milliseconds).unwrap_or_default();
         let request = KernelLogRequest { follow, tail, since_ms };
         let (what, has_prefix) = ("read the kernel's log", !api.names_one_node());
         let opened = api
             .open_on_each_node(what, async |api| {
-                api.call(CallKind::Idempotent, what, request, async |client, request| {
+                api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
                     client.kernel_log(request).await
                 })
                 .await

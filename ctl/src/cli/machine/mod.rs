@@ -12,9 +12,9 @@ use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 use super::answers::failure_of;
-use super::failure::Failure;
-use crate::client::{Api, CallError, CallKind, NodeAnswers};
-use crate::output::{Output, Render, wide_table};
+use super::failure::CommandFailure;
+use crate::client::{ApiClient, CallError, CallIdempotency, NodeAnswers};
+use crate::output::{Printer, Render, wide_table};
 
 /// Commands about the machines of nodes.
 #[derive(Debug, Subcommand)]
@@ -33,7 +33,11 @@ pub(crate) enum MachineCommand {
 }
 
 impl MachineCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Dmesg(dmesg) => dmesg.run(api, out).await,
             Self::Processes(processes) => processes.run(api, out).await,
@@ -51,7 +55,7 @@ impl MachineCommand {
 }
 
 /// One entry of a subject.
-pub(crate) trait Row: Serialize {
+pub(crate) trait MachineTableRow: Serialize {
     /// Name of the list in JSON and YAML.
     const LIST: &'static str;
     /// Heads of the columns after the node's.
@@ -62,7 +66,7 @@ pub(crate) trait Row: Serialize {
 
 /// Entries of one subject, each with its node.
 #[derive(Debug)]
-pub(crate) struct Rows<R>(Vec<NodeRow<R>>);
+pub(crate) struct MachineTable<R>(Vec<NodeRow<R>>);
 
 #[derive(Debug, serde::Serialize)]
 struct NodeRow<R> {
@@ -71,7 +75,7 @@ struct NodeRow<R> {
     row: R,
 }
 
-impl<R: Row> Serialize for Rows<R> {
+impl<R: MachineTableRow> Serialize for MachineTable<R> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(1))?;
         map.serialize_entry(R::LIST, &self.0)?;
@@ -79,7 +83,7 @@ impl<R: Row> Serialize for Rows<R> {
     }
 }
 
-impl<R: Row> Render for Rows<R> {
+impl<R: MachineTableRow> Render for MachineTable<R> {
     fn text(&self) -> String {
         let heads = ["NODE"].into_iter().chain(R::HEADS.iter().copied());
         let rows = self
@@ -96,13 +100,13 @@ impl<R: Row> Render for Rows<R> {
 
 /// Asks each selected node for a subject.
 async fn describe(
-    api: &mut Api,
+    api: &mut ApiClient,
     what: &'static str,
     subject: Subject,
 ) -> Result<NodeAnswers<DescribeMachineReply>, CallError> {
     let request = DescribeMachineRequest { subject: subject.into() };
     api.on_each_node(what, async |api| {
-        api.call(CallKind::Idempotent, what, request, async |client, request| {
+        api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.describe_machine(request).await
         })
         .await
@@ -111,12 +115,12 @@ async fn describe(
 }
 
 /// Asks each selected node for a subject, and shows the entries that `rows` makes of the replies.
-async fn show<R: Row>(
-    api: &mut Api,
-    out: &mut Output<'_>,
+async fn show<R: MachineTableRow>(
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
     (what, subject): (&'static str, Subject),
     rows: impl Fn(DescribeMachineReply) -> Vec<R>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let NodeAnswers { answers, failures } = describe(api, what, subject).await?;
     let total = answers.len() + failures.len();
     let mut all = Vec::new();
@@ -129,7 +133,7 @@ async fn show<R: Row>(
         all.extend(rows.map(|row| NodeRow { node: node.clone(), row }));
     }
     if failures.len() < total {
-        out.show(&Rows(all))?;
+        out.show(&MachineTable(all))?;
         out.note(&left_out.join("\n"));
     }
     failure_of(failures, total).map_or(Ok(()), Err)
@@ -145,7 +149,7 @@ mod tests {
         size: u64,
     }
 
-    impl Row for Thing {
+    impl MachineTableRow for Thing {
         const LIST: &'static str = "things";
         const HEADS: &'static [&'static str] = &["SIZE"];
 
@@ -157,7 +161,7 @@ mod tests {
     #[test]
     fn every_entry_names_its_node_in_every_form() {
         let row = |node: &str, size| NodeRow { node: node.to_owned(), row: Thing { size } };
-        let text = all_formats(&Rows(vec![row("cp-1", 1), row("worker-1", 2)]));
+        let text = all_formats(&MachineTable(vec![row("cp-1", 1), row("worker-1", 2)]));
         let expected = "NODE      SIZE\ncp-1      1\nworker-1  2\n---\n{\n  \"things\": [\n    {\n      \
                         \"node\": \"cp-1\",\n      \"size\": 1\n    },";
         assert!(text.starts_with(expected), "{text}");

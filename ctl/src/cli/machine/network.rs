@@ -6,10 +6,10 @@ use muster_messages::operator::socket::Protocol;
 use muster_messages::operator::{Interface, Route, Socket};
 use serde::Serialize;
 
-use super::{Row, show};
-use crate::cli::failure::Failure;
-use crate::client::Api;
-use crate::output::{Output, format_size, non_empty, or_dash};
+use super::{MachineTableRow, show};
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::{Printer, format_size, non_empty, or_dash};
 
 /// Routing table that packets use unless a rule says otherwise (`RT_TABLE_MAIN`).
 const MAIN_TABLE: u32 = 254;
@@ -36,7 +36,11 @@ pub(crate) struct Netstat {
 }
 
 impl Interfaces {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("list the interfaces", Subject::Interfaces);
         let rows = |interfaces: Vec<Interface>| interfaces.into_iter().map(InterfaceRow::from);
         show(api, out, what, |reply| rows(reply.interfaces).collect()).await
@@ -44,14 +48,22 @@ impl Interfaces {
 }
 
 impl Routes {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("list the routes", Subject::Routes);
         show(api, out, what, |reply| reply.routes.into_iter().map(RouteRow::from).collect()).await
     }
 }
 
 impl Netstat {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("list the sockets", Subject::Sockets);
         let is_shown = |socket: &Socket| !self.listening || socket.remote.is_empty();
         show(api, out, what, |reply| {
@@ -91,7 +103,7 @@ impl From<Interface> for InterfaceRow {
     }
 }
 
-impl Row for InterfaceRow {
+impl MachineTableRow for InterfaceRow {
     const LIST: &'static str = "interfaces";
     const HEADS: &'static [&'static str] =
         &["INTERFACE", "STATE", "MTU", "RECEIVED", "SENT", "ERRORS", "DROPPED", "ADDRESSES"];
@@ -135,7 +147,7 @@ impl From<Route> for RouteRow {
     }
 }
 
-impl Row for RouteRow {
+impl MachineTableRow for RouteRow {
     const LIST: &'static str = "routes";
     const HEADS: &'static [&'static str] =
         &["DESTINATION", "GATEWAY", "INTERFACE", "SOURCE", "METRIC", "TABLE", "TYPE"];
@@ -186,7 +198,7 @@ impl From<Socket> for SocketRow {
     }
 }
 
-impl Row for SocketRow {
+impl MachineTableRow for SocketRow {
     const LIST: &'static str = "sockets";
     const HEADS: &'static [&'static str] =
         &["PROTOCOL", "RECEIVE Q", "SEND Q", "LOCAL", "REMOTE", "STATE", "PROCESS"];

@@ -7,13 +7,13 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{DescribeMachineReply, Process};
 use serde::Serialize;
 
-use super::{Row, show};
-use crate::cli::failure::Failure;
+use super::{MachineTableRow, show};
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::cli::watch::Watch;
-use crate::client::Api;
+use crate::client::ApiClient;
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Output, format_size};
+use crate::output::{Printer, format_size};
 
 /// Show the processes of nodes, the busiest first
 #[derive(Debug, Args)]
@@ -76,7 +76,7 @@ impl From<Process> for ProcessRow {
     }
 }
 
-impl Row for ProcessRow {
+impl MachineTableRow for ProcessRow {
     const LIST: &'static str = "processes";
     const HEADS: &'static [&'static str] =
         &["PID", "USER", "STATE", "CPU", "TIME", "MEMORY", "THREADS", "COMMAND"];
@@ -101,7 +101,11 @@ pub(super) fn format_permille(permille: u32) -> String {
 }
 
 impl Processes {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { sort, limit, no_arguments, watch } = self;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let rows = |reply: DescribeMachineReply| {

@@ -6,11 +6,11 @@ use muster_messages::operator::{Clock, Cpu as CpuReply, Memory as MemoryReply};
 use serde::Serialize;
 
 use super::processes::format_permille;
-use super::{Row, show};
-use crate::cli::failure::Failure;
-use crate::client::Api;
+use super::{MachineTableRow, show};
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Output, format_size, or_dash};
+use crate::output::{Printer, format_size, or_dash};
 
 /// Show the memory of nodes
 #[derive(Debug, Args)]
@@ -28,21 +28,33 @@ pub(crate) struct Cpu {}
 pub(crate) struct Time {}
 
 impl Memory {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("read the memory's usage", Subject::Memory);
         show(api, out, what, |reply| reply.memory.into_iter().map(MemoryRow::from).collect()).await
     }
 }
 
 impl Cpu {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("read the CPUs' usage", Subject::Cpu);
         show(api, out, what, |reply| reply.cpu.into_iter().map(CpuRow::from).collect()).await
     }
 }
 
 impl Time {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = ("read the clock", Subject::Clock);
         show(api, out, what, |reply| reply.clock.into_iter().map(ClockRow::from).collect()).await
     }
@@ -80,7 +92,7 @@ impl From<MemoryReply> for MemoryRow {
     }
 }
 
-impl Row for MemoryRow {
+impl MachineTableRow for MemoryRow {
     const LIST: &'static str = "memory";
     const HEADS: &'static [&'static str] =
         &["TOTAL", "AVAILABLE", "FREE", "CACHED", "SHARED", "DIRTY", "SWAP", "SWAP FREE"];
@@ -142,7 +154,7 @@ impl From<CpuReply> for CpuRow {
     }
 }
 
-impl Row for CpuRow {
+impl MachineTableRow for CpuRow {
     const LIST: &'static str = "cpu";
     const HEADS: &'static [&'static str] =
         &["CPUS", "USER", "SYSTEM", "IO WAIT", "STOLEN", "LOAD", "UP", "MODEL"];
@@ -179,7 +191,7 @@ impl From<Clock> for ClockRow {
     }
 }
 
-impl Row for ClockRow {
+impl MachineTableRow for ClockRow {
     const LIST: &'static str = "clocks";
     const HEADS: &'static [&'static str] = &["TIME", "OFFSET", "SYNCHRONIZED", "LARGEST ERROR"];
 

@@ -10,10 +10,10 @@ use serde::Serialize;
 
 use super::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use super::view::{OperatorView, operator_of};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallKind, GrpcClient};
-use crate::output::{Output, Render};
+use crate::client::{ApiClient, CallIdempotency, GrpcClient};
+use crate::output::{Printer, Render};
 
 /// Add an operator: a name for the audit log, a public key and a role
 #[derive(Debug, Args)]
@@ -42,7 +42,11 @@ pub(crate) struct Add {
 }
 
 impl Add {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let message = AddOperatorRequest {
             name: self.name.clone(),
             public_key: self.key.to_string(),
@@ -51,7 +55,7 @@ impl Add {
             ttl_ms: self.expires.as_millis(),
         };
         let add = async |client: &mut GrpcClient, request| client.add_operator(request).await;
-        let reply = api.call(CallKind::Idempotent, "add the operator", message, add).await?;
+        let reply = api.call(CallIdempotency::Idempotent, "add the operator", message, add).await?;
         let operator = operator_of(api, reply.operator)?;
         if let Some(directory) = &self.out {
             api.write_context_for(directory, &self.name)?;

@@ -6,11 +6,11 @@ use clap::Args;
 use muster_pki::operator::OperatorIdentity;
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::context::{Context, ContextError};
+use crate::context::{ClusterContext, ContextError};
 use crate::files;
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Write a new operator key to FILE and print its public key; without FILE print the public key of the
 /// context
@@ -27,9 +27,9 @@ pub(crate) struct Keygen {
 impl Keygen {
     pub(super) fn run(
         self,
-        context: impl FnOnce() -> Result<Context, ContextError>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        context: impl FnOnce() -> Result<ClusterContext, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let identity = match &self.file {
             None => context()?.identity()?,
             Some(file) => {

@@ -17,12 +17,12 @@ use self::add::Add;
 use self::keygen::Keygen;
 use self::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use self::view::{Changed, OperatorView, OperatorsView, Removed, operator_of};
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::{candidates, parse};
-use crate::client::{Api, CallKind, GrpcClient};
+use crate::client::{ApiClient, CallIdempotency, GrpcClient};
 use crate::clock::now;
-use crate::context::{Context, ContextError};
-use crate::output::Output;
+use crate::context::{ClusterContext, ContextError};
+use crate::output::Printer;
 
 /// Manage the operators of the cluster: who may use it, and for what
 #[derive(Debug, Subcommand)]
@@ -66,10 +66,10 @@ impl OperatorCommand {
     /// Runs the command. `context` opens the selected context, `api` its cluster.
     pub(crate) async fn run(
         self,
-        context: impl FnOnce() -> Result<Context, ContextError>,
-        api: impl FnOnce() -> Result<Api, ContextError>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        context: impl FnOnce() -> Result<ClusterContext, ContextError>,
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Keygen(keygen) => keygen.run(context, out),
             Self::Add(add) => add.run(&mut api()?, out).await,
@@ -77,8 +77,9 @@ impl OperatorCommand {
                 let list =
                     async |client: &mut GrpcClient, request| client.list_operators(request).await;
                 let what = "list the operators";
-                let reply =
-                    api()?.call(CallKind::Idempotent, what, ListOperatorsRequest {}, list).await?;
+                let reply = api()?
+                    .call(CallIdempotency::Idempotent, what, ListOperatorsRequest {}, list)
+                    .await?;
                 let operators = reply.operators.into_iter().map(OperatorView::from).collect();
                 Ok(out.show(&OperatorsView { now: now(), operators })?)
             }
@@ -88,7 +89,7 @@ impl OperatorCommand {
                 let message = RemoveOperatorRequest { name };
                 let remove =
                     async |client: &mut GrpcClient, request| client.remove_operator(request).await;
-                let reply = api.call(CallKind::Idempotent, what, message, remove).await?;
+                let reply = api.call(CallIdempotency::Idempotent, what, message, remove).await?;
                 Ok(out.show(&Removed { removed: operator_of(api, reply.operator)? })?)
             }
         }
@@ -96,7 +97,7 @@ impl OperatorCommand {
 }
 
 impl Change {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let message = ChangeOperatorRequest {
             name: self.name,
             role: self.role.map_or(Role::Unspecified, Role::from).into(),
@@ -104,7 +105,8 @@ impl Change {
             ttl_ms: self.expires.map(Lifetime::as_millis),
         };
         let change = async |client: &mut GrpcClient, request| client.change_operator(request).await;
-        let reply = api.call(CallKind::Idempotent, "change the operator", message, change).await?;
+        let reply =
+            api.call(CallIdempotency::Idempotent, "change the operator", message, change).await?;
         Ok(out.show(&Changed { operator: operator_of(api, reply.operator)? })?)
     }
 }

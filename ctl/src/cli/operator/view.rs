@@ -6,7 +6,7 @@ use muster_messages::operator::OperatorAccount;
 use muster_messages::operator::access::Role;
 use serde::Serialize;
 
-use crate::client::{Api, CallError};
+use crate::client::{ApiClient, CallError};
 use crate::clock::{format_relative, rfc3339};
 use crate::output::{Render, table};
 
@@ -34,7 +34,7 @@ impl From<OperatorAccount> for OperatorView {
 
 /// Returns the operator of a reply.
 pub(super) fn operator_of(
-    api: &Api,
+    api: &ApiClient,
     operator: Option<OperatorAccount>,
 ) -> Result<OperatorView, CallError> {
     operator.map(OperatorView::from).ok_or_else(|| api.invalid_reply("no operator in the reply"))

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::duration;
 use crate::client::parse_endpoint;
@@ -24,7 +24,7 @@ fn arguments() {
             (duration, endpoint, _) => {
                 assert!(duration.is_err() || !duration.is_ok_and(|length| length.is_zero()));
                 assert!(endpoint.is_err() || text.len() <= 260);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, Component, IMAGES, ReleaseManifest, SignedManifest, Version,
-    write_archive,
+    Architecture, CHUNK, ChunkHasher, IMAGES, ReleaseComponent, ReleaseManifest, SignedManifest,
+    Version, write_archive,
 };
 use muster_types::{FeatureLevel, kubernetes};
 use tokio::process::Command;
@@ -17,10 +17,10 @@ use tokio::time::timeout;
 
 use super::error::ReleaseError;
 use super::view::ReleaseView;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::files::PendingUserFile;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Programs that a release can have, apart from those of Kubernetes. The first one is required.
 const PROGRAMS: [&str; 3] = ["musterd", "musterctl", "etcd"];
@@ -62,7 +62,7 @@ fn feature_level(text: &str) -> Result<FeatureLevel, String> {
 }
 
 impl Build {
-    pub(super) async fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { directory, file, upgrade_from, block, .. } = &self;
         let paths = PROGRAMS.iter().chain(&kubernetes::PROGRAMS).map(|name| directory.join(name));
         let paths: Vec<_> = paths.collect();
@@ -91,7 +91,7 @@ impl Build {
         manifest.kubernetes = kubernetes;
         let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
         let mut program: Option<File> = None;
-        let read = |chunk: &muster_release::Chunk<'_>, bytes: &mut Vec<u8>| {
+        let read = |chunk: &muster_release::ReleaseChunk<'_>, bytes: &mut Vec<u8>| {
             if chunk.offset == 0 {
                 program = Some(File::open(path_of(directory, chunk.component.name.as_str()))?);
             }
@@ -182,7 +182,7 @@ fn architecture(programs: &[&PathBuf]) -> Result<Architecture, ReleaseError> {
 }
 
 /// Computes the digests of a program.
-fn describe(path: &Path) -> Result<Component, ReleaseError> {
+fn describe(path: &Path) -> Result<ReleaseComponent, ReleaseError> {
     let failed = ReleaseError::read(path);
     let mut file = File::open(path).map_err(&failed)?;
     let (mut hasher, mut buffer) = (ChunkHasher::default(), vec![0; CHUNK]);
@@ -193,7 +193,7 @@ fn describe(path: &Path) -> Result<Component, ReleaseError> {
         }
     }
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
-    Ok(Component::new(name.parse().expect("one of the programs"), hasher))
+    Ok(ReleaseComponent::new(name.parse().expect("one of the programs"), hasher))
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::Path;
 
-use muster_release::{ArchiveReader, Chunk, SignedManifest, write_archive};
+use muster_release::{ArchiveReader, ReleaseChunk, SignedManifest, write_archive};
 
 use super::error::ReleaseError;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::files::PendingUserFile;
 
 pub(super) type ReleaseFile = ArchiveReader<BufReader<File>>;
@@ -19,10 +19,10 @@ pub(super) fn open(path: &Path) -> Result<ReleaseFile, ReleaseError> {
 }
 
 /// Replaces a release by one with these signatures.
-pub(super) fn replace(path: &Path, signed: &SignedManifest) -> Result<(), Failure> {
+pub(super) fn replace(path: &Path, signed: &SignedManifest) -> Result<(), CommandFailure> {
     let mut old = open(path)?;
     let pending = PendingUserFile::create_temporary(path)?;
-    let read = |_: &Chunk<'_>, bytes: &mut Vec<u8>| match old.next_chunk(bytes) {
+    let read = |_: &ReleaseChunk<'_>, bytes: &mut Vec<u8>| match old.next_chunk(bytes) {
         Ok(_) => Ok(()),
         Err(error) => Err(io::Error::other(error)),
     };

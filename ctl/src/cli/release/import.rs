@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use super::error::ReleaseError;
 use super::{file, source};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{Api, CallError, CallKind};
-use crate::output::{Output, ProgressDisplay, Render, format_size};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::{Printer, ProgressDisplay, Render, format_size};
 
 /// Attempts to send what a node lacks. Each continues the one before, unless another node has to take over.
 const MAX_ATTEMPTS: usize = 5;
@@ -30,7 +30,11 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    pub(super) async fn run(mut self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        mut self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let _download = source::resolve(&mut self.file)?;
         let signed = file::open(&self.file)?.signed().clone();
         let mut progress = ProgressDisplay::new();
@@ -55,11 +59,11 @@ impl Import {
     /// others.
     async fn upload(
         &self,
-        api: &mut Api,
+        api: &mut ApiClient,
         signed: &SignedManifest,
         missing: &BTreeSet<u32>,
         progress: &mut ProgressDisplay,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandFailure> {
         let endpoint = api.endpoint().to_owned();
         let release = signed.digest().as_bytes().to_vec();
         let mut file = file::open(&self.file)?;
@@ -75,7 +79,7 @@ impl Import {
                 UploadReleaseChunkRequest { release: release.clone(), number, body: chunk.clone() };
             let what = "send the release";
             let uploaded = api
-                .call(CallKind::Idempotent, what, request, async |client, request| {
+                .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                     client.upload_release_chunk(request).await
                 })
                 .await;
@@ -91,9 +95,12 @@ impl Import {
     }
 }
 
-async fn begin(api: &mut Api, signed: &SignedManifest) -> Result<ImportReleaseReply, CallError> {
+async fn begin(
+    api: &mut ApiClient,
+    signed: &SignedManifest,
+) -> Result<ImportReleaseReply, CallError> {
     let request = ImportReleaseRequest { head: signed.to_head() };
-    api.call(CallKind::Idempotent, "import the release", request, async |client, request| {
+    api.call(CallIdempotency::Idempotent, "import the release", request, async |client, request| {
         client.import_release(request).await
     })
     .await

@@ -7,10 +7,10 @@ use minisign::KeyPair;
 use serde::Serialize;
 
 use super::error::ReleaseError;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::files;
-use crate::output::{Output, Render};
+use crate::output::{Printer, Render};
 
 /// Write a new key that signs releases to FILE, and print its public key
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ pub(crate) struct Keygen {
 }
 
 impl Keygen {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { file } = self;
         let pair = KeyPair::generate_unencrypted_keypair().map_err(ReleaseError::CreateKey)?;
         let text = pair.sk.to_box(Some("Muster release key")).map_err(ReleaseError::CreateKey)?;

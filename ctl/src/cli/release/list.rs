@@ -6,14 +6,14 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, format_size, non_empty, or_dash, table};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, format_size, non_empty, or_dash, table};
 
-pub(super) async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let (what, request) = ("list the releases", ListReleasesRequest {});
     let ListReleasesReply { releases, members } = api
-        .call(CallKind::Idempotent, what, request, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.list_releases(request).await
         })
         .await?;
@@ -23,12 +23,12 @@ pub(super) async fn list(api: &mut Api, out: &mut Output<'_>) -> Result<(), Fail
 
 pub(super) async fn remove(
     version: String,
-    api: &mut Api,
-    out: &mut Output<'_>,
-) -> Result<(), Failure> {
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
     let (what, request) = ("remove the release", RemoveReleaseRequest { version: version.clone() });
     let RemoveReleaseReply { removed } = api
-        .call(CallKind::Idempotent, what, request, async |client, request| {
+        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.remove_release(request).await
         })
         .await?;

@@ -19,10 +19,10 @@ use self::import::Import;
 use self::keygen::Keygen;
 use self::sign::Sign;
 use self::verify::Verify;
-use super::failure::Failure;
-use crate::client::Api;
+use super::failure::CommandFailure;
+use crate::client::ApiClient;
 use crate::context::ContextError;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Build, sign and verify releases of Muster, and give them to the nodes
 #[derive(Debug, Subcommand)]
@@ -47,9 +47,9 @@ impl ReleaseCommand {
     /// Runs the command. `api` opens the selected cluster.
     pub(crate) async fn run(
         self,
-        api: impl FnOnce() -> Result<Api, ContextError>,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::Keygen(keygen) => keygen.run(out),
             Self::Build(build) => build.run(out).await,

@@ -11,10 +11,10 @@ use zeroize::Zeroizing;
 use super::error::ReleaseError;
 use super::file;
 use super::view::ReleaseView;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::files;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Bytes of a key or signature file. Those of minisign have some 200 and 400.
 const MAX_FILE: usize = 4 << 10;
@@ -39,7 +39,7 @@ pub(crate) struct Sign {
 }
 
 impl Sign {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { file, key, signature } = self;
         let mut signed = file::open(&file)?.signed().clone();
         let (path, text) = match (key, signature) {
@@ -61,7 +61,7 @@ impl Sign {
 }
 
 /// Signs the manifest. The comment, which is signed too, names the release.
-fn sign(key: &Path, signed: &SignedManifest) -> Result<String, Failure> {
+fn sign(key: &Path, signed: &SignedManifest) -> Result<String, CommandFailure> {
     let text = files::read(key, MAX_FILE)?;
     let secret = secret_key(&text).ok_or_else(|| ReleaseError::PrivateKey(key.to_owned()))?;
     let manifest = signed.manifest();

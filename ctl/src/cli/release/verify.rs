@@ -8,9 +8,9 @@ use muster_release::{MAX_KEYS, MinisignKey, TrustedKeys};
 use super::error::ReleaseError;
 use super::file;
 use super::view::ReleaseView;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Verify the signatures and the contents of the release FILE
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ fn threshold(text: &str) -> Result<usize, String> {
 }
 
 impl Verify {
-    pub(super) fn run(self, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { file: path, keys, threshold } = self;
         let trusted = TrustedKeys::new(keys, threshold).map_err(ReleaseError::Keys)?;
         let mut release = file::open(&path)?;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_release::{Component, SignedManifest};
+use muster_release::{ReleaseComponent, SignedManifest};
 use serde::Serialize;
 
 use crate::output::{Render, format_size, table};
@@ -33,7 +33,7 @@ struct ComponentView {
 impl ReleaseView {
     pub(super) fn new(file: &Path, signed: &SignedManifest) -> Self {
         let manifest = signed.manifest();
-        let component = |component: &Component| ComponentView {
+        let component = |component: &ReleaseComponent| ComponentView {
             name: component.name.to_string(),
             size: component.size,
             digest: component.digest.to_string(),

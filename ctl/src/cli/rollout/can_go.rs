@@ -6,10 +6,10 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
-use crate::client::{Api, CallKind};
-use crate::output::{Output, Render, or_dash, table};
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// Check if nodes can be taken down now, by the checks that a rollout makes before each node
 #[derive(Debug, Args)]
@@ -23,11 +23,15 @@ pub(crate) struct CanGo {
 }
 
 impl CanGo {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let request = CheckDisruptionRequest { nodes: self.names };
         let what = "check if the nodes can be taken down";
         let CheckDisruptionReply { nodes } = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.check_disruption(request).await
             })
             .await?;

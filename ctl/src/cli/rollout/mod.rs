@@ -14,10 +14,10 @@ use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest};
 
 use self::view::{RolloutListView, RolloutView};
 use self::watch::{Goal, follow, list_rollouts};
-use super::failure::Failure;
+use super::failure::CommandFailure;
 use super::{candidates, parse};
-use crate::client::{Api, CallKind};
-use crate::output::Output;
+use crate::client::{ApiClient, CallIdempotency};
+use crate::output::Printer;
 
 pub(crate) use self::can_go::CanGo;
 pub(crate) use self::power::PowerCommand;
@@ -76,7 +76,11 @@ pub(crate) struct Abort {
 }
 
 impl RolloutCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (action, node, force) = match self {
             Self::Status(Status { watch: true }) => return follow(Goal::AllNodes, api, out).await,
             Self::Status(Status { watch: false }) => {
@@ -100,7 +104,7 @@ impl RolloutCommand {
         let request = ControlRolloutRequest { id, action: action.into(), node, force };
         let what = "control the rollout";
         let ControlRolloutReply { rollout } = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.control_rollout(request).await
             })
             .await?;

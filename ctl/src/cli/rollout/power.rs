@@ -5,10 +5,10 @@ use muster_messages::operator::disruption::{Kind, Reboot, Reset, Shutdown};
 
 use super::start::{DrainPolicy, Start};
 use crate::cli::confirm::confirm;
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
-use crate::client::Api;
-use crate::output::{Output, print_notice};
+use crate::client::ApiClient;
+use crate::output::{Printer, print_notice};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PowerCommand {
@@ -65,7 +65,11 @@ impl CommandError for SelectionError {
 }
 
 impl PowerCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (command, kind, is_confirmed, drained) = match self {
             Self::Reboot(drained) => ("reboot", Kind::Reboot(Reboot::default()), true, drained),
             Self::Shutdown(drained) => ("shutdown", Kind::Shutdown(Shutdown {}), true, drained),

@@ -4,9 +4,9 @@ use clap::Args;
 use muster_messages::operator::disruption::{Kind, RestartNode, RestartUnit};
 
 use super::start::Start;
-use crate::cli::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Name of `musterd` among the units.
 const MUSTERD: &str = "musterd";
@@ -27,7 +27,11 @@ pub(crate) struct Restart {
 }
 
 impl Restart {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let kind = match self.unit.as_str() {
             MUSTERD => Kind::RestartNode(RestartNode {}),
             unit => Kind::RestartUnit(RestartUnit { unit: unit.to_owned() }),

@@ -4,9 +4,9 @@ use clap::Args;
 use muster_messages::operator::disruption::{self, Kind};
 
 use super::start::Start;
-use crate::cli::failure::Failure;
-use crate::client::Api;
-use crate::output::Output;
+use crate::cli::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Return nodes to the release that they had before the last upgrade, one after the other
 #[derive(Debug, Args)]
@@ -19,7 +19,11 @@ pub(crate) struct Rollback {
 }
 
 impl Rollback {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         self.start.run(Kind::Rollback(disruption::Rollback::default()), api, out).await
     }
 }

@@ -13,11 +13,11 @@ use muster_messages::operator::{
 
 use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
-use crate::cli::failure::{CommandError, ExitCode, Failure};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
-use crate::client::{Api, CallKind};
+use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::format_span;
-use crate::output::{Output, print_notice};
+use crate::output::{Printer, print_notice};
 
 /// Advice for a rollout that cannot pass a small control plane.
 const NEEDS_OUTAGE: &str = "It will wait indefinitely: with one or two control-plane nodes, no majority remains \
@@ -107,9 +107,9 @@ impl Start {
     pub(crate) async fn run(
         self,
         kind: Kind,
-        api: &mut Api,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
         self.run_on(nodes, kind, api, out).await
     }
@@ -119,9 +119,9 @@ impl Start {
         self,
         nodes: Vec<String>,
         kind: Kind,
-        api: &mut Api,
-        out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "start the rollout";
         // An older node would ignore these options.
         if (self.group_by.is_some() || !self.order.is_empty())
@@ -153,7 +153,7 @@ impl Start {
             group_by: self.group_by.unwrap_or_default(),
         };
         let StartRolloutReply { rollout, waiting_for, warnings } = api
-            .call(CallKind::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 if is_privileged {
                     client.start_privileged_rollout(request).await
                 } else {

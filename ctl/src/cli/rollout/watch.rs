@@ -7,9 +7,9 @@ use muster_messages::operator::{ListRolloutsReply, ListRolloutsRequest, Rollout}
 use tokio::time::{Instant, sleep};
 
 use super::view::RolloutView;
-use crate::cli::failure::{CommandError, ExitCode, Failure, summary};
-use crate::client::{Api, CallError, CallKind};
-use crate::output::Output;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::Printer;
 
 /// Interval between two looks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -46,9 +46,9 @@ impl CommandError for RolloutError {
     }
 }
 
-pub(super) async fn list_rollouts(api: &mut Api) -> Result<ListRolloutsReply, CallError> {
+pub(super) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsReply, CallError> {
     let what = "list the rollouts";
-    api.call(CallKind::Idempotent, what, ListRolloutsRequest {}, async |client, request| {
+    api.call(CallIdempotency::Idempotent, what, ListRolloutsRequest {}, async |client, request| {
         client.list_rollouts(request).await
     })
     .await
@@ -56,7 +56,11 @@ pub(super) async fn list_rollouts(api: &mut Api) -> Result<ListRolloutsReply, Ca
 
 /// Shows the last rollout until it is over or paused. No node may answer for a while: during an election,
 /// or while the only one restarts.
-pub(super) async fn follow(goal: Goal, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn follow(
+    goal: Goal,
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
     let (mut failing_since, mut silent_looks) = (None, 0);
     loop {
         let reply = match list_rollouts(api).await {

@@ -9,9 +9,9 @@ use super::view::UnitsView;
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::confirm::confirm;
-use crate::cli::failure::Failure;
-use crate::client::{Api, CallKind, NodeAnswers};
-use crate::output::Output;
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
+use crate::output::Printer;
 
 /// Name of the unit whose loss can stop the whole cluster.
 const ETCD: &str = "etcd";
@@ -52,13 +52,21 @@ pub(crate) struct Restart {
 }
 
 impl Start {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         control(api, out, "start the unit", (self.unit, Action::Start)).await
     }
 }
 
 impl Stop {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "stop the unit";
         if self.unit == ETCD && !self.yes {
             let loss = EtcdLoss::ask(api, what).await?;
@@ -70,7 +78,11 @@ impl Stop {
 }
 
 impl Restart {
-    pub(super) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let what = "restart the unit";
         if self.unit == ETCD && !self.yes {
             let loss = EtcdLoss::ask(api, what).await?;
@@ -85,16 +97,16 @@ impl Restart {
 
 /// Orders an action at each selected node, and shows the unit as it is then.
 async fn control(
-    api: &mut Api,
-    out: &mut Output<'_>,
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
     what: &'static str,
     (unit, action): (String, Action),
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     // A second restart of a unit is harmless, and the others change nothing.
     let request = ControlUnitRequest { unit, action: action.into() };
     let NodeAnswers { answers, failures } = api
         .on_each_node(what, async |api| {
-            api.call(CallKind::Idempotent, what, request.clone(), async |client, request| {
+            api.call(CallIdempotency::Idempotent, what, request.clone(), async |client, request| {
                 client.control_unit(request).await
             })
             .await

@@ -4,7 +4,7 @@ use std::fmt;
 
 use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusRequest};
 
-use crate::client::{Api, CallError, CallKind};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 
 /// etcd without the members of some nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,12 +19,15 @@ pub(super) struct EtcdLoss {
 impl EtcdLoss {
     /// Asks etcd's members for their status. The selected nodes, or the one that answers, are those that
     /// stop. Later calls name the same nodes.
-    pub(super) async fn ask(api: &mut Api, what: &'static str) -> Result<Self, CallError> {
+    pub(super) async fn ask(api: &mut ApiClient, what: &'static str) -> Result<Self, CallError> {
         let stopping = api.fix_selected_nodes(what).await?;
         let EtcdStatusReply { members } = api
-            .call(CallKind::Idempotent, what, EtcdStatusRequest {}, async |client, request| {
-                client.etcd_status(request).await
-            })
+            .call(
+                CallIdempotency::Idempotent,
+                what,
+                EtcdStatusRequest {},
+                async |client, request| client.etcd_status(request).await,
+            )
             .await?;
         Ok(Self::of(stopping, &members))
     }

@@ -11,10 +11,10 @@ use self::control::{Restart, Start, Stop};
 use self::view::UnitsView;
 use super::answers::show_answers;
 use super::candidates;
-use super::failure::{CommandError, ExitCode, Failure};
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::watch::Watch;
-use crate::client::{Api, CallError, CallKind, NodeAnswers};
-use crate::output::Output;
+use crate::client::{ApiClient, CallError, CallIdempotency, NodeAnswers};
+use crate::output::Printer;
 
 /// List the units of nodes: the supervised processes, and musterd itself
 #[derive(Debug, Args)]
@@ -63,7 +63,11 @@ impl CommandError for ServiceError {
 }
 
 impl ServiceCommand {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         match self {
             Self::List(services) => services.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,
@@ -75,15 +79,19 @@ impl ServiceCommand {
 }
 
 impl Services {
-    pub(crate) async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let show =
-            async |out: &mut Output<'_>| show_answers(list_units(api).await?, out, UnitsView::of);
+            async |out: &mut Printer<'_>| show_answers(list_units(api).await?, out, UnitsView::of);
         self.watch.run(out, show).await
     }
 }
 
 impl Status {
-    async fn run(self, api: &mut Api, out: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let NodeAnswers { answers, failures } = list_units(api).await?;
         let names = answers.iter().flat_map(|(_, reply)| &reply.units).map(|unit| &unit.name);
         let mut known: Vec<_> = names.cloned().collect();
@@ -103,10 +111,10 @@ impl Status {
 }
 
 /// Asks each selected node for its units.
-async fn list_units(api: &mut Api) -> Result<NodeAnswers<ListUnitsReply>, CallError> {
+async fn list_units(api: &mut ApiClient) -> Result<NodeAnswers<ListUnitsReply>, CallError> {
     let what = "list the units";
     api.on_each_node(what, async |api| {
-        api.call(CallKind::Idempotent, what, ListUnitsRequest {}, async |client, request| {
+        api.call(CallIdempotency::Idempotent, what, ListUnitsRequest {}, async |client, request| {
             client.list_units(request).await
         })
         .await

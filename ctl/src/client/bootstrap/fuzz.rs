@@ -1,6 +1,6 @@
 //! Fuzz target for the reply to the first contact. See `muster_fuzz` for the meaning of a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::hello::Candidate;
 use prost::Message as _;
 
@@ -19,7 +19,7 @@ fn anchor() {
             Err(error) => return refused(error),
         };
         match parse_reply("10.0.0.1", reply) {
-            Ok(_) => Verdict::Accepted,
+            Ok(_) => FuzzVerdict::Accepted,
             Err(why) => refused(why),
         }
     });

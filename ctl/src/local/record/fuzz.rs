@@ -1,6 +1,6 @@
 //! Fuzz target for `cluster.yaml`. See `muster_fuzz` for the meaning of a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::error::chain;
 
 use super::*;
@@ -21,7 +21,7 @@ fn local_cluster() {
                     .expect("a small file is written");
                 let again = ClusterRecord::read(directory.path());
                 assert_eq!(again.unwrap_or_else(|error| panic!("{error}: {text}")), record);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });

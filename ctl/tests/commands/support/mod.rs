@@ -13,16 +13,16 @@ use muster_kit::{TestHelloHandler, TestNode, now};
 use muster_messages::hello::{AnchorReply, Candidate};
 use muster_messages::operator::FeatureLevels;
 use muster_pki::authority::{Authority, AuthorityKind};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
 use muster_types::{ClusterId, OperatorKey};
 use tokio::runtime::Runtime;
 
-pub(crate) use self::user::{CommandOutput, User, mode};
+pub(crate) use self::user::{CommandOutput, TestUser, mode};
 
 /// Scripted behaviour of a cluster's nodes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Script {
+pub(crate) struct MockBehaviour {
     /// Condition that candidates wait for; `None` once there is a cluster.
     pub(crate) waiting_for: Option<String>,
     /// Number of calls to answer with UNAVAILABLE first.
@@ -54,27 +54,27 @@ pub(crate) struct Script {
 
 /// Requests that the nodes received.
 #[derive(Debug, Default)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedRequests {
     pub(crate) calls: Vec<String>,
     pub(crate) node: Option<String>,
     pub(crate) verifier: Vec<u8>,
 }
 
 /// State shared by all nodes of a cluster.
-pub(crate) struct Cluster {
+pub(crate) struct MockCluster {
     pub(crate) id: ClusterId,
     pub(crate) machine: Authority,
     pub(crate) etcd: Authority,
     /// Server side of the first contact, of all nodes.
     pub(crate) hello: Arc<TestHelloHandler>,
     pub(crate) operators: Mutex<Vec<OperatorKey>>,
-    pub(crate) script: Mutex<Script>,
-    pub(crate) received: Mutex<Received>,
+    pub(crate) script: Mutex<MockBehaviour>,
+    pub(crate) received: Mutex<ReceivedRequests>,
 }
 
-impl Cluster {
+impl MockCluster {
     pub(crate) fn new(token: &Token, operator: OperatorKey) -> Arc<Self> {
-        let id = ClusterId::from_bytes(*Identity::generate().node_id().as_bytes());
+        let id = ClusterId::from_bytes(*IdentityKey::generate().node_id().as_bytes());
         let authority = |kind| Authority::create(kind, "demo", &id, now());
         let cluster = Self {
             id,
@@ -90,7 +90,7 @@ impl Cluster {
         Arc::new(cluster)
     }
 
-    pub(crate) fn script(&self, change: impl FnOnce(&mut Script)) {
+    pub(crate) fn script(&self, change: impl FnOnce(&mut MockBehaviour)) {
         let mut script = self.script.lock().unwrap();
         change(&mut script);
         *self.hello.anchor.lock().unwrap() = self.anchor(script.waiting_for.as_deref());
@@ -118,20 +118,20 @@ impl Cluster {
     }
 }
 
-/// A node of a [`Cluster`]: serves both ports until dropped.
-pub(crate) struct Node {
+/// A node of a [`MockCluster`]: serves both ports until dropped.
+pub(crate) struct MockNode {
     pub(crate) address: SocketAddr,
     _hello: TestNode,
     _runtime: Runtime,
 }
 
-impl Node {
-    pub(crate) fn start(cluster: &Arc<Cluster>) -> Self {
+impl MockNode {
+    pub(crate) fn start(cluster: &Arc<MockCluster>) -> Self {
         let (tcp, address) = tcp_and_udp();
         let runtime = Runtime::new().unwrap();
         let guard = runtime.enter();
         operator_port::serve(&runtime, tcp, Arc::clone(cluster));
-        let identity = Arc::new(Identity::generate());
+        let identity = Arc::new(IdentityKey::generate());
         let hello = TestNode::start_with(address, identity, Arc::clone(&cluster.hello));
         drop(guard);
         Self { address, _hello: hello, _runtime: runtime }

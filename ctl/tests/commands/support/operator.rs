@@ -10,15 +10,15 @@ use muster_messages::operator::{
     self as wire, Check, EtcdClientConfigReply, EtcdSnapshotChunk, HealthReply, Member,
     MembersReply, NodeStatusReply, RemoveNodeReply, StatusReply, Token, VersionReply,
 };
-use muster_pki::leaf::{self, Profile, public_key_of_request};
+use muster_pki::leaf::{self, CertificateProfile, public_key_of_request};
 use muster_services::BoxStream;
 use muster_services::operator::operator_server::Operator;
 use muster_types::wire::{NODE_METADATA, SILENT_NODE_METADATA};
 use tonic::{Request, Response, Status};
 
-use super::Cluster;
+use super::MockCluster;
 
-pub(super) struct ScriptedOperator(pub(super) Arc<Cluster>);
+pub(super) struct ScriptedOperator(pub(super) Arc<MockCluster>);
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -350,7 +350,7 @@ impl Operator for ScriptedOperator {
         let asked = request.into_inner();
         let key = public_key_of_request(&asked.certificate_request).unwrap();
         let lifetime = Duration::from_millis(asked.ttl_ms);
-        let profile = Profile::EtcdClient { common_name: "admin".to_owned(), lifetime };
+        let profile = CertificateProfile::EtcdClient { common_name: "admin".to_owned(), lifetime };
         let leaf = leaf::issue(&self.0.etcd, &profile, &key, now()).unwrap();
         let expires = leaf.not_after.duration_since(UNIX_EPOCH).unwrap().as_millis();
         Ok(Response::new(EtcdClientConfigReply {

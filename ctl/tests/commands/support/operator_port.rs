@@ -22,10 +22,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use super::Cluster;
+use super::MockCluster;
 use super::operator::ScriptedOperator;
 
-pub(super) fn serve(runtime: &Runtime, listener: TcpListener, cluster: Arc<Cluster>) {
+pub(super) fn serve(runtime: &Runtime, listener: TcpListener, cluster: Arc<MockCluster>) {
     let certificate = ServerCertificate::issue(&cluster.machine, now()).unwrap();
     let known = Arc::clone(&cluster);
     let is_operator = move |key: &OperatorKey| known.operators.lock().unwrap().contains(key);

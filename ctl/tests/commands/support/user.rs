@@ -10,10 +10,10 @@ use muster_pki::operator::OperatorIdentity;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::Cluster;
+use super::MockCluster;
 
 /// A user with their own home directory.
-pub(crate) struct User {
+pub(crate) struct TestUser {
     home: TempDir,
 }
 
@@ -46,7 +46,7 @@ impl CommandOutput {
     }
 }
 
-impl User {
+impl TestUser {
     pub(crate) fn new() -> Self {
         Self { home: TempDir::new().unwrap() }
     }
@@ -91,13 +91,13 @@ impl User {
     }
 
     /// Runs `musterctl init demo` and returns a cluster that matches its files.
-    pub(crate) fn init(&self) -> Arc<Cluster> {
+    pub(crate) fn init(&self) -> Arc<MockCluster> {
         let output = self.run(&["init", "demo"]);
         assert_eq!(output.code, 0, "{output:?}");
         let read = |name: &str| std::fs::read_to_string(self.path("demo").join(name)).unwrap();
         let token = read("token").parse().unwrap();
         let operator = OperatorIdentity::from_pem(&read("operator.key")).unwrap();
-        Cluster::new(&token, operator.public_key())
+        MockCluster::new(&token, operator.public_key())
     }
 
     /// Like [`Self::run`], against these nodes.

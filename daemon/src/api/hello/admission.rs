@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::rejections::should_record;
 use crate::certificate;
 use crate::clock;
-use crate::raft::{Group, GroupError};
-use muster_state::command::Admit;
+use crate::raft::{GroupError, RaftGroup};
+use muster_state::command::AdmitMember;
 use muster_state::{AdmissionEffect, ClusterState, Command, Member, limits, view};
 
 /// Maximum burst of changes that one member makes by joining again, and the interval after which one
@@ -55,7 +55,7 @@ fn not_now(error: &GroupError) -> Refusal {
 /// Admits a peer that proved its token, or says why not.
 pub(super) async fn admit(
     joins: &JoinLimiter,
-    group: &Group,
+    group: &RaftGroup,
     peer: &AuthenticatedPeer,
     request: JoinRequest,
 ) -> join_reply::Outcome {
@@ -67,7 +67,7 @@ pub(super) async fn admit(
 
 async fn try_admit(
     joins: &JoinLimiter,
-    group: &Group,
+    group: &RaftGroup,
     peer: &AuthenticatedPeer,
     request: JoinRequest,
 ) -> Result<Admitted, Refusal> {
@@ -107,10 +107,10 @@ async fn try_admit(
 
 /// Builds the command that admits this peer.
 fn command(
-    group: &Group,
+    group: &RaftGroup,
     peer: &AuthenticatedPeer,
     request: JoinRequest,
-) -> Result<Admit, Refusal> {
+) -> Result<AdmitMember, Refusal> {
     let me = request.candidate.unwrap_or_default();
     let (Ok(name), Some(role)) = (me.name.parse::<NodeName>(), NodeRole::role_of(me.role)) else {
         return Err(refused(Reason::Invalid, "invalid node name or role"));
@@ -119,7 +119,7 @@ fn command(
     if addresses.is_empty() {
         addresses.push(peer.caller.remote);
     }
-    Ok(Admit {
+    Ok(AdmitMember {
         public_key: peer.caller.public_key,
         name,
         role,

@@ -15,10 +15,10 @@ use muster_messages::hello::{
     AnchorReply, BirthMessage, Candidate, GreetReply, GreetRequest, JoinReply, JoinRequest,
     NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate, join_reply, renew_reply,
 };
-use muster_pki::proof::Transcript;
-use muster_pki::token::{Token, TokenId, Verifier};
-use muster_transport::endpoint::{Caller, Trust};
-use muster_transport::hello::{AuthenticatedPeer, HelloHandler, RejectReason, Rejection};
+use muster_pki::proof::ProofTranscript;
+use muster_pki::token::{Token, TokenId, TokenVerifier};
+use muster_transport::endpoint::{ClusterTrust, RpcCaller};
+use muster_transport::hello::{AuthenticatedPeer, HelloHandler, PeerRejection, RejectReason};
 use muster_types::address::address_strings;
 use muster_types::{ClusterId, Role, Timeline, VERSION};
 use tokio::sync::{mpsc, watch};
@@ -33,7 +33,7 @@ pub use rejections::{audit, rejection_queue};
 use super::node_status::NodeStatusProvider;
 use crate::clock;
 use crate::convert;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::{self, StatusReader, StatusWriter};
 use muster_state::{ClusterState, PowerAction, TokenStatus, view};
 
@@ -49,11 +49,11 @@ pub struct HelloService {
     /// Answers until this node is a member, and late messages about the birth afterwards.
     pub formation: Option<muster_formation::Formation>,
     /// Current credentials and directory.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// This node's birth fields, sent so that a peer can see differences.
     pub birth_fields: BTreeMap<String, String>,
     /// Queue of rejected peers for the audit log.
-    pub rejections: mpsc::Sender<Rejection>,
+    pub rejections: mpsc::Sender<PeerRejection>,
     /// Limits how often a member changes its entry by joining again.
     pub joins: JoinLimiter,
 }
@@ -63,7 +63,7 @@ enum HelloStage {
     /// Not yet a member.
     Forming,
     /// A control-plane member with a founded state.
-    ControlPlane(Box<Group>, Arc<ClusterState>),
+    ControlPlane(Box<RaftGroup>, Arc<ClusterState>),
     /// A member that knows no tokens: a worker, or a founder before the founding is committed.
     Other,
     /// Removed from its cluster.
@@ -72,9 +72,9 @@ enum HelloStage {
 
 impl HelloService {
     fn stage(&self) -> HelloStage {
-        let (removed, group, cluster) = self
-            .status()
-            .get(|node| (node.stage == status::Stage::Removed, node.group.clone(), node.cluster));
+        let (removed, group, cluster) = self.status().get(|node| {
+            (node.stage == status::NodeLifecycleStage::Removed, node.group.clone(), node.cluster)
+        });
         if removed {
             return HelloStage::Removed;
         }
@@ -127,7 +127,7 @@ impl HelloService {
     }
 
     /// Answers a member that asks for a certificate, by this state.
-    fn renew_member(&self, state: &ClusterState, caller: &Caller) -> renew_reply::Outcome {
+    fn renew_member(&self, state: &ClusterState, caller: &RpcCaller) -> renew_reply::Outcome {
         if let Some(member) = state.member(&caller.node_id) {
             // The reply to an unproven session is short. The rest comes with the cluster view.
             let control_plane = state.members().filter(|member| member.is_control_plane());
@@ -139,9 +139,9 @@ impl HelloService {
         if !state.is_removed(&caller.node_id) {
             return refuse_renewal(Reason::NotAMember, "");
         }
-        let Caller { remote, public_key, .. } = *caller;
+        let RpcCaller { remote, public_key, .. } = *caller;
         let reason = RejectReason::Removed;
-        self.on_rejection(Rejection { remote, public_key, token: None, reason });
+        self.on_rejection(PeerRejection { remote, public_key, token: None, reason });
         refuse_renewal(Reason::Removed, "this node was removed from the cluster")
     }
 
@@ -168,7 +168,7 @@ impl HelloService {
 
 /// Returns the state that decides about strangers. They learn only that they may try another
 /// node: this one may not know which tokens were revoked.
-async fn recent_state(group: &Group) -> Result<Arc<ClusterState>, Status> {
+async fn recent_state(group: &RaftGroup) -> Result<Arc<ClusterState>, Status> {
     group.recent_state().await.map_err(|error| {
         debug!(%error, "cannot check a token");
         Status::unavailable("")
@@ -181,7 +181,11 @@ fn refuse_renewal(reason: Reason, message: &str) -> renew_reply::Outcome {
 
 #[tonic::async_trait]
 impl HelloHandler for HelloService {
-    async fn verifier(&self, caller: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
+    async fn verifier(
+        &self,
+        caller: &RpcCaller,
+        token: &TokenId,
+    ) -> Result<Option<TokenVerifier>, Status> {
         let own = || (token == self.token.id()).then(|| self.token.verifier());
         Ok(match self.stage() {
             HelloStage::Removed => None,
@@ -204,7 +208,7 @@ impl HelloHandler for HelloService {
         })
     }
 
-    async fn refused_verifier(&self, token: &TokenId) -> Option<Verifier> {
+    async fn refused_verifier(&self, token: &TokenId) -> Option<TokenVerifier> {
         match self.stage() {
             HelloStage::ControlPlane(_, state) => Some(state.token(token)?.verifier.clone()),
             HelloStage::Other => (token == self.token.id()).then(|| self.token.verifier()),
@@ -216,7 +220,11 @@ impl HelloHandler for HelloService {
         !matches!(self.stage(), HelloStage::Other) || self.status().cluster_view().is_some()
     }
 
-    async fn forward_proof(&self, transcript: &Transcript, proof: &[u8]) -> Option<ProveReply> {
+    async fn forward_proof(
+        &self,
+        transcript: &ProofTranscript,
+        proof: &[u8],
+    ) -> Option<ProveReply> {
         self.ask_control_plane(transcript, proof).await
     }
 
@@ -281,7 +289,7 @@ impl HelloHandler for HelloService {
         Ok(JoinReply { outcome: Some(outcome) })
     }
 
-    async fn renew(&self, caller: Caller) -> Result<RenewReply, Status> {
+    async fn renew(&self, caller: RpcCaller) -> Result<RenewReply, Status> {
         let state = match self.stage() {
             // A removal is final, so it needs no leader.
             HelloStage::ControlPlane(_, state) if state.is_removed(&caller.node_id) => Some(state),
@@ -332,7 +340,7 @@ impl HelloHandler for HelloService {
         })
     }
 
-    fn on_rejection(&self, rejection: Rejection) {
+    fn on_rejection(&self, rejection: PeerRejection) {
         // Dropped if the queue is full: no call waits for the audit log.
         self.rejections.try_send(rejection).ok();
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use muster_messages::hello::ProveReply;
 use muster_messages::node::CheckProofRequest;
-use muster_pki::proof::{Side, Transcript};
+use muster_pki::proof::{HandshakeRole, ProofTranscript};
 use muster_pki::token::TokenId;
 use muster_services::node::node_client::NodeClient;
 use muster_state::ClusterState;
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::limits::MAX_HINTS;
 use muster_types::{NodeId, PublicKey, Role};
 use tokio::time::timeout;
@@ -30,7 +30,7 @@ impl HelloService {
     /// no worker.
     pub(super) async fn ask_control_plane(
         &self,
-        transcript: &Transcript,
+        transcript: &ProofTranscript,
         proof: &[u8],
     ) -> Option<ProveReply> {
         let is_worker = self.node_status.role == Role::Worker;
@@ -65,18 +65,18 @@ impl HelloService {
 /// of this cluster. Whether the token is still valid is decided there.
 pub fn redirect_for(
     state: &ClusterState,
-    trust: &Trust,
+    trust: &ClusterTrust,
     worker: PublicKey,
     request: &CheckProofRequest,
 ) -> Option<ProveReply> {
-    let transcript = Transcript {
+    let transcript = ProofTranscript {
         exporter: request.exporter.as_slice().try_into().ok()?,
         dialer: PublicKey::try_from(request.dialer.as_slice()).ok()?,
         listener: worker,
         token: request.token_id.parse::<TokenId>().ok()?,
     };
     let verifier = &state.token(&transcript.token)?.verifier;
-    if !verifier.check(Side::Dialer, &transcript, &request.proof) {
+    if !verifier.check(HandshakeRole::Dialer, &transcript, &request.proof) {
         return None;
     }
     let addresses = trust.control_plane().flat_map(|(_, peer)| &peer.addresses);

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use muster_pki::identity::node_id;
-use muster_transport::hello::{RejectReason, Rejection};
+use muster_transport::hello::{PeerRejection, RejectReason};
 use muster_transport::limits::{RateLimiter, SourceAddress};
 use muster_types::{NodeId, UnixMillis};
 use tokio::sync::mpsc;
@@ -13,10 +13,10 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusReader;
-use muster_state::command::{Actor, Admit, RecordAudit};
-use muster_state::{AuditAction, AuditEntry, ClusterState, Command, Refusal};
+use muster_state::command::{AdmitMember, AuditActor, RecordAudit};
+use muster_state::{AuditAction, AuditEntry, ClusterState, Command, CommandRefusal};
 
 /// Capacity of the queue of rejections.
 const QUEUE_CAPACITY: usize = 64;
@@ -28,7 +28,7 @@ const BURST: u32 = 10;
 const REFILL_INTERVAL: Duration = Duration::from_secs(6);
 
 /// Creates the queue between the hello service and [`audit`].
-pub fn rejection_queue() -> (mpsc::Sender<Rejection>, mpsc::Receiver<Rejection>) {
+pub fn rejection_queue() -> (mpsc::Sender<PeerRejection>, mpsc::Receiver<PeerRejection>) {
     mpsc::channel(QUEUE_CAPACITY)
 }
 
@@ -42,7 +42,7 @@ const MAX_REMEMBERED: usize = 1024;
 /// token is not part of it: a peer can claim a new one each time.
 type RejectionKey = (SourceAddress, RejectReason, Option<NodeId>);
 
-fn rejection_key(rejection: &Rejection) -> RejectionKey {
+fn rejection_key(rejection: &PeerRejection) -> RejectionKey {
     let node = match rejection.reason {
         RejectReason::NotForWorkers | RejectReason::Removed => Some(node_id(&rejection.public_key)),
         RejectReason::NotAToken | RejectReason::UnknownToken | RejectReason::WrongProof => None,
@@ -76,7 +76,7 @@ impl AuditLimiter {
 
 /// Records rejections in the audit log until `stop`.
 pub async fn audit(
-    mut refused: mpsc::Receiver<Rejection>,
+    mut refused: mpsc::Receiver<PeerRejection>,
     status: StatusReader,
     stop: CancellationToken,
 ) {
@@ -89,7 +89,7 @@ pub async fn audit(
             continue;
         }
         let claimed_identity =
-            claimed_identity(&rejection, group.as_ref().map(Group::state).as_deref());
+            claimed_identity(&rejection, group.as_ref().map(RaftGroup::state).as_deref());
         warn!(
             remote = %rejection.remote, claimed_identity, reason = %rejection.reason, skipped,
             "peer rejected"
@@ -117,11 +117,11 @@ pub async fn audit(
 }
 
 /// Describes the identity that a rejected peer claimed: a token, or the key of a known node.
-fn claimed_identity(refused: &Rejection, state: Option<&ClusterState>) -> String {
+fn claimed_identity(refused: &PeerRejection, state: Option<&ClusterState>) -> String {
     match refused.reason {
         RejectReason::NotForWorkers | RejectReason::Removed => {
             let node = node_id(&refused.public_key);
-            let name = state.map(|state| state.actor_name(&Actor::Node(node)));
+            let name = state.map(|state| state.actor_name(&AuditActor::Node(node)));
             format!("as {}", name.unwrap_or_else(|| format!("node {}", node.short())))
         }
         RejectReason::NotAToken | RejectReason::UnknownToken | RejectReason::WrongProof => {
@@ -142,8 +142,8 @@ const MAX_JOINS_PER_MINUTE: usize = 10;
 /// all nodes share the limit.
 pub(super) fn should_record(
     state: &ClusterState,
-    admit: &Admit,
-    refusal: &Refusal,
+    admit: &AdmitMember,
+    refusal: &CommandRefusal,
     now: UnixMillis,
 ) -> bool {
     let subject = format!("node {}", admit.name);
@@ -172,7 +172,7 @@ mod tests {
 
     /// A peer at an address that claims a token of its own invention.
     fn stranger(ip: impl Into<IpAddr>) -> RejectionKey {
-        rejection_key(&Rejection {
+        rejection_key(&PeerRejection {
             remote: SocketAddr::new(ip.into(), rand::random()),
             public_key: PublicKey::from_bytes(rand::random()),
             token: Some(Token::generate().id().clone()),

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use muster_formation::{Candidate, CandidateCommitment};
+use muster_formation::{CandidateCommitment, FormationCandidate};
 use muster_messages::hello::{self, GreetRequest};
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::token::{TokenId, TokenVerifier};
 use muster_transport::endpoint::Endpoint;
 use muster_types::PublicKey;
 use tracing::{debug, warn};
@@ -55,8 +55,8 @@ impl HelloService {
         candidate: Option<hello::Candidate>,
     ) {
         let own = self.status().get(|node| node.cluster);
-        let Ok(Candidate { name, state: CandidateCommitment::Member(cluster), .. }) =
-            Candidate::from_wire(key, candidate)
+        let Ok(FormationCandidate { name, state: CandidateCommitment::Member(cluster), .. }) =
+            FormationCandidate::from_wire(key, candidate)
         else {
             return;
         };
@@ -68,7 +68,7 @@ impl HelloService {
     }
 
     /// The founding token, while this cluster accepts it.
-    fn founding_token(&self) -> Option<(TokenId, Verifier)> {
+    fn founding_token(&self) -> Option<(TokenId, TokenVerifier)> {
         let HelloStage::ControlPlane(_, state) = self.stage() else { return None };
         let now = clock::cluster_now(&state);
         let is_usable = |token: &muster_state::TokenRecord| {

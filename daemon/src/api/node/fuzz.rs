@@ -4,24 +4,24 @@
 use std::path::Path;
 
 use futures::FutureExt as _;
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::node::{
     CheckProofRequest, DisruptRequest, ForwardRequest, ProposeReply, ProposeRequest, RaftMessage,
     ReadIndexReply, RecordEventRequest, ReportRequest, SnapshotChunk,
 };
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::{NodeId, OperatorKey, PublicKey};
 use openraft::Vote;
 use prost::Message as _;
 
 use crate::api::hello::redirect_for;
-use crate::disruptions::Disruptions;
+use crate::disruptions::DisruptionExecutor;
 use crate::node_paths::NodePaths;
 use crate::raft::codec::{SnapshotHeader, decode, encode};
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::status::StatusWriter;
 use crate::unit_orders::UnitOrders;
-use muster_state::{ClusterState, Command, EtcdReport, Event, Outcome};
+use muster_state::{ClusterState, Command, CommandOutcome, EtcdReport, ObservedEvent};
 
 /// Memory bound. serde reserves 1 MiB for a declared length, once for each level of nesting.
 const RESERVED: usize = 4 << 20;
@@ -44,15 +44,16 @@ fn node_request() {
         exporter: vec![2; 32],
         dialer: vec![3; 32],
     };
+    let event = RecordEventRequest { event: encode(&ObservedEvent::NodeDown), nonce: 1 };
     let seeds = [
         kind(0, RaftMessage { body: vec![1, 2], ..RaftMessage::default() }.encode_to_vec()),
         kind(1, SnapshotChunk { header: vec![1], body: vec![2] }.encode_to_vec()),
-        kind(2, ProposeRequest { command: encode(&Outcome::Done) }.encode_to_vec()),
+        kind(2, ProposeRequest { command: encode(&CommandOutcome::Done) }.encode_to_vec()),
         kind(3, ReportRequest { instance: 7, received: 8, ..Default::default() }.encode_to_vec()),
         kind(4, forward.encode_to_vec()),
         kind(5, ProposeReply::default().encode_to_vec()),
         kind(7, check.encode_to_vec()),
-        kind(9, RecordEventRequest { event: encode(&Event::NodeDown), nonce: 1 }.encode_to_vec()),
+        kind(9, event.encode_to_vec()),
         kind(8, DisruptRequest { rollout: 1, instance: 7, ..Default::default() }.encode_to_vec()),
     ];
     target("node_request").seeds(seeds).memory(RESERVED, 64).run(|bytes| {
@@ -66,7 +67,7 @@ fn node_request() {
                             Ok($message.clone())
                         );
                         let () = $look;
-                        Verdict::Accepted
+                        FuzzVerdict::Accepted
                     }
                     Err(error) => refused(error),
                 }
@@ -79,7 +80,7 @@ fn node_request() {
             }),
             2 => read!(ProposeRequest, |propose| {
                 drop(decode::<Command>(&propose.command, "command"));
-                drop(decode::<Outcome>(&propose.command, "outcome"));
+                drop(decode::<CommandOutcome>(&propose.command, "outcome"));
             }),
             3 => read!(ReportRequest, |report| {
                 drop(decode::<EtcdReport>(&report.etcd, "etcd report"));
@@ -91,13 +92,13 @@ fn node_request() {
             5 => read!(ProposeReply, |_reply| ()),
             6 => read!(ReadIndexReply, |_reply| ()),
             7 => read!(CheckProofRequest, |check| {
-                let (state, trust) = (ClusterState::default(), Trust::default());
+                let (state, trust) = (ClusterState::default(), ClusterTrust::default());
                 let worker = PublicKey::from_bytes([1; 32]);
                 assert_eq!(redirect_for(&state, &trust, worker, &check), None);
             }),
             9 => read!(RecordEventRequest, |request| {
                 let record = super::parse_event(NodeId::default(), &request);
-                assert!(record.ok().is_none_or(|record| record.event != Event::NodeDown));
+                assert!(record.ok().is_none_or(|record| record.event != ObservedEvent::NodeDown));
             }),
             _ => read!(DisruptRequest, |disrupt| disrupted(disrupt)),
         }
@@ -107,7 +108,8 @@ fn node_request() {
 /// Carries out an order of a rollout, and checks that it restarts only the instance that it names.
 fn disrupted(disrupt: DisruptRequest) {
     let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
-    let (disruptions, restart) = Disruptions::new(NodePaths::default(), Releases::new(path));
+    let (disruptions, restart) =
+        DisruptionExecutor::new(NodePaths::default(), NodeReleases::new(path));
     // An upgrade or a reboot needs a runtime.
     let order = DisruptRequest { release: Vec::new(), action: None, by_updater: false, ..disrupt };
     let is_own = order.instance == disruptions.instance;

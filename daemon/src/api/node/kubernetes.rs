@@ -8,11 +8,11 @@ use tonic::Status;
 use crate::agreed_config;
 use crate::api::status::unavailable;
 use crate::clock;
-use crate::kubernetes_keys::Issuer;
-use crate::raft::Group;
+use crate::kubernetes_keys::KubernetesCertificateIssuer;
+use crate::raft::RaftGroup;
 
 pub(super) async fn join(
-    group: &Group,
+    group: &RaftGroup,
     node: NodeId,
     request: &JoinKubernetesRequest,
 ) -> Result<JoinKubernetesReply, Status> {
@@ -21,7 +21,8 @@ pub(super) async fn join(
     // An older state may have a node that was removed, or its former addresses.
     let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
     let joined = agreed_config::of_state(&state).and_then(|config| {
-        Issuer::new(&state, &node, &config.cert_sans(), clock::now())?.join(&key)
+        KubernetesCertificateIssuer::new(&state, &node, &config.cert_sans(), clock::now())?
+            .join(&key)
     });
     joined.map_err(Status::failed_precondition)
 }

@@ -27,7 +27,7 @@ use muster_messages::node::{
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
-use muster_transport::endpoint::Caller;
+use muster_transport::endpoint::RpcCaller;
 use muster_transport::limits::{ConcurrencyLimiter, RateLimiter};
 use muster_types::{ConfigVersion, FeatureLevel, LogIndex, NodeId, OperatorKey, Role};
 use tokio::sync::Semaphore;
@@ -43,9 +43,9 @@ use super::slot_request;
 use crate::api::status::unavailable;
 use crate::clock;
 use crate::raft::codec::{decode, encode};
-use crate::raft::{AppliedCommand, Group, LocalRaftError, encode_evidence};
-use muster_state::command::{RecordEvent, Report};
-use muster_state::{Command, EtcdReport, Event, view};
+use crate::raft::{AppliedCommand, LocalRaftError, RaftGroup, encode_evidence};
+use muster_state::command::{MemberReport, RecordEvent};
+use muster_state::{Command, EtcdReport, ObservedEvent, view};
 use muster_storage::MAX_SNAPSHOT;
 
 /// Maximum burst of reports of one member, and the interval after which one more is allowed. A
@@ -112,7 +112,7 @@ impl NodeService {
 
     /// Returns the group. A founder may be called some milliseconds before its Raft has started.
     /// Waits for that, so that the first vote request need not be repeated.
-    async fn group(&self) -> Result<Group, Status> {
+    async fn group(&self) -> Result<RaftGroup, Status> {
         let none = || Status::unavailable("this node does not run Raft; call a control-plane node");
         if self.node_status.role == Role::Worker {
             return Err(none());
@@ -144,8 +144,8 @@ impl NodeService {
     }
 
     /// Returns the group if the caller is a control-plane node.
-    async fn raft<T>(&self, request: &Request<T>) -> Result<Group, Status> {
-        Caller::of(request)?.require_control_plane()?;
+    async fn raft<T>(&self, request: &Request<T>) -> Result<RaftGroup, Status> {
+        RpcCaller::of(request)?.require_control_plane()?;
         let group = self.group().await?;
         group.check_accepts_messages().map_err(|error| unavailable(&error))?;
         Ok(group)
@@ -249,7 +249,7 @@ impl Node for NodeService {
         &self,
         request: Request<ReportRequest>,
     ) -> Result<Response<ReportReply>, Status> {
-        let Caller { node_id: node, remote, .. } = *Caller::of(&request)?;
+        let RpcCaller { node_id: node, remote, .. } = *RpcCaller::of(&request)?;
         self.limit_rate(node, LimitedCall::Report)?;
         let group = self.group().await?;
         let ReportRequest {
@@ -277,7 +277,7 @@ impl Node for NodeService {
         // A control-plane node proposes its own reports.
         let (feature_level, checkpoint) = (None, None);
         let releases = releases.iter().filter_map(|release| Digest::from_slice(release)).collect();
-        let report = Report {
+        let report = MemberReport {
             node,
             addresses,
             version: version.into(),
@@ -307,7 +307,7 @@ impl Node for NodeService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let node = Caller::of(&request)?.node_id;
+        let node = RpcCaller::of(&request)?.node_id;
         let permit = self
             .stream_limiter
             .try_acquire(node)
@@ -326,7 +326,7 @@ impl Node for NodeService {
         &self,
         request: Request<ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        Caller::of(&request)?.require_control_plane()?;
+        RpcCaller::of(&request)?.require_control_plane()?;
         let ForwardRequest { method, request, operator } = request.into_inner();
         let operator = OperatorKey::try_from(operator.as_slice())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -344,7 +344,7 @@ impl Node for NodeService {
         &self,
         request: Request<FetchConfigRequest>,
     ) -> Result<Response<FetchConfigReply>, Status> {
-        self.limit_rate(Caller::of(&request)?.node_id, LimitedCall::FetchConfig)?;
+        self.limit_rate(RpcCaller::of(&request)?.node_id, LimitedCall::FetchConfig)?;
         let state = self.group().await?.state();
         if state.birth().is_none() {
             return Err(Status::unavailable("the cluster's founding is not committed yet"));
@@ -356,7 +356,7 @@ impl Node for NodeService {
         &self,
         request: Request<FetchAuditRequest>,
     ) -> Result<Response<FetchAuditReply>, Status> {
-        let node = Caller::of(&request)?.node_id;
+        let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::FetchAudit)?;
         let state = self.group().await?.state();
         let member =
@@ -369,7 +369,7 @@ impl Node for NodeService {
         &self,
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthReply>, Status> {
-        Caller::of(&request)?.require_control_plane()?;
+        RpcCaller::of(&request)?.require_control_plane()?;
         Ok(Response::new(self.node_calls.stable_health(request.get_ref()).await))
     }
 
@@ -377,7 +377,7 @@ impl Node for NodeService {
         &self,
         request: Request<DisruptRequest>,
     ) -> Result<Response<DisruptReply>, Status> {
-        Caller::of(&request)?.require_control_plane()?;
+        RpcCaller::of(&request)?.require_control_plane()?;
         let request = request.into_inner();
         if let Some(group) = self.node_status.status.group() {
             // A leader that was replaced may not know that the slot is free.
@@ -395,7 +395,7 @@ impl Node for NodeService {
         &self,
         request: Request<RequestSlotRequest>,
     ) -> Result<Response<RequestSlotReply>, Status> {
-        let node = Caller::of(&request)?.node_id;
+        let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::RequestSlot)?;
         let group = self.group().await?;
         let answer = slot_request::answer(&group, &self.node_calls, node, request.into_inner());
@@ -406,7 +406,7 @@ impl Node for NodeService {
         &self,
         request: Request<JoinKubernetesRequest>,
     ) -> Result<Response<JoinKubernetesReply>, Status> {
-        let node = Caller::of(&request)?.node_id;
+        let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::JoinKubernetes)?;
         kubernetes::join(&self.group().await?, node, request.get_ref()).await.map(Response::new)
     }
@@ -415,7 +415,7 @@ impl Node for NodeService {
         &self,
         request: Request<RecordEventRequest>,
     ) -> Result<Response<RecordEventReply>, Status> {
-        let node = Caller::of(&request)?.node_id;
+        let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::RecordEvent)?;
         let record = parse_event(node, request.get_ref())?;
         self.group()
@@ -430,7 +430,7 @@ impl Node for NodeService {
         &self,
         request: Request<CheckProofRequest>,
     ) -> Result<Response<ProveReply>, Status> {
-        let worker = Caller::of(&request)?.public_key;
+        let worker = RpcCaller::of(&request)?.public_key;
         let state = self.group().await?.state();
         let trust = Arc::clone(&self.node_status.trust.borrow());
         let answer = redirect_for(&state, &trust, worker, &request.into_inner());
@@ -454,7 +454,7 @@ impl Node for NodeService {
 
 /// Reads an observation of a member about itself.
 fn parse_event(node: NodeId, request: &RecordEventRequest) -> Result<RecordEvent, Status> {
-    let event: Event = decode(&request.event, "event")?;
+    let event: ObservedEvent = decode(&request.event, "event")?;
     if !event.is_self_reported() || request.event.len() > MAX_EVENT {
         return Err(Status::invalid_argument("the event is too long, or one of the leader"));
     }

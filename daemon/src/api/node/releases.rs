@@ -10,19 +10,19 @@ use muster_release::Digest;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 
 /// Chunks that one request may name.
 const MAX_WANTED: usize = 64;
 
-fn find(releases: &Releases, digest: &[u8]) -> Result<Arc<StoredRelease>, Status> {
+fn find(releases: &NodeReleases, digest: &[u8]) -> Result<Arc<StoredRelease>, Status> {
     let digest = Digest::from_slice(digest);
     let digest = digest.ok_or_else(|| Status::invalid_argument("a release has 32 bytes"))?;
     releases.store().get(&digest).ok_or_else(|| Status::not_found("this node does not have it"))
 }
 
 pub(super) fn describe(
-    releases: &Releases,
+    releases: &NodeReleases,
     request: &DescribeReleaseRequest,
 ) -> Result<DescribeReleaseReply, Status> {
     let release = find(releases, &request.release)?;
@@ -31,7 +31,7 @@ pub(super) fn describe(
 }
 
 pub(super) async fn fetch(
-    releases: &Releases,
+    releases: &NodeReleases,
     request: FetchReleaseChunkRequest,
 ) -> Result<FetchReleaseChunkReply, Status> {
     let release = find(releases, &request.release)?;

@@ -121,8 +121,8 @@ mod tests {
 
     use super::*;
     use muster_state::Command;
-    use muster_state::command::{RecordAudit, Remove};
-    use muster_state::fixtures::{ADMIN, Replica, admit, by, id};
+    use muster_state::command::{RecordAudit, RemoveMember};
+    use muster_state::fixtures::{ADMIN, TestReplica, admit, by, id};
 
     fn audit() -> Command {
         Command::RecordAudit(RecordAudit {
@@ -138,7 +138,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_joins_at_once_make_few_views_and_a_single_join_is_sent_at_once() {
-        let mut replica = Replica::founded(3);
+        let mut replica = TestReplica::founded(3);
         let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
         let cache = Arc::new(ViewCache::default());
         let mut watcher = Watcher::new(seen.clone(), Arc::clone(&cache));
@@ -169,7 +169,7 @@ mod tests {
         let mut late = Watcher::new(seen, cache);
         assert_eq!(late.next().await.unwrap().members.len(), 105);
         assert_eq!(watcher.next().await.unwrap().members.len(), 105);
-        replica.done(Command::Remove(Remove { node: id(105), by: by(ADMIN), force: false }));
+        replica.done(Command::Remove(RemoveMember { node: id(105), by: by(ADMIN), force: false }));
         states.send_replace(Arc::new(replica.state.clone()));
         let view = watcher.next().now_or_never().flatten().unwrap();
         assert_eq!((view.members.len(), view.removed.len()), (104, 1));
@@ -178,7 +178,7 @@ mod tests {
     /// The bug: the first view of each new worker was sent to all others too, without a delay.
     #[tokio::test(start_paused = true)]
     async fn new_watchers_cause_no_views_for_the_others_before_their_time() {
-        let mut replica = Replica::founded(3);
+        let mut replica = TestReplica::founded(3);
         let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
         let cache = Arc::new(ViewCache::default());
         let mut early = Watcher::new(seen.clone(), Arc::clone(&cache));
@@ -194,7 +194,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_hidden_from_members_makes_no_view_but_a_new_watcher_gets_the_newest_index() {
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
         let cache = Arc::new(ViewCache::default());
         let mut early = Watcher::new(seen.clone(), Arc::clone(&cache));

@@ -10,7 +10,7 @@ use muster_messages::operator::BootStatus;
 
 use super::NodeCalls;
 use crate::clock;
-use crate::disruptions::Progress;
+use crate::disruptions::DisruptionProgress;
 
 /// Time limit for a voter to apply all committed entries. The leader waits a little longer for the answer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -38,9 +38,9 @@ impl NodeCalls {
         let mut health = self.health();
         if let Some(planned) = &request.planned {
             match self.disruptions.prepare(planned, &self.status.status).await {
-                Progress::Working => health.is_preparing = true,
-                Progress::Failed(why) => health.refusal = why,
-                Progress::Done => health.is_prepared = true,
+                DisruptionProgress::Working => health.is_preparing = true,
+                DisruptionProgress::Failed(why) => health.refusal = why,
+                DisruptionProgress::Done => health.is_prepared = true,
             }
         }
         let slots = self.disruptions.upgrades.status().await;

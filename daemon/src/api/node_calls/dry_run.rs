@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use muster_config::ClusterConfig;
-use muster_kubernetes::host::Host;
+use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
 use muster_types::Role;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::CommandLineFlags;
 use tonic::Status;
 
 use super::NodeCalls;
@@ -34,13 +34,14 @@ impl NodeCalls {
             .status
             .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
         if let (Some(programs), Some(network)) = (&paths.kubernetes, network) {
-            let host = Host::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
+            let host =
+                KubernetesHost::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
             for unit in units::of_node(self.status.role, &network) {
                 let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str()) else {
                     continue;
                 };
                 // Until its restart, the unit has the ports of an earlier version.
-                let present: Vec<Flags> = self.status.status.get(|node| {
+                let present: Vec<CommandLineFlags> = self.status.status.get(|node| {
                     let agreed = node.config.flags.get(unit.name.as_str());
                     let started = node.kubernetes.started_flags.get(&unit.name);
                     agreed.into_iter().chain(started).cloned().collect()

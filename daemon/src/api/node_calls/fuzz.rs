@@ -1,6 +1,6 @@
 //! Fuzz target for the requests that this node answers itself. See `muster_fuzz`.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_machine::files::parse_path;
 use muster_messages::operator as wire;
 use muster_types::UnixMillis;
@@ -13,9 +13,12 @@ fn kind(number: u8, message: &impl Message) -> Vec<u8> {
     [vec![number], message.encode_to_vec()].concat()
 }
 
-fn read<Q: Message + Default>(body: &[u8], check: impl FnOnce(Q) -> Result<(), String>) -> Verdict {
+fn read<Q: Message + Default>(
+    body: &[u8],
+    check: impl FnOnce(Q) -> Result<(), String>,
+) -> FuzzVerdict {
     match Q::decode(body) {
-        Ok(request) => check(request).map_or_else(refused, |()| Verdict::Accepted),
+        Ok(request) => check(request).map_or_else(refused, |()| FuzzVerdict::Accepted),
         Err(error) => refused(error),
     }
 }

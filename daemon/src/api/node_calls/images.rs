@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use muster_init::releases::{ReleaseError, ReleaseStore};
-use muster_kubernetes::runtime::{ArchiveDigest, Image, Runtime, UploadChunk};
+use muster_kubernetes::runtime::{ArchiveDigest, ContainerImage, ContainerRuntime, UploadChunk};
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
 use muster_types::error::chain;
@@ -21,7 +21,7 @@ use crate::status::NodeStatus;
 const MAX_IMAGES: usize = 5_000;
 
 impl NodeCalls {
-    pub(super) fn runtime(&self) -> Result<Arc<Runtime>, Status> {
+    pub(super) fn runtime(&self) -> Result<Arc<ContainerRuntime>, Status> {
         self.status.status.get(|node| node.kubernetes.runtime.clone()).ok_or_else(|| {
             Status::failed_precondition(
                 "Muster runs no containerd on it; see what it waits for in `musterctl status`, and \
@@ -109,10 +109,10 @@ pub(super) fn failure(error: &io::Error) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-fn reply(images: io::Result<Vec<Image>>) -> Result<wire::ImagesReply, Status> {
+fn reply(images: io::Result<Vec<ContainerImage>>) -> Result<wire::ImagesReply, Status> {
     let images = images.map_err(|error| failure(&error))?;
     let left_out = u32::try_from(images.len().saturating_sub(MAX_IMAGES)).unwrap_or(u32::MAX);
-    let message = |Image { name, digest, size }| wire::Image { name, digest, size };
+    let message = |ContainerImage { name, digest, size }| wire::Image { name, digest, size };
     Ok(wire::ImagesReply {
         images: images.into_iter().take(MAX_IMAGES).map(message).collect(),
         left_out,

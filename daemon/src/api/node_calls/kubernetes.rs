@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_kubernetes::api::Client;
+use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::api::deprecations::removed_apis;
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::operator as wire;
@@ -25,7 +25,7 @@ impl NodeCalls {
         let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
         let specs = specs.filter(|_| minor != 0 && self.status.role == Role::ControlPlane);
         let Some(specs) = specs else { return Vec::new() };
-        let mut client = Client::local(&specs, KeyFile::AdminClient);
+        let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
         let why = match timeout(METRICS_TIMEOUT, Box::pin(removed_apis(&mut client, minor))).await {
             Ok(Ok(apis)) => {
                 let warning = |api| {

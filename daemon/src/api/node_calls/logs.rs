@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::{Stream, stream};
-use muster_init::logs::{Log, LogFileReader, LogPiece, Selection};
+use muster_init::logs::{LogFileReader, LogFilter, LogPiece, ProcessLog};
 use muster_messages::operator as wire;
 use muster_types::UnixMillis;
 use muster_types::text::sanitize;
@@ -32,7 +32,7 @@ impl NodeCalls {
     }
 
     /// Finds the log of a unit.
-    fn log(&self, unit: &str) -> Result<Log, Status> {
+    fn log(&self, unit: &str) -> Result<ProcessLog, Status> {
         let logs = self.lock_logs();
         logs.get(unit).cloned().ok_or_else(|| {
             let known: Vec<_> = logs.keys().copied().collect();
@@ -42,13 +42,13 @@ impl NodeCalls {
     }
 }
 
-pub(super) fn selection(request: &wire::LogsRequest, now: UnixMillis) -> Selection {
+pub(super) fn selection(request: &wire::LogsRequest, now: UnixMillis) -> LogFilter {
     let since = (request.since_ms > 0).then(|| {
         let age = i64::try_from(request.since_ms).unwrap_or(i64::MAX);
         UnixMillis::from_millis(now.as_millis().saturating_sub(age))
     });
     let tail = request.tail.map(|tail| usize::try_from(tail).unwrap_or(usize::MAX));
-    Selection { tail, since, contains: request.contains.clone().into_bytes() }
+    LogFilter { tail, since, contains: request.contains.clone().into_bytes() }
 }
 
 /// Reads the next piece. At the end it waits for more, or returns `None`.
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(selected.since, Some(UnixMillis::from_millis(4000)));
         assert_eq!(selected.tail, Some(5));
         let all = selection(&wire::LogsRequest::default(), UnixMillis::from_millis(5000));
-        assert_eq!(all, Selection::default());
+        assert_eq!(all, LogFilter::default());
         let older = wire::LogsRequest { since_ms: u64::MAX, ..Default::default() };
         assert!(selection(&older, UnixMillis::from_millis(5000)).since.unwrap().as_millis() < 0);
     }

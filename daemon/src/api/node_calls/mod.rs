@@ -20,7 +20,7 @@ mod units;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_init::logs::Log;
+use muster_init::logs::ProcessLog;
 use muster_init::units::UnitName;
 use muster_kubernetes::preflight;
 use muster_messages::{OperatorMethod, operator as wire};
@@ -32,8 +32,8 @@ use tonic::Status;
 pub use reply::ReplyStream;
 
 use super::node_status::NodeStatusProvider;
-use crate::disruptions::Disruptions;
-use crate::releases::Releases;
+use crate::disruptions::DisruptionExecutor;
+use crate::releases::NodeReleases;
 use crate::unit_orders::UnitOrders;
 use probe::ProbeLimiter;
 use reply::{blocking, streamed, unary};
@@ -45,11 +45,11 @@ pub struct NodeCalls {
     pub status: Arc<NodeStatusProvider>,
     /// Operators' orders about the units.
     pub orders: UnitOrders,
-    pub disruptions: Disruptions,
+    pub disruptions: DisruptionExecutor,
     /// Releases on this node's disk.
-    pub releases: Releases,
+    pub releases: NodeReleases,
     /// Logs by the name of their unit.
-    logs: Mutex<BTreeMap<&'static str, Log>>,
+    logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
     /// Permits of open streams.
     streams: Arc<Semaphore>,
     probes: ProbeLimiter,
@@ -63,9 +63,9 @@ impl NodeCalls {
     /// Creates the service. `log` is the one of `musterd`.
     pub fn new(
         status: NodeStatusProvider,
-        log: Log,
-        disruptions: Disruptions,
-        releases: Releases,
+        log: ProcessLog,
+        disruptions: DisruptionExecutor,
+        releases: NodeReleases,
     ) -> Self {
         Self {
             status: Arc::new(status),
@@ -79,12 +79,12 @@ impl NodeCalls {
     }
 
     /// Adds the log of a unit.
-    pub fn add_log(&self, unit: UnitName, log: Log) {
+    pub fn add_log(&self, unit: UnitName, log: ProcessLog) {
         self.lock_logs().insert(unit.as_str(), log);
     }
 
     /// A panic leaves the map as it is: each change is one step.
-    fn lock_logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Log>> {
+    fn lock_logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, ProcessLog>> {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

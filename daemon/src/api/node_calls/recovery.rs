@@ -16,7 +16,7 @@ use super::NodeCalls;
 use super::reply::blocking;
 use crate::convert;
 use crate::raft::codec::decode;
-use crate::raft::{Group, TakeoverError};
+use crate::raft::{RaftGroup, TakeoverError};
 use crate::state_dir::StateDir;
 
 /// Time limit for this node to elect itself and commit its log.
@@ -29,7 +29,7 @@ impl From<TakeoverError> for Status {
 }
 
 impl NodeCalls {
-    fn group(&self) -> Result<Group, Status> {
+    fn group(&self) -> Result<RaftGroup, Status> {
         let group = self.status.status.group();
         group.ok_or_else(|| Status::failed_precondition("its Raft has not started yet"))
     }
@@ -69,7 +69,7 @@ impl NodeCalls {
         request: TakeOverRequest,
     ) -> Result<TakeOverReply, Status> {
         let group = self.group()?;
-        let recover: muster_state::command::Recover = decode(&request.command, "recovery")?;
+        let recover: muster_state::command::RecoverCluster = decode(&request.command, "recovery")?;
         let end = wire::LogEnd { term: request.term, leader: request.leader, index: request.index };
         let timeline = recover.timeline;
         group.take_over(recover, convert::log_end(&end)).await?;

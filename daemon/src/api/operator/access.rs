@@ -26,7 +26,7 @@ use super::context::AUDITED_METADATA;
 use crate::api::denials::{Denial, Denials};
 use crate::api::listen::OperatorPeer;
 use crate::clock::cluster_now;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Time after which an open stream is checked again if its caller's access does not expire.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
@@ -42,7 +42,7 @@ struct GuardedCall {
 }
 
 /// Rejects a call that another node has forwarded to this one, if its author may not make it.
-pub fn check_forwarded(group: &Group, key: &OperatorKey, method: &str) -> Result<(), Status> {
+pub fn check_forwarded(group: &RaftGroup, key: &OperatorKey, method: &str) -> Result<(), Status> {
     match OperatorMethod::ALL.iter().copied().find(|call| call.as_str() == method) {
         Some(method) => check(group, key, method, None).map(drop),
         None => Err(Status::unimplemented("unknown call")),
@@ -51,7 +51,7 @@ pub fn check_forwarded(group: &Group, key: &OperatorKey, method: &str) -> Result
 
 /// Waits until an operator may not make a call about the whole cluster any more. Returns the reason.
 pub(super) async fn wait_for_denial(
-    group: Group,
+    group: RaftGroup,
     origin: OperatorOrigin,
     method: OperatorMethod,
 ) -> Status {
@@ -61,7 +61,7 @@ pub(super) async fn wait_for_denial(
 /// Checks an operator's access to a call about a node now. Returns the time that is left of it; `None` if it
 /// does not expire.
 fn check(
-    group: &Group,
+    group: &RaftGroup,
     key: &OperatorKey,
     method: OperatorMethod,
     node: Option<&str>,
@@ -100,7 +100,7 @@ impl GuardedCall {
     }
 
     /// Checks the author's access now. Returns the time that is left of it, as [`check`] does.
-    fn check(&self, group: &Group) -> Result<Option<Duration>, Status> {
+    fn check(&self, group: &RaftGroup) -> Result<Option<Duration>, Status> {
         check(group, &self.origin.key, self.method, self.node.as_deref())
     }
 
@@ -133,7 +133,7 @@ impl GuardedCall {
     }
 
     /// Waits until the author may not make the call any more. Returns the reason.
-    async fn wait_for_denial(self, group: Group) -> Status {
+    async fn wait_for_denial(self, group: RaftGroup) -> Status {
         let mut changes = group.watch_state();
         loop {
             changes.mark_unchanged();
@@ -174,17 +174,17 @@ pub(super) struct AccessGuard<S> {
     service: S,
     /// The call whose rules hold for the calls of this service. `None` for the operator API itself.
     counts_as: Option<OperatorMethod>,
-    group: Group,
+    group: RaftGroup,
     denials: Denials,
 }
 
 impl<S> AccessGuard<S> {
-    pub(super) fn new(service: S, group: Group, denials: Denials) -> Self {
+    pub(super) fn new(service: S, group: RaftGroup, denials: Denials) -> Self {
         Self { service, counts_as: None, group, denials }
     }
 
     /// Lets every operator make the calls of a service that is not the operator API.
-    pub(super) fn for_everyone(service: S, group: Group, denials: Denials) -> Self {
+    pub(super) fn for_everyone(service: S, group: RaftGroup, denials: Denials) -> Self {
         Self { counts_as: Some(OperatorMethod::Version), ..Self::new(service, group, denials) }
     }
 }

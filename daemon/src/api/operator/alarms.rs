@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_init::units::etcd::client::{Alarm, AlarmKind};
+use muster_init::units::etcd::client::{AlarmKind, RaisedEtcdAlarm};
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_types::etcd::EtcdMemberId;
@@ -14,15 +14,15 @@ const OF: &str = " alarm of ";
 /// Returns the alarms that a call disarms: the CORRUPT alarm of `corrupt_member` (a name or an id),
 /// otherwise every NOSPACE alarm.
 pub(super) fn select(
-    alarms: &[Alarm],
+    alarms: &[RaisedEtcdAlarm],
     names: &BTreeMap<EtcdMemberId, String>,
     corrupt_member: &str,
-) -> Result<Vec<Alarm>, Status> {
+) -> Result<Vec<RaisedEtcdAlarm>, Status> {
     let of_kind = |kind| alarms.iter().copied().filter(move |alarm| alarm.kind == kind);
     if corrupt_member.is_empty() {
         return Ok(of_kind(AlarmKind::NoSpace).collect());
     }
-    let is_named = |alarm: &Alarm| {
+    let is_named = |alarm: &RaisedEtcdAlarm| {
         names.get(&alarm.member).is_some_and(|name| name == corrupt_member)
             || alarm.member.to_string() == corrupt_member
     };
@@ -38,10 +38,10 @@ pub(super) fn select(
 /// Converts alarms to a reply.
 pub(super) fn reply(
     names: &BTreeMap<EtcdMemberId, String>,
-    alarms: &[Alarm],
-    disarmed: &[Alarm],
+    alarms: &[RaisedEtcdAlarm],
+    disarmed: &[RaisedEtcdAlarm],
 ) -> wire::EtcdAlarmsReply {
-    let alarm = |alarm: &Alarm| wire::EtcdAlarm {
+    let alarm = |alarm: &RaisedEtcdAlarm| wire::EtcdAlarm {
         node: names.get(&alarm.member).cloned().unwrap_or_default(),
         member_id: alarm.member.to_string(),
         alarm: alarm.kind.to_string(),
@@ -92,8 +92,8 @@ mod tests {
         [(1, "cp-1"), (0xbe, "cp-2")].map(|(id, name)| (EtcdMemberId(id), name.to_owned())).into()
     }
 
-    const fn alarm(member: u64, kind: AlarmKind) -> Alarm {
-        Alarm { member: EtcdMemberId(member), kind }
+    const fn alarm(member: u64, kind: AlarmKind) -> RaisedEtcdAlarm {
+        RaisedEtcdAlarm { member: EtcdMemberId(member), kind }
     }
 
     /// Regression: `--disarm` cleared CORRUPT too.

@@ -17,7 +17,7 @@ use super::audit_outcome::BegunAction;
 use super::context::{CallContext, not_begun, refusal_status};
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
-use crate::raft::{Group, GroupError};
+use crate::raft::{GroupError, RaftGroup};
 use muster_state::command::RecordAudit;
 use muster_state::limits::MAX_AUDIT_TEXT;
 use muster_state::{AuditAction, AuditEntry, ClusterState, Command, view};
@@ -135,7 +135,7 @@ type Page = fn(&ClusterState, LogIndex, usize) -> Option<wire::WatchAuditReply>;
 
 /// Reads the entries of the audit log as they are applied.
 struct AuditFollower {
-    group: Group,
+    group: RaftGroup,
     page: Page,
     changes: watch::Receiver<Arc<ClusterState>>,
     /// Log index up to which the entries were read.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use muster_services::BoxStream;
 use muster_state::command::RecordAudit;
-use muster_state::{AuditEntry, Command, Outcome};
+use muster_state::{AuditEntry, Command, CommandOutcome};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::warn;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Time for which a reply waits for the entry. The action is over, so the entry may also follow.
 const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
 /// An action that is recorded as begun. Dropping it records that it was interrupted.
 #[must_use]
 pub(super) struct BegunAction {
-    pub(super) group: Group,
+    pub(super) group: RaftGroup,
     /// `None` once the result is proposed.
     pub(super) record: Option<RecordAudit>,
 }
@@ -56,7 +56,7 @@ impl BegunAction {
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
             if !matches!(
                 group.propose(Command::RecordAudit(record.clone())).await,
-                Ok(Outcome::Done)
+                Ok(CommandOutcome::Done)
             ) {
                 let RecordAudit { action, subject, outcome, .. } = record;
                 warn!(action, subject, outcome, "the audit log lacks the result of an action");

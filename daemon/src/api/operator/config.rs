@@ -8,7 +8,9 @@ use futures::{StreamExt as _, stream};
 use muster_config::{ClusterConfig, KubernetesSettings, NodeSettings, redact};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
-use muster_state::{Actor, AuditAction, ClusterState, Command, Outcome, Revision};
+use muster_state::{
+    AuditAction, AuditActor, ClusterState, Command, CommandOutcome, ConfigRevision,
+};
 use muster_types::kubernetes::is_worker_unit;
 use muster_types::text::sanitize;
 use muster_types::time::whole_millis;
@@ -113,7 +115,8 @@ impl OperatorContext {
         }
         self.check_flags(caller, &reply.changes, &request).await?;
         let files = apply.files.clone();
-        reply.changed = self.propose(Command::ApplyConfig(Box::new(apply))).await? == Outcome::Done;
+        reply.changed =
+            self.propose(Command::ApplyConfig(Box::new(apply))).await? == CommandOutcome::Done;
         // The version of another operator may be current by now.
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
@@ -260,7 +263,7 @@ fn without_kubernetes(groups: &[wire::ConfigChanges]) -> Vec<wire::NodeConfigSta
 pub(super) fn find(
     state: &ClusterState,
     version: ConfigVersion,
-) -> Result<std::sync::Arc<Revision>, Status> {
+) -> Result<std::sync::Arc<ConfigRevision>, Status> {
     let mut kept = state.revisions();
     let found = match version {
         ConfigVersion::NONE => kept.next_back(),
@@ -287,7 +290,7 @@ fn parse_new(state: &ClusterState, files: &ConfigFiles) -> Result<ClusterConfig,
 
 /// Converts a request to the command. The state checks its bounds.
 pub(super) fn parse_apply(
-    by: Actor,
+    by: AuditActor,
     request: wire::ApplyConfigRequest,
 ) -> Result<ApplyConfig, Status> {
     let mut files = ConfigFiles::new();
@@ -305,7 +308,7 @@ pub(super) fn parse_apply(
     })
 }
 
-fn summary(state: &ClusterState, revision: &Revision) -> wire::ConfigRevision {
+fn summary(state: &ClusterState, revision: &ConfigRevision) -> wire::ConfigRevision {
     let is_current = revision.version == state.config_version();
     wire::ConfigRevision {
         version: revision.version.0,
@@ -362,8 +365,8 @@ fn changes(
 
 #[cfg(test)]
 mod tests {
-    use muster_state::Report;
-    use muster_state::fixtures::{Replica, report};
+    use muster_state::MemberReport;
+    use muster_state::fixtures::{TestReplica, report};
     use muster_types::FeatureLevel;
 
     use super::*;
@@ -388,9 +391,9 @@ mod tests {
         let text = "machine: {install: {disk: /dev/sda}}".to_owned();
         let files = ConfigFiles::from([("a.yaml".to_owned(), text)]);
         let at_level = |level| {
-            let mut replica = Replica::founded(1);
+            let mut replica = TestReplica::founded(1);
             let feature_level = Some(FeatureLevel(level));
-            replica.done(Command::Report(Report { feature_level, ..report(1) }));
+            replica.done(Command::Report(MemberReport { feature_level, ..report(1) }));
             parse_new(&replica.state, &files)
         };
         let refusal = at_level(2).unwrap_err();

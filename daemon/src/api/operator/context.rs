@@ -16,9 +16,10 @@ use crate::api::node_calls::NodeCalls;
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
 use crate::etcd_clients::{EtcdClientError, EtcdClients};
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use muster_state::{
-    Actor, ClusterState, Command, OPERATOR_CHANGES, OperatorOrigin, Outcome, Refusal, RefusalKind,
+    AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
+    OperatorOrigin, RefusalKind,
 };
 
 /// Marks the error of a command that the state has refused, and so recorded.
@@ -27,7 +28,7 @@ pub(super) const AUDITED_METADATA: &str = "muster-audited";
 /// Shared context of the operator calls.
 #[derive(Debug)]
 pub struct OperatorContext {
-    pub(super) group: Group,
+    pub(super) group: RaftGroup,
     pub(super) node_calls: Arc<NodeCalls>,
     pub(super) liveness: watch::Receiver<LivenessView>,
     pub(super) endpoint: Endpoint,
@@ -39,7 +40,7 @@ pub struct OperatorContext {
 pub(super) struct CallContext {
     pub(super) key: OperatorKey,
     /// The author of its commands.
-    pub(super) actor: Actor,
+    pub(super) actor: AuditActor,
     pub(super) address: IpAddr,
     /// A name or a node id; `None` for this node.
     pub(super) node: Option<String>,
@@ -47,7 +48,7 @@ pub(super) struct CallContext {
 
 impl OperatorContext {
     pub fn new(
-        group: Group,
+        group: RaftGroup,
         endpoint: Endpoint,
         node_calls: Arc<NodeCalls>,
         liveness: watch::Receiver<LivenessView>,
@@ -56,11 +57,11 @@ impl OperatorContext {
     }
 
     /// Returns the author of an operator's commands, with its address if every member can read it.
-    pub(super) fn actor(&self, origin: OperatorOrigin) -> Actor {
+    pub(super) fn actor(&self, origin: OperatorOrigin) -> AuditActor {
         if self.group.state().feature_level() < OPERATOR_CHANGES {
-            return Actor::Operator(origin.key);
+            return AuditActor::Operator(origin.key);
         }
-        Actor::RemoteOperator(origin)
+        AuditActor::RemoteOperator(origin)
     }
 
     /// Finds the member that a call names; this node if it names none.
@@ -89,7 +90,7 @@ impl OperatorContext {
     }
 
     /// Proposes a command to the group. A refusal becomes an error.
-    pub(super) async fn propose(&self, command: Command) -> Result<Outcome, Status> {
+    pub(super) async fn propose(&self, command: Command) -> Result<CommandOutcome, Status> {
         let outcome = self.group.propose(command).await.map_err(|e| unavailable(&e))?;
         outcome.into_result().map_err(|refusal| {
             let mut status = refusal_status(refusal);
@@ -115,8 +116,8 @@ pub(super) fn not_begun(mut status: Status) -> Status {
 }
 
 /// Converts a refused command to a gRPC error.
-pub(super) fn refusal_status(refusal: Refusal) -> Status {
-    let Refusal { kind, message } = refusal;
+pub(super) fn refusal_status(refusal: CommandRefusal) -> Status {
+    let CommandRefusal { kind, message } = refusal;
     match kind {
         RefusalKind::NotAllowed => Status::permission_denied(message),
         RefusalKind::Invalid => Status::invalid_argument(message),

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::stream;
-use muster_kubernetes::api::cordon::{self, Uncordon};
+use muster_kubernetes::api::cordon::{self, UncordonOutcome};
 use muster_kubernetes::api::drain::{self, PodsLeft};
-use muster_kubernetes::api::nodes::{Cordon, PATH};
-use muster_kubernetes::api::{ApiError, Client, Verb};
+use muster_kubernetes::api::nodes::{CordonOwner, PATH};
+use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb};
 use muster_messages::operator as wire;
 use muster_services::BoxStream;
 use muster_state::AuditAction;
@@ -40,7 +40,7 @@ struct Target {
     name: NodeName,
     /// Name of the operator that calls.
     operator: String,
-    client: Client,
+    client: KubernetesApiClient,
 }
 
 impl OperatorContext {
@@ -119,18 +119,19 @@ impl OperatorContext {
         &self,
         target: &mut Target,
         is_set: bool,
-    ) -> Result<Option<Cordon>, Status> {
+    ) -> Result<Option<CordonOwner>, Status> {
         let Target { id, name, operator, client } = target;
         let (path, mut attempts) = (format!("{PATH}/{name}"), 0);
         loop {
             let node = client.get(&path).await.map_err(|error| api_failure(name, &error))?;
             let new = if is_set {
-                Some(Cordon::Operator(operator.clone()))
+                Some(CordonOwner::Operator(operator.clone()))
             } else {
-                self.after_uncordon(*id, Cordon::of(&node)).await?
+                self.after_uncordon(*id, CordonOwner::of(&node)).await?
             };
             attempts += 1;
-            match client.change(Verb::Merge, &path, &cordon::patch(&node, new.as_ref())).await {
+            match client.change(WriteVerb::Merge, &path, &cordon::patch(&node, new.as_ref())).await
+            {
                 Ok(()) => return Ok(new),
                 Err(error) if error.is_conflict() && attempts < MAX_ATTEMPTS => {}
                 Err(error) => return Err(api_failure(name, &error)),
@@ -142,16 +143,16 @@ impl OperatorContext {
     async fn after_uncordon(
         &self,
         node: NodeId,
-        found: Option<Cordon>,
-    ) -> Result<Option<Cordon>, Status> {
+        found: Option<CordonOwner>,
+    ) -> Result<Option<CordonOwner>, Status> {
         let state = self.current().await?;
         let holder = state.rollout().filter(|rollout| {
             rollout.disruption.needs_drain() && rollout.disrupted().any(|held| held.node == node)
         });
-        match Uncordon::decide(found.as_ref(), holder.is_some()) {
-            Uncordon::Remove => Ok(None),
-            Uncordon::HandOver => Ok(Some(Cordon::Rollout)),
-            Uncordon::Refuse => Err(Status::failed_precondition(format!(
+        match UncordonOutcome::decide(found.as_ref(), holder.is_some()) {
+            UncordonOutcome::Remove => Ok(None),
+            UncordonOutcome::HandOver => Ok(Some(CordonOwner::Rollout)),
+            UncordonOutcome::Refuse => Err(Status::failed_precondition(format!(
                 "rollout {} has cordoned {} for the restart of its machine, and uncordons it afterwards\n\
                  try: `musterctl rollout status`, or `musterctl rollout abort`",
                 holder.map(|rollout| rollout.id).unwrap_or_default(),

@@ -9,7 +9,7 @@ use muster_init::units::etcd::client::{
     CallErrorKind, EtcdCallError, EtcdClient, MemberClient, snapshot,
 };
 use muster_messages::operator as wire;
-use muster_pki::leaf::{self, Profile};
+use muster_pki::leaf::{self, CertificateProfile};
 use muster_services::BoxStream;
 use muster_state::rotation::RotatedKey;
 use muster_types::etcd::{EtcdMember, EtcdMemberId, url};
@@ -283,8 +283,10 @@ impl OperatorContext {
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
         let lifetime = self.within_access(caller, lifetime(request.ttl_ms)?);
         let name = state.operator(&caller.key).map_or("operator", |operator| &operator.name);
-        let profile =
-            Profile::EtcdClient { common_name: etcd_clients::common_name(name), lifetime };
+        let profile = CertificateProfile::EtcdClient {
+            common_name: etcd_clients::common_name(name),
+            lifetime,
+        };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
         let endpoints = etcd_clients::members(&state).map(|(_, address)| url(address)).collect();
@@ -365,13 +367,13 @@ fn defrag_status(kind: CallErrorKind, status: Status) -> Status {
 #[cfg(test)]
 mod tests {
     use muster_pki::identity::node_id;
-    use muster_pki::token::Verifier;
+    use muster_pki::token::TokenVerifier;
     use muster_types::{ClusterId, FeatureLevel, LogIndex};
     use tonic::Code;
 
     use super::*;
-    use muster_state::command::{Admit, FoundCluster, Founder};
-    use muster_state::{Command, Outcome, TimestampedCommand};
+    use muster_state::command::{AdmitMember, FoundCluster, Founder};
+    use muster_state::{Command, CommandOutcome, TimestampedCommand};
 
     const fn key(number: u8) -> muster_types::PublicKey {
         muster_types::PublicKey::from_bytes([number; 32])
@@ -386,7 +388,7 @@ mod tests {
     }
 
     fn admit(name: &str, number: u8, role: Role) -> Command {
-        Command::Admit(Admit {
+        Command::Admit(AdmitMember {
             public_key: key(number),
             name: name.parse().unwrap(),
             role,
@@ -420,7 +422,7 @@ mod tests {
             founders: vec![founder(1)],
             operators: Vec::new(),
             token: "foundingaa".parse().unwrap(),
-            verifier: Verifier::from_bytes(&[1; 64]).unwrap(),
+            verifier: TokenVerifier::from_bytes(&[1; 64]).unwrap(),
             config_digest: [5; 32],
         }));
         let late = admit("cp-2", 2, Role::ControlPlane);
@@ -429,7 +431,7 @@ mod tests {
             (1..).map(LogIndex).zip([found, late, admit("worker-1", 3, Role::Worker)])
         {
             let outcome = state.apply(index, &TimestampedCommand { now, command });
-            assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+            assert!(!matches!(outcome, CommandOutcome::Refused(_)), "{outcome:?}");
         }
         let refused = |number| refuse_without_etcd(&state, &node_id(&key(number))).err();
         assert!(refused(1).is_none(), "it runs etcd");

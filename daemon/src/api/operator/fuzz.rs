@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::operator as wire;
 use muster_types::{ClusterId, LogIndex, OperatorRole, PublicKey, UnixMillis};
 use prost::Message as _;
@@ -11,15 +11,15 @@ use prost::Message as _;
 use super::{config, etcd, operators, rollout_request, tokens};
 use muster_state::command::{FoundCluster, Founder, PutOperator};
 use muster_state::{
-    Actor, ClusterState, Command, Operator, Outcome, TimestampedCommand, limits, view,
+    AuditActor, ClusterState, Command, CommandOutcome, Operator, TimestampedCommand, limits, view,
 };
 
 fn key(number: u8) -> PublicKey {
     PublicKey::from_bytes([number; 32])
 }
 
-fn alice() -> Actor {
-    Actor::Operator(key(2).into())
+fn alice() -> AuditActor {
+    AuditActor::Operator(key(2).into())
 }
 
 fn founded() -> ClusterState {
@@ -36,13 +36,13 @@ fn founded() -> ClusterState {
         }],
         operators: vec![Operator::of_founding(key(2).into(), "alice".to_owned(), admin)],
         token: "foundingaa".parse().expect("a token id"),
-        verifier: muster_pki::token::Verifier::from_bytes(&[1; 64]).expect("64 bytes"),
+        verifier: muster_pki::token::TokenVerifier::from_bytes(&[1; 64]).expect("64 bytes"),
         config_digest: [5; 32],
     };
     let command = Command::FoundCluster(Box::new(found));
     let now = UnixMillis::from_millis(1_700_000_000_000);
     let outcome = state.apply(LogIndex(1), &TimestampedCommand { now, command });
-    assert_eq!(outcome, Outcome::Done);
+    assert_eq!(outcome, CommandOutcome::Done);
     state
 }
 
@@ -164,12 +164,12 @@ fn operator_request() {
 fn read<T>(
     decoded: Result<T, prost::DecodeError>,
     look: impl FnOnce(T) -> Result<(), String>,
-) -> Verdict {
+) -> FuzzVerdict {
     match decoded {
         Err(error) => refused(error),
         Ok(message) => match look(message) {
             Err(why) => refused(why),
-            Ok(()) => Verdict::Accepted,
+            Ok(()) => FuzzVerdict::Accepted,
         },
     }
 }
@@ -178,7 +178,7 @@ fn read<T>(
 fn put_operator(founded: &ClusterState, put: PutOperator) -> Result<(), String> {
     let mut state = founded.clone();
     let by = muster_pki::identity::node_id(&key(1));
-    let report = muster_state::Report {
+    let report = muster_state::MemberReport {
         node: by,
         addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
         version: muster_types::VersionText::default(),
@@ -203,7 +203,7 @@ fn put_operator(founded: &ClusterState, put: PutOperator) -> Result<(), String> 
 }
 
 /// Checks that the state bounds each token that the call accepts, or refuses it with a reason.
-fn created(founded: &ClusterState, body: &[u8]) -> Verdict {
+fn created(founded: &ClusterState, body: &[u8]) -> FuzzVerdict {
     read(wire::CreateTokenRequest::decode(body), |request| {
         let verifier = request.verifier.clone();
         let create =
@@ -214,7 +214,7 @@ fn created(founded: &ClusterState, body: &[u8]) -> Verdict {
         let now = state.now().saturating_add(Duration::from_millis(1));
         let command = Command::CreateToken(create);
         let stamped = TimestampedCommand { now, command };
-        if let Outcome::Refused(refusal) = state.apply(LogIndex(2), &stamped) {
+        if let CommandOutcome::Refused(refusal) = state.apply(LogIndex(2), &stamped) {
             return Err(refusal.message);
         }
         let token = state.token(&id).expect("just created");
@@ -225,7 +225,7 @@ fn created(founded: &ClusterState, body: &[u8]) -> Verdict {
 }
 
 /// Reads a request about the configuration, the events, the audit log or the removal of an operator.
-fn config_or_log(state: &ClusterState, kind: u8, body: &[u8]) -> Verdict {
+fn config_or_log(state: &ClusterState, kind: u8, body: &[u8]) -> FuzzVerdict {
     let find = |version| {
         config::find(state, muster_types::ConfigVersion(version))
             .map(drop)

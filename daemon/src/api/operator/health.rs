@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_messages::operator as wire;
-use muster_types::kubernetes::{UNITS, UnitRow};
+use muster_types::kubernetes::{UNITS, UnitDescriptor};
 use muster_types::text::sanitize;
 use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
@@ -16,7 +16,7 @@ use super::warnings::{HealthInputs, MAX_FINDINGS};
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
-use muster_state::{ClusterState, PendingReset, QuorumEvidence, failure_tolerance};
+use muster_state::{ClusterState, PendingOperatorReset, QuorumEvidence, failure_tolerance};
 
 /// Maximum clock offset between two nodes, in milliseconds. Certificates are backdated by more;
 /// beyond this offset, logs and leases become confusing.
@@ -199,7 +199,7 @@ fn waiting(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
 /// Returns the check of a unit of Kubernetes; `None` if no node has that unit. A node's own condition is only the
 /// first of its problems.
 fn unit_check(
-    row: &UnitRow,
+    row: &UnitDescriptor,
     state: &ClusterState,
     nodes: &[wire::NodeStatusReply],
 ) -> Option<wire::Check> {
@@ -213,7 +213,8 @@ fn unit_check(
         is_used |= unit.is_some();
         findings.extend(unit.and_then(|unit| unit_finding(&node.name, unit)));
         // A ready node without any such unit runs no Kubernetes.
-        if !node.ready && node.units.iter().all(|other| UnitRow::find(&other.name).is_none()) {
+        if !node.ready && node.units.iter().all(|other| UnitDescriptor::find(&other.name).is_none())
+        {
             unexamined = unexamined.or(Some(&node.name));
         }
     }
@@ -281,7 +282,7 @@ fn diverged(state: &ClusterState) -> Vec<String> {
 /// Resets of the operators that wait for more consents: root on some control-plane machines wants one.
 fn resets(state: &ClusterState) -> Vec<String> {
     let pending = state.pending_resets(cluster_now(state)).into_iter();
-    let finding = |reset: PendingReset| {
+    let finding = |reset: PendingOperatorReset| {
         let nodes: Vec<_> = reset.nodes.iter().map(|node| state.name_or_id(node)).collect();
         format!(
             "root on {} wants {} to be an admin with the key {}, and {} machines must consent; if you do \
@@ -347,7 +348,7 @@ fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::Replica;
+    use muster_state::fixtures::TestReplica;
     use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 
     use super::*;
@@ -355,7 +356,7 @@ mod tests {
     /// The bug: only the first problem of a node was named.
     #[test]
     fn each_unit_of_kubernetes_has_its_own_check() {
-        let state = Replica::with_etcd(1).state;
+        let state = TestReplica::with_etcd(1).state;
         let node = |name: &str, units: &[(&str, &str)]| wire::NodeStatusReply {
             name: name.to_owned(),
             units: units

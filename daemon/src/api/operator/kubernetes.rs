@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use muster_kubernetes::api::rbac;
 use muster_messages::operator as wire;
 use muster_messages::operator::kubeconfig_request::Role;
-use muster_pki::leaf::{self, Profile};
+use muster_pki::leaf::{self, CertificateProfile};
 use muster_state::AuditAction;
 use muster_state::rotation::RotatedKey;
 use muster_types::UnixMillis;
@@ -50,7 +50,7 @@ impl OperatorContext {
             .ok_or_else(|| Status::unauthenticated("no longer an operator"))?;
         let user = format!("muster:{}", operator.name);
         let subject = format!("user {user} in {group} for {} s", lifetime.as_secs());
-        let profile = Profile::KubernetesClient { user, group: Some(group), lifetime };
+        let profile = CertificateProfile::KubernetesClient { user, group: Some(group), lifetime };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
         let action =

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_kubernetes::api::Client;
-use muster_kubernetes::api::nodes::{self, Cordon, NodeSummary};
+use muster_kubernetes::api::KubernetesApiClient;
+use muster_kubernetes::api::nodes::{self, CordonOwner, NodeSummary};
 use muster_kubernetes::spec::KeyFile;
 use muster_kubernetes::units::{RunningUnit, skew_warnings};
 use muster_messages::hello::NodeRole;
@@ -63,9 +63,9 @@ impl OperatorContext {
     }
 
     /// Returns a client of the API; `None` while this node runs no Kubernetes.
-    pub(super) fn kubernetes_client(&self) -> Option<Client> {
+    pub(super) fn kubernetes_client(&self) -> Option<KubernetesApiClient> {
         let specs = self.node_calls.status.status.get(|node| node.kubernetes.specs.clone())?;
-        Some(Client::local(&specs, KeyFile::AdminClient))
+        Some(KubernetesApiClient::local(&specs, KeyFile::AdminClient))
     }
 
     async fn node_summaries(&self) -> Result<BTreeMap<String, NodeSummary>, String> {
@@ -148,10 +148,10 @@ fn object_message(summary: NodeSummary) -> wire::NodeObject {
     }
 }
 
-pub(super) fn cordon_message(cordon: Cordon) -> wire::Cordon {
+pub(super) fn cordon_message(cordon: CordonOwner) -> wire::Cordon {
     match cordon {
-        Cordon::Rollout => wire::Cordon { by_rollout: true, operator: String::new() },
-        Cordon::Operator(operator) => wire::Cordon { by_rollout: false, operator },
-        Cordon::Other => wire::Cordon::default(),
+        CordonOwner::Rollout => wire::Cordon { by_rollout: true, operator: String::new() },
+        CordonOwner::Operator(operator) => wire::Cordon { by_rollout: false, operator },
+        CordonOwner::Other => wire::Cordon::default(),
     }
 }

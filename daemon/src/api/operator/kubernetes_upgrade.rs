@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_kubernetes::units::{check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
@@ -137,7 +137,7 @@ fn left_out<'a>(nodes: &'a [wire::KubernetesNode], planned: &BTreeSet<&str>) -> 
 
 /// Returns true if a rollback takes the node to a version that cannot be checked.
 fn is_rollback_unknown(node: &wire::KubernetesNode) -> bool {
-    let has_version = node.rollback_version.parse::<Version>().is_ok();
+    let has_version = node.rollback_version.parse::<ProgramVersion>().is_ok();
     match RollbackTarget::try_from(node.rollback_target) {
         Ok(RollbackTarget::Unchanged) => false,
         Ok(RollbackTarget::Known) => !has_version,
@@ -149,9 +149,9 @@ fn is_rollback_unknown(node: &wire::KubernetesNode) -> bool {
 
 /// Applies the rules of a downgrade to the planned nodes. Each returns to a version of its own.
 fn check_rollback(nodes: &[wire::KubernetesNode], planned: &BTreeSet<&str>) -> Result<(), String> {
-    let mut by_target = BTreeMap::<Version, BTreeSet<&str>>::new();
+    let mut by_target = BTreeMap::<ProgramVersion, BTreeSet<&str>>::new();
     for node in nodes.iter().filter(|node| planned.contains(node.name.as_str())) {
-        if let Ok(target) = node.rollback_version.parse::<Version>() {
+        if let Ok(target) = node.rollback_version.parse::<ProgramVersion>() {
             by_target.entry(target).or_default().insert(node.name.as_str());
         }
     }
@@ -184,7 +184,7 @@ fn rollback_order<'a>(
     units.retain(|unit| control_plane().any(|node| node.name == unit.node));
     let lowered = units.iter().filter(|unit| unit.name == API_SERVER).filter_map(|server| {
         let node = selected().find(|node| node.name == server.node)?;
-        let target = node.rollback_version.parse::<Version>().ok()?;
+        let target = node.rollback_version.parse::<ProgramVersion>().ok()?;
         (target.minor < server.version.minor).then_some(target)
     });
     let Some(oldest) = lowered.min() else { return Ok(RollbackOrder::AtOnce) };
@@ -215,11 +215,11 @@ fn rollback_order<'a>(
 }
 
 /// Returns the version of Kubernetes that an upgrade brings to this cluster, if any.
-fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<Version> {
+fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<ProgramVersion> {
     let Disruption::Upgrade { release } = &plan.disruption else { return None };
     state.kubernetes()?;
     let release = state.releases().iter().find(|known| known.digest == *release)?;
-    release.kubernetes.as_ref().map(Version::from)
+    release.kubernetes.as_ref().map(ProgramVersion::from)
 }
 
 #[cfg(test)]

@@ -88,18 +88,18 @@ fn gets_lines(
 #[cfg(test)]
 mod tests {
     use muster_state::command::PutOperator;
-    use muster_state::fixtures::{ADMIN, Replica, START, by, id, name, operator_key, report};
-    use muster_state::{Command, Report};
+    use muster_state::fixtures::{ADMIN, START, TestReplica, by, id, name, operator_key, report};
+    use muster_state::{Command, MemberReport};
     use muster_types::{FeatureLevel, NodeSelector, OperatorRole};
 
     use super::*;
 
     #[test]
     fn a_limited_operator_gets_the_last_lines_of_its_own_nodes_only() {
-        let mut replica = Replica::founded(3);
+        let mut replica = TestReplica::founded(3);
         for node in 1..=3 {
             let feature_level = Some(FeatureLevel(2));
-            replica.done(Command::Report(Report { feature_level, ..report(node) }));
+            replica.done(Command::Report(MemberReport { feature_level, ..report(node) }));
         }
         let bob = operator_key(210);
         replica.done(Command::PutOperator(PutOperator {
@@ -128,7 +128,7 @@ mod tests {
         let mut statuses = vec![wire::NodeStatusReply { units, ..Default::default() }; 13];
         statuses[0].units.clear();
         let nodes = (1..=13).map(id).zip(&mut statuses).collect();
-        let asked = to_ask(&Replica::founded(3).state, &operator_key(ADMIN), nodes, START);
+        let asked = to_ask(&TestReplica::founded(3).state, &operator_key(ADMIN), nodes, START);
         assert!(asked.iter().map(|(node, _)| *node).eq((2..=11).map(id)));
     }
 

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use muster_messages::operator as wire;
 use muster_messages::operator::access::Role;
 use muster_state::command::{PutOperator, RemoveOperator};
-use muster_state::{Actor, ClusterState, Command, Operator, Refusal, RefusalKind, view};
+use muster_state::{
+    AuditActor, ClusterState, Command, CommandRefusal, Operator, RefusalKind, view,
+};
 use muster_types::time::whole_millis;
 use muster_types::{DurationMillis, NodeSelector, OperatorRole, UnixMillis};
 use tonic::Status;
@@ -69,10 +71,10 @@ impl OperatorContext {
     }
 }
 
-fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Operator, Refusal> {
+fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Operator, CommandRefusal> {
     state.operator_by_name(name).ok_or_else(|| {
         let names: Vec<_> = state.operators().map(|operator| operator.name.as_str()).collect();
-        Refusal::new(
+        CommandRefusal::new(
             RefusalKind::NoSuchOperator,
             format!("there is no operator {name:?}; the operators are {}", names.join(", ")),
         )
@@ -80,7 +82,7 @@ fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Operator, Refusal
 }
 
 /// Refuses the name of a node that is no member: a typing error.
-fn check_nodes(state: &ClusterState, put: &PutOperator) -> Result<(), Refusal> {
+fn check_nodes(state: &ClusterState, put: &PutOperator) -> Result<(), CommandRefusal> {
     put.nodes.iter().try_for_each(|selector| match selector {
         NodeSelector::Name(name) => state.find(name.as_str()).map(drop),
         NodeSelector::Role(_) => Ok(()),
@@ -89,7 +91,7 @@ fn check_nodes(state: &ClusterState, put: &PutOperator) -> Result<(), Refusal> {
 
 /// Converts a request to the command that adds an operator.
 pub(super) fn parse_add_operator(
-    by: Actor,
+    by: AuditActor,
     request: wire::AddOperatorRequest,
 ) -> Result<PutOperator, Status> {
     let public_key = request.public_key.parse();
@@ -106,7 +108,7 @@ pub(super) fn parse_add_operator(
 
 /// Converts a request to the command that changes an operator.
 pub(super) fn parse_change_operator(
-    by: Actor,
+    by: AuditActor,
     known: &Operator,
     request: wire::ChangeOperatorRequest,
     now: UnixMillis,

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use muster_messages::node::{TakeOverReply, TakeOverRequest};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::rollout::RolloutPhase;
-use muster_state::{ClusterState, Command, Member, RecoveryPlan, Survivor, decide_recovery};
+use muster_state::{ClusterState, Command, Member, RecoveryPlan, SurvivingNode, decide_recovery};
 use muster_types::NodeId;
 use muster_types::address::address_strings;
 use muster_types::wire::SILENT_NODE_METADATA;
@@ -29,7 +29,7 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 struct Inventory {
     state: Arc<ClusterState>,
     nodes: Vec<wire::NodeInventory>,
-    survivors: BTreeMap<NodeId, Survivor>,
+    survivors: BTreeMap<NodeId, SurvivingNode>,
     plan: Option<RecoveryPlan>,
 }
 
@@ -63,7 +63,7 @@ impl OperatorContext {
         }
         match plan.raft_source.and_then(|node| survivors.get_key_value(&node)) {
             None => drop(self.propose(Command::Recover(plan.command)).await?),
-            Some((node, Survivor { raft, .. })) => {
+            Some((node, SurvivingNode { raft, .. })) => {
                 let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index);
                 let request =
                     TakeOverRequest { command: encode(&plan.command), term, leader, index };
@@ -134,8 +134,8 @@ fn check_not_behind(nodes: &[wire::NodeInventory], own: &[u8]) -> Result<(), Sta
 }
 
 /// Returns the node as a survivor; `None` if it did not answer.
-fn survivor(node: &wire::NodeInventory) -> Option<Survivor> {
-    Some(Survivor {
+fn survivor(node: &wire::NodeInventory) -> Option<SurvivingNode> {
+    Some(SurvivingNode {
         leaderless_for: (!node.has_leader).then(|| Duration::from_millis(node.leaderless_ms)),
         raft: convert::log_end(node.raft.as_ref()?),
         etcd: node.etcd.as_ref().map(convert::log_end),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
-use muster_state::command::Remove;
+use muster_state::command::RemoveMember;
 use muster_state::{
     ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
     failure_tolerance,
@@ -37,13 +37,18 @@ impl OperatorContext {
     ) -> Result<wire::RemoveNodeReply, Status> {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let name =
-            self.remove(&state, Remove { node, by: caller.actor, force: request.force }).await?;
+        let name = self
+            .remove(&state, RemoveMember { node, by: caller.actor, force: request.force })
+            .await?;
         Ok(wire::RemoveNodeReply { name: name.to_string(), id: node.to_string() })
     }
 
     /// Removes a node, for an operator or for a reset. Returns its name.
-    pub async fn remove(&self, state: &ClusterState, remove: Remove) -> Result<NodeName, Status> {
+    pub async fn remove(
+        &self,
+        state: &ClusterState,
+        remove: RemoveMember,
+    ) -> Result<NodeName, Status> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
         // The decision comes before the first change.
         let plan = decide_removal(state, &evidence, &remove).map_err(refusal_status)?;
@@ -69,7 +74,7 @@ impl OperatorContext {
     ) -> Result<wire::PlanRemovalReply, Status> {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = Remove { node, by: caller.actor, force: request.force };
+        let remove = RemoveMember { node, by: caller.actor, force: request.force };
         let evidence = self.removal_evidence(&state, &node).await?;
         let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
         let members = muster_state::view::members(&state, &self.seen(None)).members;

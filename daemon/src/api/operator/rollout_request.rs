@@ -12,8 +12,8 @@ use muster_release::{Architecture, Digest, Version};
 use muster_state::command::StartRollout;
 use muster_state::feature_level::NEWER_ROLLOUTS;
 use muster_state::rollout::{Disruption, DrainPolicy, MaintenanceWindow, RolloutOptions, view};
-use muster_state::rotation::{Replacement, RotatedKey, RotationPhase};
-use muster_state::{Actor, ClusterState, PowerAction, Refusal, RefusalKind};
+use muster_state::rotation::{ReplacementKeys, RotatedKey, RotationPhase};
+use muster_state::{AuditActor, ClusterState, CommandRefusal, PowerAction, RefusalKind};
 use muster_types::error::chain;
 use muster_types::kubernetes::is_worker_unit;
 use muster_types::text::sanitize;
@@ -32,7 +32,7 @@ pub(super) fn select(
     state: &ClusterState,
     texts: &[String],
     all: &str,
-) -> Result<Vec<NodeId>, Refusal> {
+) -> Result<Vec<NodeId>, CommandRefusal> {
     let mut nodes = Vec::new();
     let all = [all.to_owned()];
     for text in if texts.is_empty() { &all } else { texts } {
@@ -57,9 +57,9 @@ pub(super) fn select(
 
 pub(super) fn parse_start(
     state: &ClusterState,
-    by: Actor,
+    by: AuditActor,
     request: wire::StartRolloutRequest,
-) -> Result<StartRollout, Refusal> {
+) -> Result<StartRollout, CommandRefusal> {
     let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
     let allows_downgrade = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.allows_downgrade);
     let encryption_key = match kind {
@@ -100,11 +100,14 @@ pub(super) fn parse_start(
     Ok(StartRollout { nonce, disruption, options, nodes, by, domains, replacement, stage: None })
 }
 
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(RefusalKind::Invalid, message)
+fn invalid(message: impl Into<String>) -> CommandRefusal {
+    CommandRefusal::new(RefusalKind::Invalid, message)
 }
 
-fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disruption, Refusal> {
+fn parse_disruption(
+    state: &ClusterState,
+    kind: Option<Kind>,
+) -> Result<Disruption, CommandRefusal> {
     Ok(match kind {
         Some(Kind::Reboot(Reboot { os })) => {
             Disruption::Reboot { os: Some(os).filter(|os| !os.is_empty()) }
@@ -123,17 +126,17 @@ fn parse_disruption(state: &ClusterState, kind: Option<Kind>) -> Result<Disrupti
         }
         Some(Kind::RestartMachine(_)) => {
             let message = "only the updater of a machine announces its restart, through FleetLock";
-            return Err(Refusal::new(RefusalKind::NotAllowed, message));
+            return Err(CommandRefusal::new(RefusalKind::NotAllowed, message));
         }
         None => {
             let message =
                 "this musterd does not know the kind of the rollout; musterctl may be newer";
-            return Err(Refusal::new(RefusalKind::Invalid, message));
+            return Err(CommandRefusal::new(RefusalKind::Invalid, message));
         }
     })
 }
 
-fn parse_options(options: wire::RolloutOptions) -> Result<RolloutOptions, Refusal> {
+fn parse_options(options: wire::RolloutOptions) -> Result<RolloutOptions, CommandRefusal> {
     let millis = |value, default: Duration| match value {
         0 => DurationMillis::from_millis(muster_types::time::whole_millis(default)),
         value => DurationMillis::from_millis(value),
@@ -157,7 +160,7 @@ fn parse_options(options: wire::RolloutOptions) -> Result<RolloutOptions, Refusa
     })
 }
 
-fn parse_rotation(state: &ClusterState, rotate: &Rotate) -> Result<Disruption, Refusal> {
+fn parse_rotation(state: &ClusterState, rotate: &Rotate) -> Result<Disruption, CommandRefusal> {
     let parse = |value: &i32| {
         view::KEYS.into_iter().find_map(|(key, known)| (*value == i32::from(known)).then_some(key))
     };
@@ -175,17 +178,20 @@ fn parse_rotation(state: &ClusterState, rotate: &Rotate) -> Result<Disruption, R
     Ok(Disruption::Rotate { keys, phase: RotationPhase::Trust, pauses })
 }
 
-fn new_keys(state: &ClusterState, encryption_key: Option<EncryptionKey>) -> Option<Replacement> {
+fn new_keys(
+    state: &ClusterState,
+    encryption_key: Option<EncryptionKey>,
+) -> Option<ReplacementKeys> {
     let (birth, present) = state.birth().zip(state.authorities())?;
     let authorities =
         generate_authorities(&birth.cluster_name, &birth.cluster_id, cluster_now(state).into());
     let cross_certificate = present.machine.cross_certify(&authorities.machine).to_vec();
-    Some(Replacement { authorities, cross_certificate, encryption_key })
+    Some(ReplacementKeys { authorities, cross_certificate, encryption_key })
 }
 
 /// Returns the release of the last upgrade, if a node has kept it. After one that has failed, no operator means the
 /// good one before it.
-fn last_upgrade(state: &ClusterState) -> Result<Digest, Refusal> {
+fn last_upgrade(state: &ClusterState) -> Result<Digest, CommandRefusal> {
     let mut upgrades = state
         .rollouts()
         .rev()
@@ -215,7 +221,11 @@ fn last_upgrade(state: &ClusterState) -> Result<Digest, Refusal> {
 }
 
 /// Numbers the values of a label, in the order of the nodes. Nodes without it are one domain.
-fn domains(state: &ClusterState, nodes: &[NodeId], label: &str) -> Result<Vec<u16>, Refusal> {
+fn domains(
+    state: &ClusterState,
+    nodes: &[NodeId],
+    label: &str,
+) -> Result<Vec<u16>, CommandRefusal> {
     if label.is_empty() {
         return Ok(Vec::new());
     }
@@ -240,7 +250,7 @@ fn domains(state: &ClusterState, nodes: &[NodeId], label: &str) -> Result<Vec<u1
 }
 
 /// Returns the digest of a release for an architecture, by default this node's.
-fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, Refusal> {
+fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, CommandRefusal> {
     let Upgrade { version, architecture, kubernetes, .. } = upgrade;
     let name = if architecture.is_empty() { std::env::consts::ARCH } else { architecture };
     let architecture = name.parse::<Architecture>().map_err(|error| invalid(error.to_string()))?;
@@ -263,7 +273,7 @@ fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, Refus
     found.map(|release| release.digest).ok_or_else(|| {
         let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        Refusal::new(
+        CommandRefusal::new(
             RefusalKind::Invalid,
             format!(
                 "the cluster keeps no release {:?} for {architecture}; it has {known}; add one with \

@@ -10,7 +10,7 @@ use muster_state::rollout::{
     Disruption, DrainPolicy, IS_OFF, NodeProgress, Rollout, RolloutDecision, RolloutObservation,
     RolloutPhase, SettleTime, next_step, obstacles, view,
 };
-use muster_state::{Actor, ClusterState, Command, Refusal, RefusalKind};
+use muster_state::{AuditActor, ClusterState, Command, CommandRefusal, RefusalKind};
 use muster_types::{LogIndex, NodeId};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -252,13 +252,13 @@ fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservatio
 
 fn parse_control(
     state: &ClusterState,
-    by: Actor,
+    by: AuditActor,
     request: &wire::ControlRolloutRequest,
-) -> Result<ControlRollout, Refusal> {
+) -> Result<ControlRollout, CommandRefusal> {
     let current = state.rollout().map(|rollout| rollout.id);
     let rollout = match request.id {
         0 => current.ok_or_else(|| {
-            Refusal::new(
+            CommandRefusal::new(
                 RefusalKind::Stale,
                 "no rollout is in progress; see `musterctl rollout list`",
             )
@@ -267,7 +267,7 @@ fn parse_control(
     };
     let action = match request.action() {
         Action::Unspecified => {
-            return Err(Refusal::new(RefusalKind::Invalid, "no action is given"));
+            return Err(CommandRefusal::new(RefusalKind::Invalid, "no action is given"));
         }
         Action::Pause => RolloutAction::Pause,
         Action::Resume => RolloutAction::Resume,

@@ -20,7 +20,7 @@ use crate::api::denials::{self, Denials};
 use crate::api::listen::{self, Admission};
 use crate::clock::cluster_now;
 use crate::ports::OperatorPort;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Age at which a connection ends as soon as it has no call. Clients connect again, and idle ones leave
 /// their place to others.
@@ -46,7 +46,7 @@ fn connection_role(state: &ClusterState, key: &OperatorKey) -> Option<OperatorRo
 /// Serves operators until `stop`. Waits for the port while it is busy.
 pub async fn serve(
     port: OperatorPort,
-    group: Group,
+    group: RaftGroup,
     certificate: watch::Receiver<Option<ServerCertificate>>,
     context: Arc<OperatorContext>,
     stop: CancellationToken,

@@ -10,7 +10,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tonic_reflection::server::{Builder, v1, v1alpha};
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Interval of the check for a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,11 @@ pub(super) fn old_reflection() -> v1alpha::ServerReflectionServer<impl v1alpha::
 
 /// Reports until `stop` whether this node can serve the operator API: whether it has a leader. The server as a
 /// whole, whose name is empty, always serves.
-pub(super) async fn report_health(health: HealthReporter, group: Group, stop: CancellationToken) {
+pub(super) async fn report_health(
+    health: HealthReporter,
+    group: RaftGroup,
+    stop: CancellationToken,
+) {
     let mut reported = None;
     loop {
         let can_serve = group.has_live_leader();

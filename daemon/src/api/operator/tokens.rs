@@ -2,15 +2,15 @@
 
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::token::{TokenId, TokenVerifier};
 use muster_types::{DurationMillis, NodeName, UnixMillis};
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
 use crate::clock::cluster_now;
-use muster_state::command::{CreateToken, Grant, RevokeToken};
-use muster_state::{Actor, Command, TokenRecord, TokenStatus, view};
+use muster_state::command::{CreateToken, RevokeToken, TokenGrant};
+use muster_state::{AuditActor, Command, TokenRecord, TokenStatus, view};
 
 impl OperatorContext {
     pub(super) async fn create_token(
@@ -85,20 +85,20 @@ impl OperatorContext {
 
 /// Converts a request to the command that creates a token. The state checks its bounds.
 pub(super) fn parse_create_token(
-    by: Actor,
+    by: AuditActor,
     request: wire::CreateTokenRequest,
 ) -> Result<CreateToken, Status> {
     let invalid = |error: &dyn std::error::Error| {
         Status::invalid_argument(format!("token create: {}", muster_types::error::chain(error)))
     };
     let token: TokenId = request.id.parse().map_err(|e| invalid(&e))?;
-    let verifier = Verifier::from_bytes(&request.verifier).map_err(|e| invalid(&e))?;
+    let verifier = TokenVerifier::from_bytes(&request.verifier).map_err(|e| invalid(&e))?;
     let roles = request.roles.iter().map(|role| {
         NodeRole::role_of(*role).ok_or_else(|| {
             Status::invalid_argument(format!("token create: no node role has the number {role}"))
         })
     });
-    let grant = Grant {
+    let grant = TokenGrant {
         roles: roles.collect::<Result<_, _>>()?,
         ttl: (request.ttl_ms != 0).then_some(DurationMillis::from_millis(request.ttl_ms)),
         uses_allowed: (request.uses_allowed != 0).then_some(request.uses_allowed),

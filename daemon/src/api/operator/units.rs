@@ -7,7 +7,7 @@ use muster_messages::operator::control_unit_request::Action;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{RolloutStep, StartRollout, StepRollout};
 use muster_state::rollout::{Disruption, RolloutOptions, SettleTime, obstacles};
-use muster_state::{Actor, AuditAction, Command};
+use muster_state::{AuditAction, AuditActor, Command};
 use muster_types::{DurationMillis, LogIndex, NodeId};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -91,7 +91,7 @@ impl OperatorContext {
         let disruption = Disruption::RestartUnit { unit: etcd::NAME.to_string() };
         let nonce = rand::random();
         // The operator may be limited to this node, and then may start no rollout.
-        let start = StartRollout::new(nonce, disruption, options, vec![node], Actor::Cluster);
+        let start = StartRollout::new(nonce, disruption, options, vec![node], AuditActor::Cluster);
         let start = Command::StartRollout(Box::new(start));
         if state.feature_level() < start.feature_level()
             || state.rollout().is_some()

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_init::units::etcd::Tuning;
+use muster_init::units::etcd::EtcdTuning;
 use muster_messages::operator as wire;
 use muster_state::rollout::RolloutPhase;
-use muster_state::{AuditAction, Authorities, ClusterState, rotation};
+use muster_state::{AuditAction, ClusterAuthorities, ClusterState, rotation};
 use muster_types::text::{counted, sanitize};
 use muster_types::{NodeName, UnixMillis, VERSION};
 
@@ -119,7 +119,7 @@ impl HealthInputs {
         if let Some(members) = &self.etcd {
             let used = members
                 .iter()
-                .map(|member| (&member.node, member.db_size / (Tuning::default().quota / 100)));
+                .map(|member| (&member.node, member.db_size / (EtcdTuning::default().quota / 100)));
             let full = used
                 .filter(|(_, percent)| *percent >= 80)
                 .map(|(node, percent)| format!("{node} uses {percent} %"));
@@ -180,7 +180,7 @@ fn mixed(members: &[wire::EtcdMemberStatus]) -> Option<String> {
 
 fn expiring(state: &ClusterState, nodes: &[wire::NodeStatusReply], now: UnixMillis) -> Vec<String> {
     let mut findings = Vec::new();
-    for authority in state.authorities().into_iter().flat_map(Authorities::all) {
+    for authority in state.authorities().into_iter().flat_map(ClusterAuthorities::all) {
         let left = UnixMillis::from(authority.not_after()).saturating_duration_since(now);
         if left < AUTHORITY_NOTICE {
             let (kind, days) = (authority.kind(), left.as_secs() / (24 * 60 * 60));
@@ -278,13 +278,13 @@ fn failed_snapshot(node: &wire::NodeStatusReply) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::{Replica, enable_kubernetes, install};
+    use muster_state::fixtures::{TestReplica, enable_kubernetes, install};
 
     use super::*;
 
     #[test]
     fn a_scheduled_snapshot_is_a_backup_once_it_is_uploaded() {
-        let state = Replica::with_etcd(3).state;
+        let state = TestReplica::with_etcd(3).state;
         let now = state.now().saturating_add(Duration::from_hours(100));
         for (name, uploaded) in [("node-1", false), ("node-1", true), ("worker", true)] {
             let snapshots = Some(wire::SavedSnapshots {
@@ -304,7 +304,7 @@ mod tests {
     /// The bug: the limit was always 26 hours. Weekly uploads caused a warning, and hourly ones could stop for a day.
     #[test]
     fn the_age_of_a_snapshot_is_measured_by_the_schedule() {
-        let state = Replica::with_etcd(3).state;
+        let state = TestReplica::with_etcd(3).state;
         let at = |hours| state.now().saturating_add(Duration::from_hours(hours));
         // In hours: the interval, the time of the last upload, and the last time without a warning.
         for (interval, upload, limit) in [
@@ -331,7 +331,7 @@ mod tests {
     /// The bug: a worker could show any text as an error of etcd, and the warning named no node.
     #[test]
     fn a_rejection_by_etcd_counts_from_the_control_plane_only_and_names_the_node() {
-        let state = Replica::with_etcd(3).state;
+        let state = TestReplica::with_etcd(3).state;
         let node = |name: &str| wire::NodeStatusReply {
             name: name.to_owned(),
             etcd_rejection: "denied".to_owned(),
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn each_condition_is_found_and_a_sound_cluster_has_none() {
-        let mut replica = Replica::with_etcd(3);
+        let mut replica = TestReplica::with_etcd(3);
         replica.run(install(0, 1));
         replica.done(enable_kubernetes("10.244.0.0/16", 1));
         let node = |index, size| wire::NodeStatusReply {

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, TE};
 use hyper::{Request, Version};
-use muster_transport::endpoint::{NodeChannel, Trust};
+use muster_transport::endpoint::{ClusterTrust, NodeChannel};
 use muster_types::limits::MAX_VIEW;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -34,13 +34,13 @@ pub(super) struct Views {
     partial: Vec<u8>,
     /// The rest of the last frame.
     unread: Bytes,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
 }
 
 /// Opens the stream of views. They share the unchanged entries of the directory in `trust`.
 pub(super) async fn open(
     channel: NodeChannel,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
 ) -> Result<Views, Status> {
     let request = Request::post(PATH)
         .version(Version::HTTP_2)

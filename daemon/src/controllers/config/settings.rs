@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use muster_init::settings::{Converged, DesiredSettings, Fallback, MachineClaim, SettingsStore};
+use muster_init::settings::{
+    ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
+};
 use muster_messages::node::{ConfigFile, FetchConfigReply};
 use muster_types::{ConfigVersion, NodeName, Role};
 use ring::digest::{SHA256, digest};
@@ -150,7 +152,7 @@ impl SettingsController {
         let fallback = current.fallback.as_ref().map(|fallback| {
             let at = clock::now_millis().saturating_add(Duration::from_millis(fallback.left_ms));
             let (version, settings) = (ConfigVersion(fallback.version), settings(&fallback.files)?);
-            Ok::<_, String>(Fallback { version, settings, at })
+            Ok::<_, String>(FallbackSettings { version, settings, at })
         });
         let (version, settings) = (ConfigVersion(current.version), settings(&current.files)?);
         Ok(DesiredSettings { version, settings, fallback: fallback.transpose()? })
@@ -177,8 +179,12 @@ fn is_connected(node: &NodeStatus) -> bool {
 }
 
 /// Enters the result of a pass. Logs what is new.
-fn update(status: &mut ConfigStatus, found: Converged, other_problems: BTreeMap<String, String>) {
-    let Converged { version, problems, drift } = found;
+fn update(
+    status: &mut ConfigStatus,
+    found: ConvergenceOutcome,
+    other_problems: BTreeMap<String, String>,
+) {
+    let ConvergenceOutcome { version, problems, drift } = found;
     if status.version != version {
         info!(%version, "applied the configuration");
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_messages::node::{ConfigFallback, FetchConfigReply, FetchConfigRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_state::view;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::ConfigVersion;
 use muster_types::limits::MAX_MESSAGE;
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use crate::clock;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusReader;
 
 /// Time limit for a control-plane node to send the configuration.
@@ -33,7 +33,7 @@ const TRIAL_MARGIN: Duration = Duration::from_secs(3);
 pub type CurrentConfig = watch::Sender<Option<Arc<FetchConfigReply>>>;
 
 /// Publishes the configuration of this control-plane node's state until `stop`.
-pub async fn run(group: Group, current: CurrentConfig, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, current: CurrentConfig, stop: CancellationToken) {
     let mut states = group.watch_state();
     let mut last = None;
     loop {
@@ -55,15 +55,15 @@ pub async fn run(group: Group, current: CurrentConfig, stop: CancellationToken) 
 
 /// Inputs of a worker's source.
 #[derive(Debug)]
-pub struct WorkerSource {
+pub struct WorkerConfigSource {
     pub endpoint: Endpoint,
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
     /// Has the cluster view.
     pub status: StatusReader,
     pub current: CurrentConfig,
 }
 
-impl WorkerSource {
+impl WorkerConfigSource {
     /// Fetches the configuration when the cluster view names another one, until `stop`. A version on trial
     /// is fetched again when its trial ends: without an answer, the node returns to the one before.
     pub async fn run(mut self, stop: CancellationToken) {

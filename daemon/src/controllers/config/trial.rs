@@ -8,13 +8,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::clock;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Interval of the check.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
-pub async fn run(group: Group, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, stop: CancellationToken) {
     while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
         let state = group.state();
         let is_over = |ends_at| ends_at <= clock::cluster_now(&state);

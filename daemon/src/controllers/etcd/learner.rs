@@ -41,7 +41,7 @@ impl LearnerWatch {
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::{Replica, admit, etcd_id, id};
+    use muster_state::fixtures::{TestReplica, admit, etcd_id, id};
     use muster_state::{Command, EtcdChange};
     use muster_types::Role;
 
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_learner_may_be_silent_for_one_turn_and_an_answer_begins_another() {
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         replica.done(Command::Admit(admit(2, Role::ControlPlane)));
         let mut watch = LearnerWatch::default();
         let start = Instant::now();

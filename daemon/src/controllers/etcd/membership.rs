@@ -13,9 +13,9 @@ use tracing::{debug, info, warn};
 use super::learner::LearnerWatch;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusWriter;
-use muster_state::etcd::{EtcdMemberPhase, EtcdObservation, Step, next_step};
+use muster_state::etcd::{EtcdMemberPhase, EtcdMembershipStep, EtcdObservation, next_step};
 use muster_state::{ClusterState, Command, EtcdChange};
 use muster_types::NodeId;
 use muster_types::error::chain;
@@ -34,7 +34,7 @@ const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 const REJECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// Runs until `stop`; acts only while this node leads.
-pub async fn run(group: Group, status: StatusWriter, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, status: StatusWriter, stop: CancellationToken) {
     let (mut clients, mut learner) = (EtcdClients::default(), LearnerWatch::default());
     let mut changes = group.watch_state();
     while stop.run_until_cancelled(sleep(CONVERGING_INTERVAL)).await.is_some() {
@@ -76,7 +76,7 @@ fn is_converged(state: &ClusterState) -> bool {
 /// Performs the next step. Returns etcd's error if it rejects the step for a reason that does not
 /// pass by itself.
 async fn reconcile(
-    group: &Group,
+    group: &RaftGroup,
     clients: &mut EtcdClients,
     learner: &mut LearnerWatch,
 ) -> Result<Option<EtcdCallError>, String> {
@@ -110,19 +110,25 @@ async fn reconcile(
 }
 
 /// Describes a step for the log, with member ids as etcd prints them.
-fn describe(state: &ClusterState, step: &Step) -> String {
+fn describe(state: &ClusterState, step: &EtcdMembershipStep) -> String {
     let name = |node: &NodeId| state.name_or_id(node);
     match step {
-        Step::Record(change) => format!("record the change of {}", name(&change.node())),
-        Step::Update { member_id, .. } => format!("correct the peer URL of member {member_id}"),
-        Step::Remove { member_id, of: None } => format!("remove the unknown member {member_id}"),
-        Step::Remove { member_id, of: Some((node, _)) } => {
+        EtcdMembershipStep::Record(change) => {
+            format!("record the change of {}", name(&change.node()))
+        }
+        EtcdMembershipStep::Update { member_id, .. } => {
+            format!("correct the peer URL of member {member_id}")
+        }
+        EtcdMembershipStep::Remove { member_id, of: None } => {
+            format!("remove the unknown member {member_id}")
+        }
+        EtcdMembershipStep::Remove { member_id, of: Some((node, _)) } => {
             format!("remove member {member_id} of {}", name(node))
         }
-        Step::Promote { node, member_id, .. } => {
+        EtcdMembershipStep::Promote { node, member_id, .. } => {
             format!("promote member {member_id} of {}", name(node))
         }
-        Step::Add { node, .. } => format!("add {} as a learner", name(node)),
+        EtcdMembershipStep::Add { node, .. } => format!("add {} as a learner", name(node)),
     }
 }
 
@@ -143,14 +149,17 @@ async fn observe(
 }
 
 /// Performs a step and returns the change to record. A step that etcd has already done succeeds.
-async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, EtcdCallError> {
+async fn perform(
+    client: &EtcdClient,
+    step: EtcdMembershipStep,
+) -> Result<Option<EtcdChange>, EtcdCallError> {
     Ok(match step {
-        Step::Record(change) => Some(change),
-        Step::Update { member_id, peer_url } => {
+        EtcdMembershipStep::Record(change) => Some(change),
+        EtcdMembershipStep::Update { member_id, peer_url } => {
             client.update(member_id, &peer_url).await?;
             None
         }
-        Step::Remove { member_id, of } => {
+        EtcdMembershipStep::Remove { member_id, of } => {
             match client.remove(member_id).await {
                 Ok(_) => {}
                 Err(error) if error.kind == CallErrorKind::MemberNotFound => {}
@@ -158,7 +167,7 @@ async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, 
             }
             of.map(|(node, generation)| EtcdChange::Removed { node, generation })
         }
-        Step::Promote { node, generation, member_id } => {
+        EtcdMembershipStep::Promote { node, generation, member_id } => {
             match client.promote(member_id).await {
                 Ok(_) => {}
                 Err(error) if error.kind == CallErrorKind::NotLearner => {}
@@ -166,7 +175,7 @@ async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, 
             }
             Some(EtcdChange::Promoted { node, generation, member_id })
         }
-        Step::Add { node, generation, peer_url } => {
+        EtcdMembershipStep::Add { node, generation, peer_url } => {
             let (added, _) = client.add_learner(&peer_url).await?;
             Some(EtcdChange::Added { node, generation, member_id: added.id })
         }
@@ -175,7 +184,7 @@ async fn perform(client: &EtcdClient, step: Step) -> Result<Option<EtcdChange>, 
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::{Replica, etcd_id, id};
+    use muster_state::fixtures::{TestReplica, etcd_id, id};
     use muster_types::etcd::EtcdGeneration;
 
     use super::*;
@@ -184,7 +193,7 @@ mod tests {
     #[test]
     fn a_step_is_logged_in_words() {
         let (member_id, generation) = (etcd_id(255), EtcdGeneration::FIRST);
-        let step = Step::Promote { node: id(1), generation, member_id };
-        assert_eq!(describe(&Replica::founded(1).state, &step), "promote member ff of node-1");
+        let step = EtcdMembershipStep::Promote { node: id(1), generation, member_id };
+        assert_eq!(describe(&TestReplica::founded(1).state, &step), "promote member ff of node-1");
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use muster_init::units::etcd::{EtcdUnit, PeerRoute, PeerRoutes};
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusReader;
 
 /// Runs until `stop`.
-pub async fn run(group: Group, etcd: EtcdUnit, own: StatusReader, stop: CancellationToken) {
+pub async fn run(group: RaftGroup, etcd: EtcdUnit, own: StatusReader, stop: CancellationToken) {
     let mut states = group.watch_state();
     let mut addresses = own.addresses();
     // The address of a removed node stays: etcd may need its vote to remove its member.

@@ -5,15 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{
-    Binary, Credential, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdUnit, InitialCluster,
-    TrustedAuthorities, Tuning,
+    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
+    InitialCluster, InstalledEtcdProgram, TrustedAuthorities,
 };
 use muster_pki::authority::AuthorityKind;
-use muster_pki::leaf::{self, KeyPair, Leaf, Profile};
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdPeer, InitialClusterState};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdPeer, InitialClusterState};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
 use tokio_util::sync::CancellationToken;
@@ -21,13 +21,13 @@ use tracing::{info, warn};
 
 use crate::certificate::ips;
 use crate::clock;
-use crate::clock_steps::ClockSteps;
+use crate::clock_steps::ClockStepDetector;
 use crate::etcd_clients;
-use crate::raft::Group;
-use crate::restore::Restore;
-use crate::status::{PublishedUnit, StatusWriter, UnitLeaf, UnitWriter};
+use crate::raft::RaftGroup;
+use crate::restore::EtcdRestoreSource;
+use crate::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
 use crate::unit_orders::{UnitOrder, UnitOrderWatcher};
-use muster_state::etcd::{Assignment, EtcdMemberPhase};
+use muster_state::etcd::{EtcdAssignment, EtcdMemberPhase};
 use muster_state::{ClusterState, EtcdReport, Member};
 use muster_types::error::chain;
 
@@ -48,17 +48,17 @@ type LastSpec = Option<(EtcdSpec, Instant)>;
 #[derive(Debug)]
 pub struct EtcdUnitController {
     /// Handle to the Raft group.
-    pub group: Group,
+    pub group: RaftGroup,
     /// etcd binary.
-    pub binary: Binary,
+    pub binary: InstalledEtcdProgram,
     /// etcd's directory.
     pub etcd_dir: EtcdDir,
     /// Handle to the unit.
     pub handle: EtcdUnit,
     /// Snapshot that the first generation must still be restored from.
-    pub restore: Option<Restore>,
+    pub restore: Option<EtcdRestoreSource>,
     /// Publishes the unit.
-    pub unit: UnitWriter,
+    pub unit: UnitStatusWriter,
     /// Operators' orders about the unit.
     pub orders: UnitOrderWatcher,
     /// Publishes the report for the etcd plan.
@@ -70,9 +70,9 @@ pub struct EtcdUnitController {
 struct Leaves {
     name: NodeName,
     addresses: Vec<IpAddr>,
-    server: (Leaf, KeyPair),
-    peer: (Leaf, KeyPair),
-    client: (Leaf, KeyPair),
+    server: (LeafCertificate, KeyPair),
+    peer: (LeafCertificate, KeyPair),
+    client: (LeafCertificate, KeyPair),
 }
 
 /// The member that the plan assigns to this node.
@@ -91,7 +91,7 @@ impl EtcdUnitController {
         let mut unit = self.handle.status();
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
-        let steps = ClockSteps::watch();
+        let steps = ClockStepDetector::watch();
         loop {
             let order = self.orders.get();
             let state = Arc::clone(&states.borrow_and_update());
@@ -179,7 +179,7 @@ impl EtcdUnitController {
             recovery: state.etcd().node(&member.id).and_then(|node_plan| node_plan.recovery),
             peer: SocketAddr::new(address, ETCD_PEER_PORT),
             client: SocketAddr::new(address, ETCD_CLIENT_PORT),
-            tuning: Tuning::default(),
+            tuning: EtcdTuning::default(),
             credentials: leaves.credentials(state.trusted(AuthorityKind::Etcd)),
         };
         if let Some(restore) = &self.restore {
@@ -205,7 +205,7 @@ impl EtcdUnitController {
         let reported = reported.filter(|reported| reported.generation == generation);
         // The unit reports the generation of its spec, which may differ from the plan's.
         let current = Some(status).filter(|status| status.generation == Some(generation));
-        let last_data = || reported.map_or(DataState::Absent, |reported| reported.data);
+        let last_data = || reported.map_or(EtcdDataState::Absent, |reported| reported.data);
         let data = current.map_or_else(last_data, |status| status.data);
         let version = current.and_then(|status| status.version);
         let version = version.map(|version| VersionText::from(version.to_string()));
@@ -221,41 +221,41 @@ impl EtcdUnitController {
 }
 
 /// Returns the reason why the unit does not run what the plan assigns. `None` if it runs, or starts.
-fn blocked(assignment: &Assignment, problem: Option<String>) -> Option<String> {
+fn blocked(assignment: &EtcdAssignment, problem: Option<String>) -> Option<String> {
     if let Some(problem) = problem {
         return Some(format!("its etcd: {problem}"));
     }
     match assignment {
-        Assignment::Nothing => Some("its assignment in the etcd plan".to_owned()),
-        Assignment::Wait { reason, .. } => Some(reason.clone()),
-        Assignment::Run { .. } => None,
+        EtcdAssignment::Nothing => Some("its assignment in the etcd plan".to_owned()),
+        EtcdAssignment::Wait { reason, .. } => Some(reason.clone()),
+        EtcdAssignment::Run { .. } => None,
     }
 }
 
 /// Returns the oldest version among etcd's members, without learners. `None` until all have run.
-fn agreed_version(state: &ClusterState) -> Option<Version> {
+fn agreed_version(state: &ClusterState) -> Option<ProgramVersion> {
     let is_learner =
         |phase| matches!(phase, EtcdMemberPhase::Waiting | EtcdMemberPhase::Learner { .. });
     let members = state.etcd().nodes().filter(|(_, node_plan)| !is_learner(node_plan.phase));
     let versions = members.map(|(node, node_plan)| {
         let report = state.member(node)?.etcd.as_ref()?;
         let has_run =
-            report.generation == node_plan.generation && report.data == DataState::Present;
+            report.generation == node_plan.generation && report.data == EtcdDataState::Present;
         has_run.then(|| report.version.parse()).flatten()
     });
-    versions.collect::<Option<Vec<Version>>>()?.into_iter().min()
+    versions.collect::<Option<Vec<ProgramVersion>>>()?.into_iter().min()
 }
 
 /// Returns the desired state. `None` if the plan assigns nothing to run.
 fn desired(state: &ClusterState, member: &Member) -> Option<DesiredMember> {
-    let Assignment::Run { generation, initial_state: state, initial_cluster: members } =
+    let EtcdAssignment::Run { generation, initial_state: state, initial_cluster: members } =
         state.etcd().assignment(&member.id)
     else {
         return None;
     };
     let known_to_cluster = member.etcd.as_ref().is_some_and(|reported| {
         reported.generation == generation
-            && matches!(reported.data, DataState::Present | DataState::Lost)
+            && matches!(reported.data, EtcdDataState::Present | EtcdDataState::Lost)
     });
     Some(DesiredMember { generation, state, members, known_to_cluster })
 }
@@ -285,7 +285,7 @@ impl Leaves {
         addresses: Vec<IpAddr>,
         now: SystemTime,
     ) -> Result<Self, String> {
-        let issue = |profile: &Profile| {
+        let issue = |profile: &CertificateProfile| {
             let key = KeyPair::generate();
             let leaf = leaf::issue(authority, profile, &key.public(), now);
             leaf.map(|leaf| (leaf, key)).map_err(|error| chain(&error))
@@ -293,22 +293,28 @@ impl Leaves {
         let name = member.name.clone();
         let common_name = etcd_clients::common_name(&member.id.short());
         Ok(Self {
-            server: issue(&Profile::EtcdServer {
+            server: issue(&CertificateProfile::EtcdServer {
                 name: name.clone(),
                 addresses: addresses.clone(),
             })?,
-            peer: issue(&Profile::EtcdPeer { name: name.clone(), addresses: addresses.clone() })?,
-            client: issue(&Profile::EtcdClient { common_name, lifetime: PROBE_LIFETIME })?,
+            peer: issue(&CertificateProfile::EtcdPeer {
+                name: name.clone(),
+                addresses: addresses.clone(),
+            })?,
+            client: issue(&CertificateProfile::EtcdClient {
+                common_name,
+                lifetime: PROBE_LIFETIME,
+            })?,
             name,
             addresses,
         })
     }
 
     /// Returns the certificates that etcd presents, for this node's status.
-    fn presented(&self) -> Vec<UnitLeaf> {
-        let leaf = |name, leaf: &Leaf| {
+    fn presented(&self) -> Vec<UnitCertificate> {
+        let leaf = |name, leaf: &LeafCertificate| {
             let certificate = leaf.chain.first()?.clone();
-            Some(UnitLeaf { name, authority: AuthorityKind::Etcd, certificate })
+            Some(UnitCertificate { name, authority: AuthorityKind::Etcd, certificate })
         };
         let leaves = [leaf("etcd-server", &self.server.0), leaf("etcd-peer", &self.peer.0)];
         leaves.into_iter().flatten().collect()
@@ -323,8 +329,9 @@ impl Leaves {
     }
 
     fn credentials(&self, trusted: Vec<muster_pki::CertificateDer<'static>>) -> EtcdCredentials {
-        let credential =
-            |(leaf, key): &(Leaf, KeyPair)| Credential::new(leaf.chain.clone(), key.to_pkcs8());
+        let credential = |(leaf, key): &(LeafCertificate, KeyPair)| {
+            CertificateWithKey::new(leaf.chain.clone(), key.to_pkcs8())
+        };
         EtcdCredentials {
             authorities: TrustedAuthorities::new(trusted)
                 .expect("one of them has issued the leaves"),

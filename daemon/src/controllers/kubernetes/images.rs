@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use muster_init::releases::ReleaseError;
 use muster_init::units::{UnitHealth, UnitName};
-use muster_kubernetes::runtime::{Existing, Images};
+use muster_kubernetes::runtime::{ImageOverwritePolicy, ImageStore};
 use muster_release::{Architecture, Digest, IMAGES};
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::status::{NodeStatus, StatusReader};
 
 /// Interval at which new archives are noticed.
@@ -40,10 +40,10 @@ enum Archive {
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
 pub(super) struct ImageImporter {
-    pub(super) images: Arc<Images>,
+    pub(super) images: Arc<ImageStore>,
     /// Directory of the programs of Kubernetes.
     pub(super) binaries: PathBuf,
-    pub(super) releases: Releases,
+    pub(super) releases: NodeReleases,
     pub(super) status: StatusReader,
 }
 
@@ -116,7 +116,7 @@ impl ImageImporter {
             .collect();
         let archive = Arc::clone(&stored);
         let path = blocking(move || archive.images()).await?;
-        Box::pin(self.import_path(&path, Existing::Replace)).await?;
+        Box::pin(self.import_path(&path, ImageOverwritePolicy::Replace)).await?;
         blocking(move || {
             newer.iter().try_for_each(|other| other.set_imported(false))?;
             stored.set_imported(true)
@@ -126,18 +126,18 @@ impl ImageImporter {
 
     async fn import(&self, archive: &Archive) -> Result<(), String> {
         let (path, existing) = match archive {
-            Archive::File(path, _) => (path.clone(), Existing::Replace),
+            Archive::File(path, _) => (path.clone(), ImageOverwritePolicy::Replace),
             // It reaches all nodes at once, and no rollback would undo it.
             Archive::Release(digest) => {
                 let path = self.releases.program(digest, IMAGES).await;
-                (path.map_err(|error| chain(&error))?, Existing::Keep)
+                (path.map_err(|error| chain(&error))?, ImageOverwritePolicy::Keep)
             }
             Archive::Kept(digest) => return Box::pin(self.import_kept(digest)).await,
         };
         Box::pin(self.import_path(&path, existing)).await
     }
 
-    async fn import_path(&self, path: &Path, existing: Existing) -> Result<(), String> {
+    async fn import_path(&self, path: &Path, existing: ImageOverwritePolicy) -> Result<(), String> {
         let file = fs::File::open(path).map_err(|error| error.to_string())?;
         let imported = self.images.import_file(file, &path.to_string_lossy(), existing).await;
         imported.map(drop).map_err(|error| error.to_string())

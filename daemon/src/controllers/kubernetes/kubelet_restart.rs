@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use muster_kubernetes::units::Unit;
+use muster_kubernetes::units::SupervisedUnit;
 use muster_messages::node::RequestSlotRequest;
-use muster_pki::leaf::Leaf;
+use muster_pki::leaf::LeafCertificate;
 use muster_types::text::sanitize;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -23,7 +23,7 @@ const MAX_INTERVAL: Duration = Duration::from_mins(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs until it is dropped, or the supervisor has ended.
-pub(super) async fn run(kubelet: &Unit, own: &Arc<NodeCalls>) {
+pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<NodeCalls>) {
     let mut interval = INTERVAL;
     loop {
         sleep(interval).await;
@@ -32,7 +32,8 @@ pub(super) async fn run(kubelet: &Unit, own: &Arc<NodeCalls>) {
             continue;
         };
         interval = MAX_INTERVAL.min(interval * 2);
-        if Leaf::from_chain(vec![served]).is_ok_and(|leaf| can_wait(&leaf, clock::now())) {
+        if LeafCertificate::from_chain(vec![served]).is_ok_and(|leaf| can_wait(&leaf, clock::now()))
+        {
             let request = RequestSlotRequest { is_done: true, restarts_kubelet: true };
             let reason = match timeout(REQUEST_TIMEOUT, slot_request::send(own, request)).await {
                 Ok(answer) => answer.map_or_else(|why| why, |reply| reply.reason),
@@ -55,7 +56,7 @@ pub(super) async fn run(kubelet: &Unit, own: &Arc<NodeCalls>) {
 
 /// Returns true if the certificate that kubelet serves is valid, and has more than a quarter of its lifetime left.
 /// Its successor comes after half of it. So a rollout has at least ten days.
-fn can_wait(served: &Leaf, now: SystemTime) -> bool {
+fn can_wait(served: &LeafCertificate, now: SystemTime) -> bool {
     let lifetime = served.not_after.duration_since(served.issued_at()).unwrap_or_default();
     served.not_before <= now && now + lifetime / 4 < served.not_after
 }
@@ -69,7 +70,11 @@ mod tests {
     #[test]
     fn without_a_rollout_kubelet_restarts_long_before_its_certificate_expires() {
         let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_hours(24 * (100 + number));
-        let served = Leaf { chain: Vec::new(), not_before: day(0) - BACKDATE, not_after: day(40) };
+        let served = LeafCertificate {
+            chain: Vec::new(),
+            not_before: day(0) - BACKDATE,
+            not_after: day(40),
+        };
         assert_eq!(served.renew_at(), day(20));
         let waits = [20, 29, 30, 41].map(|number| can_wait(&served, day(number)));
         assert_eq!(waits, [true, true, false, false]);

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_kubernetes::api::Client;
+use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, Manifests, reconcile};
 use muster_types::ConfigVersion;
 use muster_types::error::chain;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusWriter;
 use crate::{agreed_config, manifest_files};
 
@@ -25,7 +25,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 type Problems = BTreeMap<String, String>;
 
 /// Runs until it is dropped.
-pub(super) async fn run(group: Group, mut client: Client, status: StatusWriter) {
+pub(super) async fn run(group: RaftGroup, mut client: KubernetesApiClient, status: StatusWriter) {
     let (mut changes, mut metrics) = (group.watch_state(), group.metrics());
     let (mut last, mut delay) = (None, FIRST_RETRY_DELAY);
     // A cluster without manifests has no problem with them while its API is away.
@@ -72,7 +72,7 @@ fn for_all(problem: String) -> Problems {
 }
 
 /// Reads the manifests of this node's state.
-async fn load(group: &Group) -> Manifests {
+async fn load(group: &RaftGroup) -> Manifests {
     let state = group.state();
     let read = move || Ok(manifest_files::load(&agreed_config::of_state(&state)?.manifests()));
     let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
@@ -81,8 +81,8 @@ async fn load(group: &Group) -> Manifests {
 
 /// Applies the manifests of a version, if this node leads.
 async fn pass(
-    group: &Group,
-    client: &mut Client,
+    group: &RaftGroup,
+    client: &mut KubernetesApiClient,
     manifests: &Manifests,
     version: ConfigVersion,
 ) -> Result<Problems, String> {

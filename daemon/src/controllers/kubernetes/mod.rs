@@ -19,13 +19,13 @@ use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
 use muster_gossip::LivenessView;
 use muster_kubernetes::api::nodes::KubernetesNode;
-use muster_kubernetes::api::watch::Cache;
-use muster_kubernetes::api::{self, Client};
-use muster_kubernetes::balancer::Balancer;
-use muster_kubernetes::host::Host;
-use muster_kubernetes::runtime::Runtime;
-use muster_kubernetes::spec::{KeyFile, Keys, NodeSpec, SpecReceiver};
-use muster_kubernetes::units::{self, Dependency, Unit};
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::api::{self, KubernetesApiClient};
+use muster_kubernetes::balancer::ApiServerBalancer;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::runtime::ContainerRuntime;
+use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
+use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
@@ -42,8 +42,8 @@ use self::unit::UnitController;
 use crate::api::node_calls::NodeCalls;
 use crate::disruptions::kubernetes::select_programs;
 use crate::kubernetes_keys::NodeKeys;
-use crate::status::{KubernetesPart, Stage, StatusWriter};
-use crate::tasks::Tasks;
+use crate::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
+use crate::tasks::CriticalTasks;
 
 /// Delay before the second attempt to start. It grows by half each time, up to the second value.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -68,17 +68,17 @@ pub struct KubernetesController {
 
 /// The inputs that units and controllers share.
 struct Shared {
-    host: Host,
+    host: KubernetesHost,
     specs: SpecReceiver,
     keys: watch::Receiver<Option<NodeKeys>>,
-    balancer: Balancer,
-    nodes: Cache<KubernetesNode>,
+    balancer: ApiServerBalancer,
+    nodes: WatchCache<KubernetesNode>,
 }
 
 /// Handles of the running API endpoint and DNS.
 struct PodServices {
     specs: watch::Sender<Arc<NodeSpec>>,
-    balancer: Balancer,
+    balancer: ApiServerBalancer,
 }
 
 impl KubernetesController {
@@ -87,12 +87,13 @@ impl KubernetesController {
         let node = Arc::clone(&self.node_calls.status);
         let mut source = SpecSource::new(self.me, node, self.file.clone(), self.config.clone());
         // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
-        let (mut supervisors, mut controllers) = (Tasks::default(), Tasks::default());
+        let (mut supervisors, mut controllers) =
+            (CriticalTasks::default(), CriticalTasks::default());
         let waiting = Box::pin(self.wait_until_prepared(&mut source, &mut controllers));
         let prepared = stop.run_until_cancelled(waiting).await;
         let Some((host, PodServices { specs: sender, balancer })) = prepared else { return };
         let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
-        let shared = Shared { host, specs, keys, balancer, nodes: Cache::default() };
+        let shared = Shared { host, specs, keys, balancer, nodes: WatchCache::default() };
         self.record_network(&shared.specs).await;
         controllers.spawn("kubernetes-spec", follow_spec(source, sender, self.status.clone()));
         self.start_controllers(&shared, &mut controllers);
@@ -102,7 +103,7 @@ impl KubernetesController {
             .runs(CONTAINERD)
             .then(|| self.start_runtime(&shared.host, &mut controllers));
         self.status.set_kubernetes_specs(shared.specs.clone());
-        self.status.set_kubernetes_waiting(KubernetesPart::Start, None);
+        self.status.set_kubernetes_waiting(BuiltinKubernetesService::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
             Some((name, panicked)) if !stop.is_cancelled() => error!(name, panicked, "task exited"),
             _ => supervisors.drain().await,
@@ -113,7 +114,7 @@ impl KubernetesController {
         {
             error!(%error, "a debug container keeps running until the next start");
         }
-        if self.status.reader().get(|node| node.stage == Stage::Removed) {
+        if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
             let spec = Arc::clone(&shared.specs.borrow());
             for error in removal::clean_up(&shared.host, &spec).await {
                 error!(%error, "Kubernetes is not cleaned up; reboot this machine");
@@ -125,8 +126,8 @@ impl KubernetesController {
     async fn wait_until_prepared(
         &self,
         source: &mut SpecSource,
-        tasks: &mut Tasks,
-    ) -> (Host, PodServices) {
+        tasks: &mut CriticalTasks,
+    ) -> (KubernetesHost, PodServices) {
         // `prepare` reports a port that is in use.
         let mut early = self.spec_without_keys().and_then(|spec| self.serve_pods(spec, tasks).ok());
         let mut delay = FIRST_RETRY_DELAY;
@@ -144,7 +145,7 @@ impl KubernetesController {
             match outcome {
                 Ok(prepared) => return prepared,
                 Err(why) => self.status.set_kubernetes_waiting(
-                    KubernetesPart::Start,
+                    BuiltinKubernetesService::Start,
                     Some(&format!("Kubernetes to start: {why}")),
                 ),
             }
@@ -166,7 +167,7 @@ impl KubernetesController {
             secondary_address: None,
             network: last_network::read(&self.state_dir)?,
             flags: BTreeMap::new(),
-            keys: Keys::default(),
+            keys: KubernetesKeyFiles::default(),
         })
     }
 
@@ -179,11 +180,12 @@ impl KubernetesController {
     }
 
     /// Starts the API endpoint and DNS. Neither needs keys.
-    fn serve_pods(&self, spec: NodeSpec, tasks: &mut Tasks) -> Result<PodServices, String> {
-        let listener = Balancer::listen().map_err(|error| error.to_string())?;
+    fn serve_pods(&self, spec: NodeSpec, tasks: &mut CriticalTasks) -> Result<PodServices, String> {
+        let listener = ApiServerBalancer::listen().map_err(|error| error.to_string())?;
         let has_dns = spec.network.has_dns;
         let (sender, specs) = watch::channel(Arc::new(spec));
-        let (balancer, trust) = (Balancer::new(&specs), self.node_calls.status.trust.clone());
+        let (balancer, trust) =
+            (ApiServerBalancer::new(&specs), self.node_calls.status.trust.clone());
         tasks.spawn("api-endpoint", balancer.clone().serve(listener));
         let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
         tasks.spawn("api-servers", follow);
@@ -197,8 +199,8 @@ impl KubernetesController {
         &self,
         source: &mut SpecSource,
         is_listening: bool,
-    ) -> Result<(Host, NodeSpec), String> {
-        let host = Host::inspect(&self.file.binaries, &self.state_dir);
+    ) -> Result<(KubernetesHost, NodeSpec), String> {
+        let host = KubernetesHost::inspect(&self.file.binaries, &self.state_dir);
         let (host, role) =
             (host.with_cri_socket(self.file.cri_socket.clone()), self.node_calls.status.role);
         select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
@@ -233,8 +235,12 @@ impl KubernetesController {
     }
 
     /// Starts the care of the images and debug containers of Muster's own containerd.
-    fn start_runtime(&self, host: &Host, tasks: &mut Tasks) -> Arc<Runtime> {
-        let runtime = Arc::new(Runtime::new(host));
+    fn start_runtime(
+        &self,
+        host: &KubernetesHost,
+        tasks: &mut CriticalTasks,
+    ) -> Arc<ContainerRuntime> {
+        let runtime = Arc::new(ContainerRuntime::new(host));
         self.status.set_container_runtime(Arc::clone(&runtime));
         let cleaned = Arc::clone(&runtime);
         tasks.spawn("runtime", async move { cleaned.clean_up().await });
@@ -248,12 +254,13 @@ impl KubernetesController {
         runtime
     }
 
-    fn start_controllers(&self, shared: &Shared, tasks: &mut Tasks) {
+    fn start_controllers(&self, shared: &Shared, tasks: &mut CriticalTasks) {
         let Shared { host, specs, nodes, .. } = shared;
         let (trust, status) = (&self.node_calls.status.trust, &self.status);
         let has_bridge = specs.borrow().network.has_bridge;
         // A kubelet may read only its own Node.
-        let (client, cache) = (Client::local(specs, KeyFile::ProxyClient), nodes.clone());
+        let (client, cache) =
+            (KubernetesApiClient::local(specs, KeyFile::ProxyClient), nodes.clone());
         tasks.spawn("node-watch", async move { api::watch::run(client, &cache).await });
         if has_bridge {
             tasks.spawn(
@@ -268,13 +275,13 @@ impl KubernetesController {
             );
         }
         if let Some(group) = status.reader().group() {
-            let client = Client::local(specs, KeyFile::AdminClient);
+            let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
             tasks.spawn("manifests", manifests::run(group.clone(), client, status.clone()));
             tasks.spawn(
                 "nodes",
                 nodes::run(
                     group,
-                    Client::local(specs, KeyFile::AdminClient),
+                    KubernetesApiClient::local(specs, KeyFile::AdminClient),
                     nodes.clone(),
                     status.clone(),
                 ),
@@ -285,21 +292,21 @@ impl KubernetesController {
     fn start_units(
         &self,
         shared: &Shared,
-        supervisors: &mut Tasks,
-        controllers: &mut Tasks,
+        supervisors: &mut CriticalTasks,
+        controllers: &mut CriticalTasks,
         stop: &CancellationToken,
     ) {
         let definitions =
             units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
         for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
-            let (unit, supervisor) = Unit::new(definition, &shared.host, &shared.specs);
+            let (unit, supervisor) = SupervisedUnit::new(definition, &shared.host, &shared.specs);
             let (name, nodes) = (definition.name, shared.nodes.clone());
             self.node_calls.add_log(name, unit.log.clone());
             let controller = UnitController {
                 definition,
                 after: match definition.after {
-                    Dependency::Unit(other) if !shared.host.runs(other.as_str()) => {
-                        Dependency::Nothing
+                    StartDependency::Unit(other) if !shared.host.runs(other.as_str()) => {
+                        StartDependency::Nothing
                     }
                     after => after,
                 },
@@ -332,7 +339,7 @@ async fn follow_spec(
         let current = source.current().await;
         let problem =
             current.as_ref().err().map(|why| format!("new certificates for Kubernetes: {why}"));
-        status.set_kubernetes_waiting(KubernetesPart::Certificates, problem.as_deref());
+        status.set_kubernetes_waiting(BuiltinKubernetesService::Certificates, problem.as_deref());
         if let Ok(spec) = current {
             specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
         }

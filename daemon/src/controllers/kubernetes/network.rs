@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use muster_gossip::{LivenessState, LivenessView};
 use muster_kubernetes::api::nodes::KubernetesNode;
-use muster_kubernetes::api::watch::Cache;
-use muster_kubernetes::balancer::Balancer;
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsServer;
-use muster_kubernetes::host::Host;
+use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::network::PodNetwork;
 use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::kubernetes::API_SERVER_PORT;
 use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::status::{KubernetesPart, StatusWriter};
+use crate::status::{BuiltinKubernetesService, StatusWriter};
 
 /// Interval at which the pod network is made again: the kernel drops routes with their link.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,11 +32,11 @@ const BIND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Lets the balancer use the control-plane nodes of the directory, which is on this node's disk.
 pub(super) async fn follow_api_servers(
-    balancer: Balancer,
-    mut trust: watch::Receiver<Arc<Trust>>,
+    balancer: ApiServerBalancer,
+    mut trust: watch::Receiver<Arc<ClusterTrust>>,
     mut liveness: watch::Receiver<LivenessView>,
 ) {
-    let servers = |trust: &Trust| -> BTreeMap<NodeId, SocketAddr> {
+    let servers = |trust: &ClusterTrust| -> BTreeMap<NodeId, SocketAddr> {
         let nodes = trust
             .control_plane()
             .filter_map(|(id, peer)| Some((*id, peer.addresses.first()?.ip())));
@@ -55,7 +55,7 @@ pub(super) async fn follow_api_servers(
 
 /// Passes gossip's view to the balancer, and never returns. A suspicion does not count: all nodes would probe at each.
 async fn follow_liveness(
-    balancer: &Balancer,
+    balancer: &ApiServerBalancer,
     servers: &BTreeMap<NodeId, SocketAddr>,
     liveness: &mut watch::Receiver<LivenessView>,
 ) {
@@ -75,10 +75,10 @@ async fn follow_liveness(
 
 /// Keeps the pod network as the Nodes and the directory have it.
 pub(super) async fn keep_pod_network(
-    host: Host,
+    host: KubernetesHost,
     mut specs: SpecReceiver,
-    nodes: Cache<KubernetesNode>,
-    mut trust: watch::Receiver<Arc<Trust>>,
+    nodes: WatchCache<KubernetesNode>,
+    mut trust: watch::Receiver<Arc<ClusterTrust>>,
     status: StatusWriter,
 ) {
     let mut nodes = nodes.subscribe();
@@ -119,7 +119,7 @@ pub(super) async fn keep_pod_network(
                     missing.or_else(|| off_link(&known, &plan, &logged))
                 }
             };
-            status.set_kubernetes_waiting(KubernetesPart::PodNetwork, problem.as_deref());
+            status.set_kubernetes_waiting(BuiltinKubernetesService::PodNetwork, problem.as_deref());
             applied = Some((plan, Instant::now()));
         }
         tokio::select! {
@@ -134,7 +134,7 @@ pub(super) async fn keep_pod_network(
 /// Returns the problem of a node without a route to the pods of a control-plane node. A worker on another link
 /// reports that itself, and must not keep all other nodes from being ready.
 fn off_link(
-    trust: &Trust,
+    trust: &ClusterTrust,
     plan: &PodNetwork,
     refused: &[(std::net::IpAddr, String)],
 ) -> Option<String> {
@@ -149,7 +149,7 @@ pub(super) async fn serve_dns(specs: SpecReceiver, cluster: ClusterId, status: S
     loop {
         let listening = DnsServer::listen(&specs, cluster).await;
         let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
-        status.set_kubernetes_waiting(KubernetesPart::Dns, problem.as_deref());
+        status.set_kubernetes_waiting(BuiltinKubernetesService::Dns, problem.as_deref());
         match listening {
             Ok(server) => return Box::pin(serve_and_report(server, &status)).await,
             Err(_) => sleep(BIND_INTERVAL).await,
@@ -160,11 +160,11 @@ pub(super) async fn serve_dns(specs: SpecReceiver, cluster: ClusterId, status: S
 /// Serves DNS. The node is not ready until the server has read the services from the API.
 async fn serve_and_report(server: DnsServer, status: &StatusWriter) {
     let condition = "DNS for pods to read the services from the API";
-    status.set_kubernetes_waiting(KubernetesPart::DnsZone, Some(condition));
+    status.set_kubernetes_waiting(BuiltinKubernetesService::DnsZone, Some(condition));
     let synced = server.first_sync();
     let report = async {
         synced.await;
-        status.set_kubernetes_waiting(KubernetesPart::DnsZone, None);
+        status.set_kubernetes_waiting(BuiltinKubernetesService::DnsZone, None);
     };
     tokio::join!(server.serve(), report);
 }

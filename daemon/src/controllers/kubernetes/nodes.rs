@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use muster_config::ClusterConfig;
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
-use muster_kubernetes::api::watch::Cache;
-use muster_kubernetes::api::{ApiError, Client, Verb, conditions, drain, rbac};
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb, conditions, drain, rbac};
 use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
 use muster_state::rollout::Disruption;
 use muster_state::rotation::RotatedKey;
@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::raft::Group;
-use crate::status::{Drains, StatusWriter};
+use crate::raft::RaftGroup;
+use crate::status::{DrainBlockers, StatusWriter};
 use crate::{agreed_config, clock};
 
 /// Interval of a pass without events.
@@ -35,9 +35,9 @@ const FAST_RETRIES: u64 = 10;
 
 /// Runs until it is dropped.
 pub(super) async fn run(
-    group: Group,
-    mut client: Client,
-    nodes: Cache<KubernetesNode>,
+    group: RaftGroup,
+    mut client: KubernetesApiClient,
+    nodes: WatchCache<KubernetesNode>,
     status: StatusWriter,
 ) {
     let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
@@ -54,7 +54,7 @@ pub(super) async fn run(
         let seen = inputs(&group.state());
         nodes.mark_unchanged();
         let result = reconcile(&group, &mut client, &status).await;
-        let mut drains = Drains::new();
+        let mut drains = DrainBlockers::new();
         // Without a leader this node's state may be old.
         if !restarting(&group.state()).is_empty()
             && let Ok(state) = group.catch_up().await
@@ -110,8 +110,8 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
 
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
 async fn reconcile(
-    group: &Group,
-    client: &mut Client,
+    group: &RaftGroup,
+    client: &mut KubernetesApiClient,
     status: &StatusWriter,
 ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
     let mut nodes = Vec::new();
@@ -145,26 +145,25 @@ async fn reconcile(
             continue;
         };
         let change = match state.member_by_name(&name) {
-            Some(member) => desired(&state, &config, member).patch(&node, was_configured).map(|patch| (Verb::Merge, patch)),
+            Some(member) => desired(&state, &config, member).patch(&node, was_configured).map(|patch| (WriteVerb::Merge, patch)),
             // Any other Node is not Muster's.
             None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
-                (Verb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
+                (WriteVerb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
             }),
         };
-        let maintenance = holders.get(&name).map(|holder @ &(_, since)| conditions::Maintenance {
-            since,
-            is_drained: drains.get(holder) == Some(&None),
+        let maintenance = holders.get(&name).map(|holder @ &(_, since)| {
+            conditions::MaintenancePeriod { since, is_drained: drains.get(holder) == Some(&None) }
         });
         let patch = conditions::patch(&node, maintenance, clock::now_millis());
         let Some((verb, body)) = change else {
             if let Some(patch) = patch {
                 result = result.and(
-                    client.change(Verb::Merge, &format!("{PATH}/{name}/status"), &patch).await,
+                    client.change(WriteVerb::Merge, &format!("{PATH}/{name}/status"), &patch).await,
                 );
             }
             continue;
         };
-        is_final &= patch.is_none() || matches!(verb, Verb::Delete);
+        is_final &= patch.is_none() || matches!(verb, WriteVerb::Delete);
         match client.change(verb, &format!("{PATH}/{name}"), &body).await {
             Ok(()) => info!(node = %name, ?verb, %body, "Node changed"),
             Err(error) => result = Err(error),
@@ -175,7 +174,10 @@ async fn reconcile(
 }
 
 /// Removes replaced authorities from those that extension API servers trust. The API server only adds to them.
-async fn withdraw_authorities(state: &ClusterState, client: &mut Client) -> Result<(), ApiError> {
+async fn withdraw_authorities(
+    state: &ClusterState,
+    client: &mut KubernetesApiClient,
+) -> Result<(), ApiError> {
     if state.rotation().is_some()
         || !state.rollouts().any(|rollout| matches!(rollout.disruption, Disruption::Rotate { .. }))
     {
@@ -184,5 +186,5 @@ async fn withdraw_authorities(state: &ClusterState, client: &mut Client) -> Resu
     let trusted = |kind| state.trusted_pem(RotatedKey::Authority(kind));
     let data = json!({"client-ca-file": trusted(Kubernetes), "requestheader-client-ca-file": trusted(FrontProxy)});
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
-    client.change(Verb::Merge, path, &json!({"data": data})).await
+    client.change(WriteVerb::Merge, path, &json!({"data": data})).await
 }

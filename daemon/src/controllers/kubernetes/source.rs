@@ -23,8 +23,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::api::node_status::NodeStatusProvider;
-use crate::kubernetes_keys::{Issuer, NodeKeys};
-use crate::raft::Group;
+use crate::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
+use crate::raft::RaftGroup;
 use crate::{agreed_config, clock};
 
 /// Time limit for a control-plane node to answer a worker.
@@ -160,11 +160,12 @@ impl SpecSource {
             None => self.enable(&group).await?,
             Some(agreed) => self.compare(agreed),
         }
-        Issuer::new(&group.state(), &self.me, cert_sans, clock::now())?.control_plane()
+        KubernetesCertificateIssuer::new(&group.state(), &self.me, cert_sans, clock::now())?
+            .control_plane()
     }
 
     /// Proposes the parameters in this node's file.
-    async fn enable(&self, group: &Group) -> Result<(), String> {
+    async fn enable(&self, group: &RaftGroup) -> Result<(), String> {
         let state = group.state();
         // Until then the refusal would advise to finish an upgrade.
         if lacks_versions(&state) {
@@ -243,8 +244,8 @@ fn can_issue(state: &ClusterState, me: &NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use muster_state::Report;
-    use muster_state::fixtures::{Replica, id, install, report};
+    use muster_state::MemberReport;
+    use muster_state::fixtures::{TestReplica, id, install, report};
     use muster_types::FeatureLevel;
 
     use super::*;
@@ -252,12 +253,12 @@ mod tests {
     #[test]
     fn a_founder_can_issue_once_the_authorities_and_all_versions_are_known() {
         let version = |number| {
-            Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(number) })
+            Command::Report(MemberReport { feature_level: Some(FeatureLevel(2)), ..report(number) })
         };
         for commands in
             [[version(1), version(2), install(0, 1)], [install(0, 1), version(1), version(2)]]
         {
-            let mut replica = Replica::founded(2);
+            let mut replica = TestReplica::founded(2);
             for command in commands {
                 assert!(!can_issue(&replica.state, &id(1)));
                 replica.done(command);

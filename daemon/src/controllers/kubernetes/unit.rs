@@ -6,14 +6,14 @@ use std::time::Duration;
 use muster_init::supervisor::SupervisorStopped;
 use muster_init::units::UnitHealth::{Healthy, Waiting};
 use muster_init::units::UnitName;
-use muster_kubernetes::balancer::Balancer;
-use muster_kubernetes::units::{Definition, Dependency, Unit};
+use muster_kubernetes::balancer::ApiServerBalancer;
+use muster_kubernetes::units::{StartDependency, SupervisedUnit, UnitDefinition};
 use muster_types::kubernetes::API_SERVER;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::kubernetes_keys::NodeKeys;
-use crate::status::{PublishedUnit, StatusWriter, UnitLeaf, UnitWriter};
+use crate::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
 use crate::unit_orders::UnitOrderWatcher;
 
 /// Interval of a check without events, before the unit's start and after it.
@@ -23,19 +23,19 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
 pub(super) struct UnitController {
-    pub(super) definition: &'static Definition,
+    pub(super) definition: &'static UnitDefinition,
     /// The condition of its first start on this machine.
-    pub(super) after: Dependency,
-    pub(super) balancer: Balancer,
+    pub(super) after: StartDependency,
+    pub(super) balancer: ApiServerBalancer,
     pub(super) keys: watch::Receiver<Option<NodeKeys>>,
     pub(super) orders: UnitOrderWatcher,
-    pub(super) writer: UnitWriter,
+    pub(super) writer: UnitStatusWriter,
     pub(super) status: StatusWriter,
 }
 
 impl UnitController {
     /// Runs until the supervisor has ended.
-    pub(super) async fn run(mut self, unit: &Unit) -> Result<(), SupervisorStopped> {
+    pub(super) async fn run(mut self, unit: &SupervisedUnit) -> Result<(), SupervisorStopped> {
         let name = self.definition.name;
         let (mut statuses, mut restarts, mut is_started) =
             (unit.status(), self.orders.get().restarts, false);
@@ -70,17 +70,17 @@ impl UnitController {
 
     fn missing_dependency(&self) -> Option<String> {
         match self.after {
-            Dependency::Nothing => None,
+            StartDependency::Nothing => None,
             // The endpoint holds their connections until a server is ready, so they start next to this node's own.
-            Dependency::Api
+            StartDependency::Api
                 if self.balancer.has_ready_server() || self.answers(UnitName::new(API_SERVER)) =>
             {
                 None
             }
-            Dependency::Api => Some(
+            StartDependency::Api => Some(
                 "an API server: none is ready on port 6443 of the control-plane nodes".to_owned(),
             ),
-            Dependency::Unit(other) => (!self.answers(other)).then(|| format!("its {other}")),
+            StartDependency::Unit(other) => (!self.answers(other)).then(|| format!("its {other}")),
         }
     }
 
@@ -92,11 +92,11 @@ impl UnitController {
         })
     }
 
-    fn leaves(&self) -> Vec<UnitLeaf> {
+    fn leaves(&self) -> Vec<UnitCertificate> {
         let keys = self.keys.borrow();
         let leaves = self.definition.keys.iter().filter_map(|file| {
             let (authority, leaf) = keys.as_ref()?.leaves.get(file)?;
-            Some(UnitLeaf {
+            Some(UnitCertificate {
                 name: file.as_str(),
                 authority: *authority,
                 certificate: leaf.chain.first()?.clone(),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_transport::endpoint::Trust;
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::Role;
 use rand::seq::IteratorRandom as _;
 
@@ -33,7 +33,7 @@ impl AddressSampler {
     /// among them.
     pub(super) fn next_round(
         &mut self,
-        trust: &Trust,
+        trust: &ClusterTrust,
         hints: Arc<BTreeSet<SocketAddr>>,
         role: Role,
     ) -> Vec<SocketAddr> {
@@ -59,7 +59,7 @@ impl AddressSampler {
 
 #[cfg(test)]
 mod tests {
-    use muster_transport::endpoint::Peer;
+    use muster_transport::endpoint::DirectoryEntry;
     use muster_types::{NodeId, PublicKey};
 
     use super::*;
@@ -73,9 +73,9 @@ mod tests {
     }
 
     /// Members 1 to 200. Number 100 is the control plane.
-    fn cluster() -> Trust {
+    fn cluster() -> ClusterTrust {
         let entry = |number: u8| {
-            let peer = Peer {
+            let peer = DirectoryEntry {
                 public_key: PublicKey::from_bytes([number; 32]),
                 name: "a".parse().unwrap(),
                 role: if number == 100 { Role::ControlPlane } else { Role::Worker },
@@ -83,7 +83,7 @@ mod tests {
             };
             (NodeId::from_bytes([number; 32]), Arc::new(peer))
         };
-        Trust { credentials: None, directory: (1..=200).map(entry).collect() }
+        ClusterTrust { credentials: None, directory: (1..=200).map(entry).collect() }
     }
 
     /// The bug: each worker that got no answer from the control plane dialled every other worker.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use muster_messages::node::FetchConfigReply;
 use muster_release::Digest;
-use muster_transport::endpoint::{Endpoint, Trust};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::NodeId;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::releases::Releases;
+use crate::releases::NodeReleases;
 use crate::status::{ReleaseStatus, StatusWriter};
 
 /// Inputs of the controller.
@@ -17,8 +17,8 @@ use crate::status::{ReleaseStatus, StatusWriter};
 pub struct ReleaseController {
     pub me: NodeId,
     pub endpoint: Endpoint,
-    pub trust: watch::Receiver<Arc<Trust>>,
-    pub releases: Releases,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
+    pub releases: NodeReleases,
     /// The configuration in force, which has the trusted keys.
     pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
     pub status: StatusWriter,

@@ -5,11 +5,11 @@ mod safeguards;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_state::command::{Remove, RolloutStep, StepRollout};
+use muster_state::command::{RemoveMember, RolloutStep, StepRollout};
 use muster_state::rollout::{
     Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
 };
-use muster_state::{Actor, ClusterState, Command, Outcome};
+use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
 use muster_types::NodeId;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use tracing::{debug, info};
 use self::safeguards::Safeguards;
 use crate::api::operator::OperatorContext;
 use crate::clock;
-use crate::raft::{Group, GroupError};
+use crate::raft::{GroupError, RaftGroup};
 use crate::rollout_observer::{RolloutObserver, relevant};
 
 /// Interval between two observations.
@@ -105,7 +105,7 @@ impl Plan {
 
 /// Observes the nodes and decides. `None` without a rollout.
 async fn decide(
-    group: &Group,
+    group: &RaftGroup,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<Option<Plan>, GroupError> {
@@ -119,7 +119,7 @@ async fn decide(
 
 /// Makes the steps that one observation allows. Returns true if there was one.
 async fn proceed(
-    group: &Group,
+    group: &RaftGroup,
     operators: &OperatorContext,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
@@ -151,14 +151,14 @@ async fn proceed(
 
 /// Removes the node of a reset. A refusal pauses the rollout; a failure that may pass does so after the deadline.
 async fn remove(
-    group: &Group,
+    group: &RaftGroup,
     operators: &OperatorContext,
     Plan { state, rollout, .. }: &Plan,
     node: NodeId,
 ) -> Result<bool, GroupError> {
     let name = state.name_or_id(&node);
     info!(rollout = rollout.id.0, node = name, "removing a node for its reset");
-    let remove = Remove { node, by: Actor::Cluster, force: false };
+    let remove = RemoveMember { node, by: AuditActor::Cluster, force: false };
     let Err(error) = operators.remove(state, remove).await else { return Ok(true) };
     let is_late = rollout.disrupted().any(|holder| {
         let held = clock::cluster_now(state).saturating_duration_since(holder.since);
@@ -175,7 +175,7 @@ async fn remove(
 
 /// Commits a step, or the one that the safeguards put in its place. Returns true if the rollout has changed.
 async fn commit(
-    group: &Group,
+    group: &RaftGroup,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
     Plan { state, rollout, .. }: &Plan,
@@ -223,7 +223,7 @@ async fn commit(
     let step = StepRollout { rollout: rollout.id, step };
     let outcome = group.propose(Command::StepRollout(step)).await?;
     debug!(?outcome, "step of the rollout committed");
-    Ok(outcome == Outcome::Done)
+    Ok(outcome == CommandOutcome::Done)
 }
 
 fn log_step(state: &ClusterState, rollout: &Rollout, step: &RolloutStep) {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_kubernetes::api::{Client, secrets};
+use muster_kubernetes::api::{KubernetesApiClient, secrets};
 use muster_kubernetes::spec::KeyFile;
 use muster_state::command::RolloutStep;
 use muster_state::rollout::{Disruption, NodeProgress, Rollout, RolloutObservation, RolloutPhase};
@@ -21,9 +21,9 @@ use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::etcd_snapshot::{self, ROLLOUT_RESERVE, SnapshotError};
 use crate::node_paths::NodePaths;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::StatusReader;
-use crate::user_check::{self, CheckPhase};
+use crate::user_check::{self, UserCheckPhase};
 
 /// Name of the copy in the state directory.
 const COPY: &str = "etcd-before-rollout.snapshot";
@@ -42,7 +42,7 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Safeguards {
     paths: Arc<NodePaths>,
-    group: Group,
+    group: RaftGroup,
     status: StatusReader,
     etcd: EtcdClients,
     /// The rollout before which this node has copied etcd's data, and the time of the copy.
@@ -54,7 +54,7 @@ pub(super) struct Safeguards {
 }
 
 impl Safeguards {
-    pub(super) fn new(node: &NodeCalls, group: Group) -> Self {
+    pub(super) fn new(node: &NodeCalls, group: RaftGroup) -> Self {
         Self {
             paths: Arc::clone(&node.disruptions.paths),
             group,
@@ -103,8 +103,13 @@ impl Safeguards {
                 let name = state.name_or_id(node);
                 match self.copy_etcd(state, rollout, node).await {
                     Ok(()) => {
-                        user_check::run(checks, &self.paths.config_dir, &name, CheckPhase::Before)
-                            .await
+                        user_check::run(
+                            checks,
+                            &self.paths.config_dir,
+                            &name,
+                            UserCheckPhase::Before,
+                        )
+                        .await
                     }
                     Err(error) => Err(format!(
                         "etcd's data cannot be saved before {name} is disrupted: {}",
@@ -128,7 +133,7 @@ impl Safeguards {
                     checks,
                     &self.paths.config_dir,
                     &state.name_or_id(&node),
-                    CheckPhase::After,
+                    UserCheckPhase::After,
                 )
                 .await
                 {
@@ -149,7 +154,9 @@ impl Safeguards {
     async fn reencrypt(&mut self) -> Result<(), String> {
         let specs = self.status.get(|node| node.kubernetes.specs.clone());
         let specs = specs.ok_or("the leader runs no Kubernetes; see `musterctl status`")?;
-        let secrets = secrets::reencrypt(&mut Client::local(&specs, KeyFile::AdminClient)).await?;
+        let secrets =
+            secrets::reencrypt(&mut KubernetesApiClient::local(&specs, KeyFile::AdminClient))
+                .await?;
         info!(secrets, "all Secrets are encrypted with the new key");
         self.fails_since = None;
         Ok(())

@@ -11,7 +11,7 @@ fn release(number: u8) -> InstalledRelease {
     InstalledRelease { version, digest, feature_level: FeatureLevel::FIRST }
 }
 
-fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
+fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> BootStatus {
     let fallback = failed.map(|number| FailedRelease {
         release: release(number),
         reason: "it ended 3 times".to_owned(),
@@ -19,7 +19,7 @@ fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> Status {
         is_denied: true,
     });
     let InstalledRelease { version, digest, .. } = release(running);
-    Status {
+    BootStatus {
         slot: BootSlot::A,
         version,
         digest: Some(digest),
@@ -44,7 +44,7 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
     }
 }
 
-const READY: TrialState = TrialState { readiness: Readiness::Ready, has_started_twice: false };
+const READY: TrialState = TrialState { readiness: TrialReadiness::Ready, has_started_twice: false };
 
 #[test]
 fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
@@ -52,8 +52,8 @@ fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
     let next = |attempts_left, trial| {
         next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
     };
-    let working = Action::Report(Progress::Working);
-    assert_eq!(next(3, TrialState { readiness: Readiness::ThisNodeWaits, ..READY }), working);
+    let working = Action::Report(DisruptionProgress::Working);
+    assert_eq!(next(3, TrialState { readiness: TrialReadiness::ThisNodeWaits, ..READY }), working);
     assert_eq!([next(3, READY), next(2, READY)], [Action::StartAgain, Action::StartAgain]);
     assert_eq!(next(2, TrialState { has_started_twice: true, ..READY }), Action::Confirm);
     assert_eq!(next(0, READY), Action::Confirm, "a restart would be a fallback");
@@ -62,38 +62,41 @@ fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
 #[test]
 fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
     let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
-    let deferred = TrialState { readiness: Readiness::OtherNodeWaits, ..READY };
+    let deferred = TrialState { readiness: TrialReadiness::OtherNodeWaits, ..READY };
     let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
     assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
     let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
-    assert_eq!(next(&rejected, &trial, deferred), Action::Report(Progress::Working));
+    assert_eq!(next(&rejected, &trial, deferred), Action::Report(DisruptionProgress::Working));
     assert_eq!(next(&rejected, &trial, READY), Action::Reject("no".into()));
 }
 
 /// After a loss of power the order came before the configuration, and a good release counted as failed.
 #[tokio::test]
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
-    let (releases, restart) = (Releases::new(Path::new("unused")), watch::Sender::new(false));
-    let upgrades = Upgrades::new(Arc::default(), releases, restart);
+    let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
+    let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
     assert_eq!(upgrades.switch(order(true, false)).now_or_never(), None);
     assert_eq!(upgrades.check_upgrade(release(2).digest, None).now_or_never(), None);
 }
 
 #[test]
 fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
-    let next = |order, status: &Status| next(order, status, READY);
+    let next = |order, status: &BootStatus| next(order, status, READY);
     let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
     assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
     let waits = BootPhase::WaitsForRestart { to: release(2) };
     assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
     let trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
-    assert_eq!(next(&old, &trial), Action::Report(Progress::Done));
+    assert_eq!(next(&old, &trial), Action::Report(DisruptionProgress::Done));
     assert_eq!(next(&accepted, &trial), Action::Confirm);
-    assert_eq!(next(&accepted, &status(2, BootPhase::Good, None)), Action::Report(Progress::Done));
+    assert_eq!(
+        next(&accepted, &status(2, BootPhase::Good, None)),
+        Action::Report(DisruptionProgress::Done)
+    );
 
     let failed = status(1, BootPhase::Good, Some(2));
     let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
-    assert_eq!(next(&old, &failed), Action::Report(Progress::Failed(reason)));
+    assert_eq!(next(&old, &failed), Action::Report(DisruptionProgress::Failed(reason)));
     assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
     let other = status(1, BootPhase::Good, Some(3));
     assert_eq!(next(&old, &other), Action::Install, "another release has failed");

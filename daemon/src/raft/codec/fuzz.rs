@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{FeatureLevel, NodeId};
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{
@@ -72,7 +72,7 @@ fn raft_message() {
                         let once = encode(&value);
                         let again: $kind = decode(&once, "message").expect("just encoded");
                         assert_eq!(encode(&again), once);
-                        Verdict::Accepted
+                        FuzzVerdict::Accepted
                     }
                     Err(status) => refused(status.message()),
                 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{AuditEntry, Entries};
 use crate::command::RecordEvent;
 use crate::feature_level::EVENTS;
-use crate::{Actor, ApplyContext, ClusterState, Event, Outcome, limits};
+use crate::{ApplyContext, AuditActor, ClusterState, CommandOutcome, ObservedEvent, limits};
 
 /// Nonces that are kept. A repetition follows within seconds.
 const MAX_NONCES: usize = 256;
@@ -48,18 +48,22 @@ impl ClusterState {
         self.audit.observations.down.contains(node)
     }
 
-    pub(crate) fn record_event(&mut self, at: ApplyContext, record: &RecordEvent) -> Outcome {
+    pub(crate) fn record_event(
+        &mut self,
+        at: ApplyContext,
+        record: &RecordEvent,
+    ) -> CommandOutcome {
         let RecordEvent { node, event, nonce } = record;
         let log = &mut self.audit.observations;
         log.down.retain(|node| self.members.get(node).is_some());
         let is_new = match event {
             _ if self.members.get(node).is_none() || log.nonces.contains(nonce) => false,
-            Event::NodeDown => log.down.insert(*node),
-            Event::NodeUp => log.down.remove(node),
+            ObservedEvent::NodeDown => log.down.insert(*node),
+            ObservedEvent::NodeUp => log.down.remove(node),
             _ => true,
         };
         if !is_new {
-            return Outcome::Unchanged;
+            return CommandOutcome::Unchanged;
         }
         log.nonces.push_front(*nonce);
         log.nonces.truncate(MAX_NONCES);
@@ -67,7 +71,7 @@ impl ClusterState {
         let subject =
             if detail.is_empty() { subject.to_owned() } else { format!("{subject}: {detail}") };
         self.push_observation(at, *node, action, &subject);
-        Outcome::Done
+        CommandOutcome::Done
     }
 
     /// Records an event if a member's first address is about to change to that of `addresses`.
@@ -87,7 +91,7 @@ impl ClusterState {
     }
 
     fn push_observation(&mut self, at: ApplyContext, node: NodeId, action: &str, subject: &str) {
-        let actor = self.actor_name(&Actor::Node(node));
+        let actor = self.actor_name(&AuditActor::Node(node));
         let log = &mut self.audit.observations;
         if log.entries.len() >= limits::MAX_OBSERVATIONS {
             log.evicted_index = log.evicted_index.max(log.entries.evict());

@@ -1,10 +1,10 @@
 //! Fuzz targets of the replicated state. Applying any committed command ends, keeps every bound and
 //! leaves a state that a snapshot restores. See `muster_fuzz` for the targets.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::node::ReportRequest;
 use muster_types::address::parse_addresses;
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 use muster_types::{DurationMillis, NodeSelector, OperatorRole, Role, UnixMillis};
 use prost::Message as _;
 
@@ -12,10 +12,10 @@ use super::{decode, encode};
 use crate::command::{PutOperator, RecordAudit, RemoveOperator, RevokeToken};
 use crate::etcd::EtcdReport;
 use crate::fixtures::{
-    ADMIN, Replica, START, admit, by, create, found, founding_token, grant, id, install, name,
+    ADMIN, START, TestReplica, admit, by, create, found, founding_token, grant, id, install, name,
     operator_key, remove, report,
 };
-use crate::{Command, OPERATOR_CHANGES, Outcome, Report, limits, view};
+use crate::{Command, CommandOutcome, MemberReport, OPERATOR_CHANGES, limits, view};
 
 /// Encodes commands, each after the leader's stamp (eight bytes) and its length (two).
 fn written(commands: &[Command]) -> Vec<u8> {
@@ -57,12 +57,12 @@ fn commands() {
         vec![create("abcdefgh27", grant(&[Role::Worker])), Command::RevokeToken(revoke)],
         vec![Command::RecordAudit(audit)],
         vec![
-            Command::Report(Report { feature_level: Some(OPERATOR_CHANGES), ..report(1) }),
+            Command::Report(MemberReport { feature_level: Some(OPERATOR_CHANGES), ..report(1) }),
             Command::PutOperator(put),
             Command::RemoveOperator(RemoveOperator { public_key: operator_key(9), by: by(ADMIN) }),
         ],
     ];
-    let founded = Replica::founded(3);
+    let founded = TestReplica::founded(3);
     let seeds = seeds.map(|commands| written(&commands));
     target("commands").seeds(seeds).longest(8 << 10).memory(4 << 20, 256).run(move |bytes| {
         let mut replica = founded.clone();
@@ -79,18 +79,18 @@ fn commands() {
             };
             let again: Command = decode(&encode(&command), "command").expect("just encoded");
             assert_eq!(again, command);
-            if let Outcome::Refused(refusal) = replica.run(command) {
+            if let CommandOutcome::Refused(refusal) = replica.run(command) {
                 refused(refusal.message);
             }
             taken += 1;
         }
         assert_eq!(replica.restored(), replica.state, "a snapshot restores another state");
         bounded(&replica);
-        if taken == 0 { refused("no command") } else { Verdict::Accepted }
+        if taken == 0 { refused("no command") } else { FuzzVerdict::Accepted }
     });
 }
 
-fn bounded(replica: &Replica) {
+fn bounded(replica: &TestReplica) {
     let state = &replica.state;
     for member in state.members() {
         assert!((1..=limits::MAX_ADDRESSES).contains(&member.addresses.len()), "{member:?}");
@@ -113,7 +113,7 @@ fn bounded(replica: &Replica) {
 #[test]
 fn install_authorities() {
     let seeds = [0, 1].map(|set| encode(&install(set, 1)));
-    let founded = Replica::founded(3);
+    let founded = TestReplica::founded(3);
     let run = move |bytes: &[u8]| {
         let command: Command = match decode(bytes, "command") {
             Ok(command) => command,
@@ -122,7 +122,7 @@ fn install_authorities() {
         let mut replica = founded.clone();
         replica.run(command);
         assert_eq!(replica.restored(), replica.state);
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     };
     target("install_authorities").seeds(seeds).memory(4 << 20, 256).tries(1000).run(run);
 }
@@ -132,7 +132,7 @@ fn install_authorities() {
 fn node_report() {
     let etcd = EtcdReport {
         generation: EtcdGeneration::FIRST,
-        data: DataState::Present,
+        data: EtcdDataState::Present,
         version: "3.5.9".into(),
     };
     let mine = report(1);
@@ -142,7 +142,7 @@ fn node_report() {
         etcd: encode(&etcd),
         ..ReportRequest::default()
     };
-    let founded = Replica::founded(3);
+    let founded = TestReplica::founded(3);
     target("node_report").seed(request.encode_to_vec()).memory(4 << 20, 256).run(move |bytes| {
         let ReportRequest { addresses, version, etcd, .. } = match ReportRequest::decode(bytes) {
             Ok(request) => request,
@@ -157,16 +157,16 @@ fn node_report() {
         };
         let addresses = parse_addresses(&addresses);
         assert!(addresses.len() <= limits::MAX_ADDRESSES);
-        let report = Report { addresses, version: version.into(), etcd, ..report(1) };
+        let report = MemberReport { addresses, version: version.into(), etcd, ..report(1) };
         let mut replica = founded.clone();
         let would_change = replica.state.would_change(&report);
         let outcome = replica.run(Command::Report(report.clone()));
         bounded(&replica);
         assert_eq!(replica.restored(), replica.state);
-        if let Outcome::Refused(refusal) = outcome {
+        if let CommandOutcome::Refused(refusal) = outcome {
             return refused(refusal.message);
         }
         assert!(would_change || !replica.state.would_change(&report));
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     });
 }

@@ -4,9 +4,9 @@ use muster_types::kubernetes::UpgradeStage;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::Actor;
+use super::AuditActor;
 use crate::rollout::{Disruption, RolloutOptions};
-use crate::rotation::Replacement;
+use crate::rotation::ReplacementKeys;
 
 /// Starts a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,13 +17,13 @@ pub struct StartRollout {
     pub options: RolloutOptions,
     /// In the order of the plan. Control-plane nodes come before workers, and the leader is last.
     pub nodes: Vec<NodeId>,
-    pub by: Actor,
+    pub by: AuditActor,
     /// Number of the failure domain of each node, in the same order. Empty for one domain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<u16>,
     /// The new keys of a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<ReplacementKeys>,
     /// The first stage of an upgrade or a rollback that changes the minor version of Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<UpgradeStage>,
@@ -36,7 +36,7 @@ impl StartRollout {
         disruption: Disruption,
         options: RolloutOptions,
         nodes: Vec<NodeId>,
-        by: Actor,
+        by: AuditActor,
     ) -> Self {
         Self {
             nonce,
@@ -56,7 +56,7 @@ impl StartRollout {
 pub struct ControlRollout {
     pub rollout: LogIndex,
     pub action: RolloutAction,
-    pub by: Actor,
+    pub by: AuditActor,
 }
 
 /// The actions.

@@ -2,11 +2,11 @@
 //! fit the current phase is refused as stale; a repeated one changes nothing.
 
 use muster_types::NodeId;
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdMemberId};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdMemberId};
 use serde::{Deserialize, Serialize};
 
 use super::{EtcdMemberPhase, EtcdNodePlan, EtcdPlan, EtcdReport, LeftoverMember};
-use crate::{ApplyContext, ClusterState, Outcome, Refusal, RefusalKind};
+use crate::{ApplyContext, ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
 
 /// One transition of the etcd plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,13 +48,17 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         change: &EtcdChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.etcd.change(at, change)
     }
 }
 
 impl EtcdPlan {
-    fn change(&mut self, at: ApplyContext, change: &EtcdChange) -> Result<Outcome, Refusal> {
+    fn change(
+        &mut self,
+        at: ApplyContext,
+        change: &EtcdChange,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let (node, generation) = (change.node(), change.generation());
         if let EtcdChange::Added { member_id, .. } | EtcdChange::Started { member_id, .. } = change
             && self.node_of_member(*member_id).is_some_and(|holder| holder != node)
@@ -73,7 +77,7 @@ impl EtcdPlan {
                 return Err(stale(change, "the node was removed"));
             }
             self.leftover_members.remove(&node);
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
         let Some(node_plan) = self.nodes.get_mut(&node) else {
             return Err(stale(change, "no control-plane member has this id"));
@@ -98,7 +102,7 @@ impl EtcdPlan {
 
     /// Returns whether a node's report changes its plan.
     pub(crate) fn changes_plan(&self, node: &NodeId, report: &EtcdReport) -> bool {
-        report.data == DataState::Lost
+        report.data == EtcdDataState::Lost
             && self.nodes.get(node).is_some_and(|node_plan| {
                 node_plan.generation == report.generation
                     && !matches!(
@@ -131,13 +135,17 @@ impl EtcdNodePlan {
         self.since_index = at.index;
     }
 
-    fn change(&mut self, at: ApplyContext, change: &EtcdChange) -> Result<Outcome, Refusal> {
+    fn change(
+        &mut self,
+        at: ApplyContext,
+        change: &EtcdChange,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let generation = change.generation();
         if let EtcdChange::Removed { .. } = change
             && generation.next() == Some(self.generation)
             && matches!(self.phase, EtcdMemberPhase::Waiting)
         {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         if generation != self.generation {
             return Err(stale(change, "its etcd has another generation"));
@@ -164,13 +172,15 @@ impl EtcdNodePlan {
                 next.ok_or_else(|| stale(change, "its generations are used up"))?;
                 EtcdMemberPhase::Waiting
             }
-            (change, phase) if is_already_applied(change, phase) => return Ok(Outcome::Unchanged),
+            (change, phase) if is_already_applied(change, phase) => {
+                return Ok(CommandOutcome::Unchanged);
+            }
             (change, phase) => {
                 return Err(stale(change, &format!("its phase is {}", phase.as_str())));
             }
         };
         self.set_phase(at, next);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
@@ -188,14 +198,14 @@ fn is_already_applied(change: &EtcdChange, phase: EtcdMemberPhase) -> bool {
     }
 }
 
-fn stale(change: &EtcdChange, why: &str) -> Refusal {
+fn stale(change: &EtcdChange, why: &str) -> CommandRefusal {
     let what = match change {
         EtcdChange::Started { .. } => "started",
         EtcdChange::Added { .. } => "added",
         EtcdChange::Promoted { .. } => "promoted",
         EtcdChange::Removed { .. } => "removed",
     };
-    Refusal::new(
+    CommandRefusal::new(
         RefusalKind::Stale,
         format!(
             "etcd of node {} (generation {}) cannot be recorded as {what}: {why}; reread the plan",

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
 pub use report::EtcdReport;
-pub use step::{EtcdObservation, Step, next_step};
+pub use step::{EtcdMembershipStep, EtcdObservation, next_step};
 
 use super::quorum::Voters;
 use super::{ApplyContext, ClusterState, Member};
@@ -125,7 +125,7 @@ pub struct EtcdPlan {
 
 /// A node's task in the etcd plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Assignment {
+pub enum EtcdAssignment {
     /// Run no etcd: the node is a worker.
     Nothing,
     /// Do not run etcd yet. Data of an earlier generation must be set aside.
@@ -162,10 +162,10 @@ impl EtcdPlan {
     }
 
     /// The node's task in the etcd plan.
-    pub fn assignment(&self, node: &NodeId) -> Assignment {
-        let Some(node_plan) = self.nodes.get(node) else { return Assignment::Nothing };
+    pub fn assignment(&self, node: &NodeId) -> EtcdAssignment {
+        let Some(node_plan) = self.nodes.get(node) else { return EtcdAssignment::Nothing };
         let generation = node_plan.generation;
-        let wait = |reason| Assignment::Wait { generation, reason };
+        let wait = |reason| EtcdAssignment::Wait { generation, reason };
         match node_plan.phase {
             EtcdMemberPhase::Waiting => wait(self.queue_before(node_plan)),
             EtcdMemberPhase::Lost { .. } => {
@@ -181,7 +181,7 @@ impl EtcdPlan {
                 } else {
                     (InitialClusterState::Existing, self.peers())
                 };
-                Assignment::Run { generation, initial_state, initial_cluster }
+                EtcdAssignment::Run { generation, initial_state, initial_cluster }
             }
         }
     }

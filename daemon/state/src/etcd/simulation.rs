@@ -10,14 +10,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdMember, EtcdMemberId};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdMember, EtcdMemberId};
 use muster_types::{ETCD_PEER_PORT, NodeId, Role};
 use proptest::prelude::*;
 
-use super::{EtcdChange, EtcdMemberPhase, EtcdObservation, EtcdReport, Step, next_step};
-use crate::command::Remove;
+use super::{
+    EtcdChange, EtcdMemberPhase, EtcdMembershipStep, EtcdObservation, EtcdReport, next_step,
+};
+use crate::command::RemoveMember;
 use crate::fixtures::*;
-use crate::{Command, Outcome};
+use crate::{Command, CommandOutcome};
 
 /// The smallest majority, counted independently of the planner.
 const fn majority(voters: usize) -> usize {
@@ -27,7 +29,7 @@ const fn majority(voters: usize) -> usize {
 /// A simulated etcd cluster and the nodes it runs on.
 #[derive(Debug)]
 struct World {
-    replica: Replica,
+    replica: TestReplica,
     members: Vec<EtcdMember>,
     /// Members that answer.
     healthy: BTreeSet<EtcdMemberId>,
@@ -84,7 +86,7 @@ impl World {
         });
         let members: Vec<_> = members.collect();
         Self {
-            replica: Replica::founded(founders),
+            replica: TestReplica::founded(founders),
             healthy: members.iter().map(|m| m.id).collect(),
             lists: vec![members.clone()],
             members,
@@ -104,7 +106,7 @@ impl World {
         nodes[n % nodes.len()]
     }
 
-    fn propose(&mut self, command: Command) -> Outcome {
+    fn propose(&mut self, command: Command) -> CommandOutcome {
         self.proposed.push(command.clone());
         self.replica.run(command)
     }
@@ -207,14 +209,14 @@ impl World {
         EtcdObservation { members, healthy, answering, is_learner_stalled }
     }
 
-    fn tick(&mut self, crashes: bool) -> Option<Step> {
+    fn tick(&mut self, crashes: bool) -> Option<EtcdMembershipStep> {
         self.update_health();
         let step = next_step(&self.replica.state, &self.observe())?;
         let record = self.perform(&step);
         let record = record.unwrap_or_else(|why| panic!("etcd refuses {step:?}: {why}"));
         if let Some(change) = record.filter(|_| !crashes) {
             let outcome = self.propose(Command::Etcd(change));
-            assert_eq!(outcome, Outcome::Done, "what the planner decides is never stale");
+            assert_eq!(outcome, CommandOutcome::Done, "what the planner decides is never stale");
         }
         Some(step)
     }
@@ -231,7 +233,7 @@ impl World {
         let Some(step) = next_step(&self.replica.state, &observed) else { return };
         // A node stops a member that is recorded as removed, also on a removed node. If that loses
         // etcd's quorum, nothing can recover it.
-        if let Step::Record(EtcdChange::Removed { node, .. }) = step
+        if let EtcdMembershipStep::Record(EtcdChange::Removed { node, .. }) = step
             && !self.survives_without(node)
         {
             return;
@@ -242,22 +244,24 @@ impl World {
     }
 
     /// Performs a step as etcd would, or refuses it.
-    fn perform(&mut self, step: &Step) -> Result<Option<EtcdChange>, &'static str> {
+    fn perform(&mut self, step: &EtcdMembershipStep) -> Result<Option<EtcdChange>, &'static str> {
         let position = |members: &[EtcdMember], id| {
             members.iter().position(|m| m.id == id).ok_or("member not found")
         };
         let before = self.members.clone();
         let record = match step.clone() {
-            Step::Record(change) => Some(change),
-            Step::Update { .. } => return Err("nobody has changed a peer URL by hand"),
-            Step::Remove { member_id, of } => {
+            EtcdMembershipStep::Record(change) => Some(change),
+            EtcdMembershipStep::Update { .. } => {
+                return Err("nobody has changed a peer URL by hand");
+            }
+            EtcdMembershipStep::Remove { member_id, of } => {
                 // A member that is gone counts as removed.
                 if let Ok(at) = position(&self.members, member_id) {
                     self.members.remove(at);
                 }
                 of.map(|(node, generation)| EtcdChange::Removed { node, generation })
             }
-            Step::Promote { node, generation, member_id } => {
+            EtcdMembershipStep::Promote { node, generation, member_id } => {
                 let at = position(&self.members, member_id)?;
                 if self.members[at].learner && !self.healthy.contains(&member_id) {
                     return Err("the learner is not in sync");
@@ -265,7 +269,7 @@ impl World {
                 self.members[at].learner = false;
                 Some(EtcdChange::Promoted { node, generation, member_id })
             }
-            Step::Add { node, generation, peer_url } => {
+            EtcdMembershipStep::Add { node, generation, peer_url } => {
                 let taken = |m: &EtcdMember| m.learner || m.peer_urls.contains(&peer_url);
                 if self.members.iter().any(taken) {
                     return Err("too many learners, or peer URLs already exist");
@@ -303,7 +307,7 @@ impl World {
         let mut report = report(1);
         report.node = node;
         report.addresses = self.replica.state.member(&node).unwrap().addresses.clone();
-        let (data, version) = (DataState::Lost, "".into());
+        let (data, version) = (EtcdDataState::Lost, "".into());
         report.etcd = Some(EtcdReport { generation: record.generation, data, version });
         self.propose(Command::Report(report));
     }
@@ -325,7 +329,11 @@ impl World {
                 let node = self.nth(*n);
                 self.update_health();
                 if self.survives_without(node) {
-                    self.propose(Command::Remove(Remove { node, by: by(ADMIN), force: false }));
+                    self.propose(Command::Remove(RemoveMember {
+                        node,
+                        by: by(ADMIN),
+                        force: false,
+                    }));
                 }
             }
             Event::LoseData(n) => self.lose_data(self.nth(*n)),

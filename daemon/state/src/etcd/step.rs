@@ -31,7 +31,7 @@ pub struct EtcdObservation {
 
 /// One step. The caller observes etcd again before the next one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum EtcdMembershipStep {
     /// Propose this change: etcd has made it already and the plan does not have it.
     Record(EtcdChange),
     /// `member update`: etcd has a peer URL that the plan did not give it.
@@ -46,7 +46,7 @@ pub enum Step {
 
 /// Returns the next step from the plan and the observed state of etcd. `None` once they agree, if
 /// nothing can be done safely, or if the observed list is empty.
-pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Step> {
+pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<EtcdMembershipStep> {
     if observed.members.is_empty() {
         return None;
     }
@@ -66,7 +66,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     /// Records a change that etcd has made and the plan does not have yet.
-    fn record_change(&self) -> Option<Step> {
+    fn record_change(&self) -> Option<EtcdMembershipStep> {
         let nodes =
             self.plan.nodes().find_map(|(node, node_plan)| self.unrecorded_change(node, node_plan));
         let removal = || {
@@ -79,7 +79,7 @@ impl Planner<'_> {
                 seen.is_none().then_some(EtcdChange::Removed { node, generation })
             })
         };
-        nodes.or_else(removal).map(Step::Record)
+        nodes.or_else(removal).map(EtcdMembershipStep::Record)
     }
 
     fn unrecorded_change(&self, node: &NodeId, node_plan: &EtcdNodePlan) -> Option<EtcdChange> {
@@ -117,17 +117,17 @@ impl Planner<'_> {
     }
 
     /// Corrects a peer URL that was changed by hand: other members could not reach it.
-    fn update(&self) -> Option<Step> {
+    fn update(&self) -> Option<EtcdMembershipStep> {
         self.plan.nodes().find_map(|(_, node_plan)| {
             let member_id = self.member(node_plan.phase.member_id()?)?.id;
             let peer_url = node_plan.peer.url.clone();
             let is_missing = !self.observed.members.iter().any(|m| m.peer_urls.contains(&peer_url));
-            is_missing.then_some(Step::Update { member_id, peer_url })
+            is_missing.then_some(EtcdMembershipStep::Update { member_id, peer_url })
         })
     }
 
     /// Removes a member that should not exist, if the quorum holds without it.
-    fn remove(&self) -> Option<Step> {
+    fn remove(&self) -> Option<EtcdMembershipStep> {
         let removal = self.plan.leftover_members().filter_map(|(node, removal)| {
             let member_id = match removal.member_id {
                 Some(member_id) => member_id,
@@ -146,7 +146,7 @@ impl Planner<'_> {
             .chain(unknown_members)
             .chain(self.stalled_learner())
             .find(|(member_id, _)| self.is_removable(*member_id))
-            .map(|(member_id, of)| Step::Remove { member_id, of })
+            .map(|(member_id, of)| EtcdMembershipStep::Remove { member_id, of })
     }
 
     /// A learner whose etcd stays silent while another node waits. It goes back to the end of the
@@ -158,7 +158,7 @@ impl Planner<'_> {
         stalled.then_some((node_plan.phase.member_id()?, Some((*node, node_plan.generation))))
     }
 
-    fn promote(&self) -> Option<Step> {
+    fn promote(&self) -> Option<EtcdMembershipStep> {
         let node = *self.plan.learner()?;
         let node_plan = self.plan.node(&node)?;
         let member_id = node_plan.phase.member_id()?;
@@ -166,14 +166,14 @@ impl Planner<'_> {
         let generation = node_plan.generation;
         let safe = self.voters().with(member_id).has_quorum();
         let is_healthy = self.observed.healthy.contains(&member_id);
-        (is_healthy && !seen.name.is_empty() && safe).then_some(Step::Promote {
+        (is_healthy && !seen.name.is_empty() && safe).then_some(EtcdMembershipStep::Promote {
             node,
             generation,
             member_id,
         })
     }
 
-    fn add(&self) -> Option<Step> {
+    fn add(&self) -> Option<EtcdMembershipStep> {
         if self.plan.learner().is_some() || self.observed.members.iter().any(|m| m.learner) {
             return None;
         }
@@ -183,7 +183,7 @@ impl Planner<'_> {
             return None;
         }
         let peer_url = node_plan.peer.url.clone();
-        Some(Step::Add { node: *node, generation: node_plan.generation, peer_url })
+        Some(EtcdMembershipStep::Add { node: *node, generation: node_plan.generation, peer_url })
     }
 
     /// The node that has waited longest, of those that answer.

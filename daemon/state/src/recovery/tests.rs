@@ -6,41 +6,47 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Command;
-use crate::etcd::{Assignment, EtcdChange};
-use crate::fixtures::{ADMIN, OPERATOR, Replica, admit, by, etcd_id, id};
+use crate::etcd::{EtcdAssignment, EtcdChange};
+use crate::fixtures::{ADMIN, OPERATOR, TestReplica, admit, by, etcd_id, id};
 
 fn ids(numbers: impl IntoIterator<Item = u8>) -> BTreeSet<NodeId> {
     numbers.into_iter().map(id).collect()
 }
 
 /// The command for the samples of the log: node 1 of three remains.
-pub(crate) fn sample() -> Recover {
+pub(crate) fn sample() -> RecoverCluster {
     let (survivors, lost) = (ids([1]), ids([2, 3]));
-    Recover { timeline: Timeline(1), survivors, lost, etcd_source: Some(id(1)), by: by(ADMIN) }
+    RecoverCluster {
+        timeline: Timeline(1),
+        survivors,
+        lost,
+        etcd_source: Some(id(1)),
+        by: by(ADMIN),
+    }
 }
 
 /// A node that has long been without a leader, with the term and index of both of its logs.
-fn survivor(raft: (u64, u64), etcd: Option<(u64, u64)>) -> Survivor {
+fn survivor(raft: (u64, u64), etcd: Option<(u64, u64)>) -> SurvivingNode {
     let end = |(term, index)| LogEnd { term, index, ..LogEnd::default() };
     let leaderless_for = Some(Duration::from_mins(1));
-    Survivor { leaderless_for, raft: end(raft), etcd: etcd.map(end), etcd_serves: false }
+    SurvivingNode { leaderless_for, raft: end(raft), etcd: etcd.map(end), etcd_serves: false }
 }
 
-fn following(etcd: Option<(u64, u64)>) -> Survivor {
-    Survivor { leaderless_for: None, ..survivor((1, 1), etcd) }
+fn following(etcd: Option<(u64, u64)>) -> SurvivingNode {
+    SurvivingNode { leaderless_for: None, ..survivor((1, 1), etcd) }
 }
 
 fn decide(
-    replica: &Replica,
-    survivors: impl IntoIterator<Item = (u8, Survivor)>,
-) -> Result<Option<RecoveryPlan>, Refusal> {
+    replica: &TestReplica,
+    survivors: impl IntoIterator<Item = (u8, SurvivingNode)>,
+) -> Result<Option<RecoveryPlan>, CommandRefusal> {
     let survivors = survivors.into_iter().map(|(number, one)| (id(number), one)).collect();
     decide_recovery(&replica.state, &[replica.state.control_plane_ids()], &survivors, by(ADMIN))
 }
 
 #[test]
 fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again() {
-    let mut replica = Replica::with_etcd(5);
+    let mut replica = TestReplica::with_etcd(5);
     // A later term counts more than a longer log.
     let survivors = [(1, survivor((2, 90), Some((4, 10)))), (2, survivor((3, 80), Some((3, 99))))];
     let plan = decide(&replica, survivors).unwrap().unwrap();
@@ -48,15 +54,18 @@ fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again
     assert_eq!(plan.command.lost, ids([3, 4, 5]));
 
     let command = Command::Recover(plan.command);
-    assert_eq!(replica.run(command.clone()), Outcome::Done);
-    assert_eq!(replica.run(command), Outcome::Unchanged);
+    assert_eq!(replica.run(command.clone()), CommandOutcome::Done);
+    assert_eq!(replica.run(command), CommandOutcome::Unchanged);
     let state = replica.restored();
     assert_eq!((state.timeline(), state.control_plane_ids()), (Timeline(1), ids([1, 2])));
     assert!(state.is_removed(&id(3)));
     assert_eq!(state.etcd().leftover_members().len(), 0);
     assert_eq!(state.etcd().node(&id(1)).unwrap().recovery, Some(Timeline(1)));
     let waits = state.etcd().assignment(&id(2));
-    assert!(matches!(waits, Assignment::Wait { generation: EtcdGeneration(1), .. }), "{waits:?}");
+    assert!(
+        matches!(waits, EtcdAssignment::Wait { generation: EtcdGeneration(1), .. }),
+        "{waits:?}"
+    );
     let entry = state.audit().next_back().unwrap();
     assert_eq!((entry.action.as_str(), entry.outcome.as_str()), ("recover", "ok"));
     assert!(entry.subject.starts_with("timeline 1, etcd of node-1, without node-"), "{entry:?}");
@@ -69,13 +78,13 @@ fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again
 
 #[test]
 fn a_leader_that_has_stepped_down_continues_although_another_survivor_still_hears_it() {
-    let replica = Replica::with_etcd(5);
+    let replica = TestReplica::with_etcd(5);
     for (leader, follower) in [(1, 2), (2, 1)] {
         let raft = LogEnd { term: 1, leader: id(leader), index: 9 };
         let etcd = Some((2, 7));
         let survivors = [
-            (leader, Survivor { raft, ..survivor((1, 9), etcd) }),
-            (follower, Survivor { raft, ..following(etcd) }),
+            (leader, SurvivingNode { raft, ..survivor((1, 9), etcd) }),
+            (follower, SurvivingNode { raft, ..following(etcd) }),
         ];
         assert_eq!(decide(&replica, survivors).unwrap().unwrap().raft_source, Some(id(leader)));
     }
@@ -83,7 +92,7 @@ fn a_leader_that_has_stepped_down_continues_although_another_survivor_still_hear
 
 #[test]
 fn etcd_alone_is_recovered_through_the_leader() {
-    let replica = Replica::with_etcd(3);
+    let replica = TestReplica::with_etcd(3);
     let all = |second| [(1, following(Some((2, 7)))), (2, following(second)), (3, following(None))];
     assert_eq!(decide(&replica, all(Some((2, 7)))), Ok(None), "its members need only be started");
     let plan = decide(&replica, all(None)).unwrap().unwrap();
@@ -93,31 +102,31 @@ fn etcd_alone_is_recovered_through_the_leader() {
 
 #[test]
 fn a_learner_that_etcd_may_have_promoted_counts_as_a_voter() {
-    let mut replica = Replica::with_etcd(1);
-    replica.done(Command::Admit(crate::command::Admit {
+    let mut replica = TestReplica::with_etcd(1);
+    replica.done(Command::Admit(crate::command::AdmitMember {
         feature_level: crate::feature_level::RECOVERY,
         ..admit(2, Role::ControlPlane)
     }));
     let (generation, member_id) = (EtcdGeneration::FIRST, etcd_id(2));
     replica.done(Command::Etcd(EtcdChange::Added { node: id(2), generation, member_id }));
     let source = |etcd_serves| {
-        let alone = Survivor { etcd_serves, ..survivor((1, 9), Some((2, 7))) };
+        let alone = SurvivingNode { etcd_serves, ..survivor((1, 9), Some((2, 7))) };
         decide(&replica, [(1, alone)]).unwrap().unwrap().command.etcd_source
     };
     assert_eq!([source(false), source(true)], [Some(id(1)), None]);
 
-    let learner = Survivor { etcd_serves: true, ..following(Some((2, 7))) };
+    let learner = SurvivingNode { etcd_serves: true, ..following(Some((2, 7))) };
     let refusal = decide(&replica, [(1, following(None)), (2, learner)]).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::QuorumAtRisk, "a learner serves without a majority");
 }
 
 #[test]
 fn a_recovery_waits_for_elections_and_needs_the_data_of_etcd() {
-    let replica = Replica::with_etcd(3);
+    let replica = TestReplica::with_etcd(3);
     let lone = || survivor((1, 9), Some((2, 7)));
     let kind = |survivors: Vec<_>| decide(&replica, survivors).unwrap_err().kind;
     assert_eq!(kind(vec![(1, lone()), (2, lone())]), RefusalKind::NotNow);
-    let recent = Survivor { leaderless_for: Some(Duration::from_secs(1)), ..lone() };
+    let recent = SurvivingNode { leaderless_for: Some(Duration::from_secs(1)), ..lone() };
     assert_eq!(kind(vec![(1, recent)]), RefusalKind::NotNow);
     assert_eq!(
         kind(vec![(1, following(Some((2, 7))))]),
@@ -125,19 +134,19 @@ fn a_recovery_waits_for_elections_and_needs_the_data_of_etcd() {
         "a leader of a minority"
     );
     assert_eq!(kind(vec![(1, survivor((1, 9), None))]), RefusalKind::QuorumAtRisk);
-    let too_old = decide(&Replica::founded(3), [(1, lone())]).unwrap_err();
+    let too_old = decide(&TestReplica::founded(3), [(1, lone())]).unwrap_err();
     assert_eq!(too_old.kind, RefusalKind::NotEnabled);
 }
 
 #[test]
 fn a_command_of_another_role_or_for_another_control_plane_changes_nothing() {
-    let mut replica = Replica::with_etcd(3);
+    let mut replica = TestReplica::with_etcd(3);
     for (recover, kind) in [
-        (Recover { by: by(OPERATOR), ..sample() }, RefusalKind::NotAllowed),
-        (Recover { timeline: Timeline(2), ..sample() }, RefusalKind::Stale),
-        (Recover { lost: ids([2]), ..sample() }, RefusalKind::Stale),
-        (Recover { lost: ids([1, 2, 3]), ..sample() }, RefusalKind::Stale),
-        (Recover { etcd_source: Some(id(2)), ..sample() }, RefusalKind::Stale),
+        (RecoverCluster { by: by(OPERATOR), ..sample() }, RefusalKind::NotAllowed),
+        (RecoverCluster { timeline: Timeline(2), ..sample() }, RefusalKind::Stale),
+        (RecoverCluster { lost: ids([2]), ..sample() }, RefusalKind::Stale),
+        (RecoverCluster { lost: ids([1, 2, 3]), ..sample() }, RefusalKind::Stale),
+        (RecoverCluster { etcd_source: Some(id(2)), ..sample() }, RefusalKind::Stale),
     ] {
         assert_eq!(replica.refused(Command::Recover(recover)).kind, kind);
         assert_eq!((replica.state.timeline(), replica.state.members().len()), (Timeline(0), 3));
@@ -146,7 +155,7 @@ fn a_command_of_another_role_or_for_another_control_plane_changes_nothing() {
 
 #[test]
 fn a_code_confirms_one_plan() {
-    let replica = Replica::with_etcd(3);
+    let replica = TestReplica::with_etcd(3);
     let code = |number, index| {
         let plan = decide(&replica, [(number, survivor((1, index), Some((2, 7))))]);
         plan.unwrap().unwrap().code(&replica.state)
@@ -165,10 +174,10 @@ proptest! {
             1..=5,
         ),
     ) {
-        let mut replica = Replica::with_etcd(5);
+        let mut replica = TestReplica::with_etcd(5);
         let survivors: BTreeMap<_, _> = nodes.iter().map(|(number, (raft, etcd, follows))| {
             let leaderless_for = (!follows).then_some(Duration::from_mins(1));
-            (*number, Survivor { leaderless_for, ..survivor(*raft, *etcd) })
+            (*number, SurvivingNode { leaderless_for, ..survivor(*raft, *etcd) })
         }).collect();
         let Ok(Some(plan)) = decide(&replica, survivors.clone()) else { return Ok(()) };
         let of = |node| survivors.iter().find(|(number, _)| id(**number) == node).unwrap().1;
@@ -179,7 +188,7 @@ proptest! {
         if let Some(source) = plan.command.etcd_source {
             prop_assert!(survivors.values().all(|other| other.etcd <= of(source).etcd));
         }
-        prop_assert_eq!(replica.run(Command::Recover(plan.command)), Outcome::Done);
+        prop_assert_eq!(replica.run(Command::Recover(plan.command)), CommandOutcome::Done);
         let voters = replica.state.etcd().voters().all();
         let voters: Voters<_> = voters.map(|(node, up)| (node, up && of(node).etcd.is_some())).collect();
         prop_assert!(voters.has_quorum());

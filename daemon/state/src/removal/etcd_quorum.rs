@@ -5,7 +5,7 @@ use muster_types::{NodeId, NodeName};
 
 use super::refusal::{OR_REMOVE, at_risk, no_majority};
 use crate::quorum::Voters;
-use crate::{ClusterState, Refusal};
+use crate::{ClusterState, CommandRefusal};
 
 /// State of etcd once a node is removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl EtcdQuorum {
     }
 
     /// The refusal of a removal, with the next step. `None` if etcd keeps its quorum.
-    pub(super) fn refusal(&self, state: &ClusterState, name: &NodeName) -> Option<Refusal> {
+    pub(super) fn refusal(&self, state: &ClusterState, name: &NodeName) -> Option<CommandRefusal> {
         match self {
             Self::Holds => None,
             Self::Stops { remaining, silent, works } => {

@@ -3,10 +3,10 @@
 use muster_types::NodeId;
 
 use crate::quorum::Voters;
-use crate::{ClusterState, Refusal, RefusalKind};
+use crate::{ClusterState, CommandRefusal, RefusalKind};
 
-pub(super) fn at_risk(message: String) -> Refusal {
-    Refusal::new(RefusalKind::QuorumAtRisk, message)
+pub(super) fn at_risk(message: String) -> CommandRefusal {
+    CommandRefusal::new(RefusalKind::QuorumAtRisk, message)
 }
 
 /// Alternative to the start of a silent node.
@@ -20,7 +20,7 @@ pub(super) fn no_majority(
     group: &str,
     (rest, silent): (&Voters<NodeId>, &[NodeId]),
     or_remove: &str,
-) -> Refusal {
+) -> CommandRefusal {
     let silent: Vec<_> = silent.iter().map(|node| state.name_or_id(node)).collect();
     at_risk(format!(
         "without {removed}, {group} would have {} voters, of which only {} answer: no majority; \

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 use muster_types::{LogIndex, Role};
 use proptest::prelude::*;
 
 use super::*;
 use crate::etcd::{EtcdMemberPhase, EtcdReport};
 use crate::fixtures::*;
-use crate::{Command, EtcdChange, Outcome, TimestampedCommand};
+use crate::{Command, CommandOutcome, EtcdChange, TimestampedCommand};
 
 /// The etcd member of one control-plane node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ struct World {
 impl World {
     /// All nodes are up, vote in Raft, and node 1 leads.
     fn new(etcd: &[Etcd]) -> Self {
-        let mut replica = Replica::founded(u8::try_from(etcd.len()).unwrap());
+        let mut replica = TestReplica::founded(u8::try_from(etcd.len()).unwrap());
         for (number, etcd) in (1..).zip(etcd) {
             enter(&mut replica, number, *etcd);
         }
@@ -58,8 +58,8 @@ impl World {
         1..=u8::try_from(self.etcd.len()).unwrap()
     }
 
-    fn decide(&self, number: u8, force: bool) -> Result<RemovalPlan, Refusal> {
-        let remove = Remove { node: id(number), by: by(ADMIN), force };
+    fn decide(&self, number: u8, force: bool) -> Result<RemovalPlan, CommandRefusal> {
+        let remove = RemoveMember { node: id(number), by: by(ADMIN), force };
         decide_removal(&self.state, &self.evidence, &remove)
     }
 
@@ -75,7 +75,7 @@ impl World {
         self.evidence.acknowledged = all.difference(silent).copied().collect();
     }
 
-    fn refused(&self, number: u8, force: bool) -> Refusal {
+    fn refused(&self, number: u8, force: bool) -> CommandRefusal {
         self.decide(number, force).unwrap_err()
     }
 
@@ -85,7 +85,7 @@ impl World {
 }
 
 /// Brings a founder's etcd member to this state.
-fn enter(replica: &mut Replica, number: u8, etcd: Etcd) {
+fn enter(replica: &mut TestReplica, number: u8, etcd: Etcd) {
     let (node, member_id) = (id(number), etcd_id(number.into()));
     let mut change = |change| replica.done(Command::Etcd(change));
     match etcd {
@@ -101,7 +101,7 @@ fn enter(replica: &mut Replica, number: u8, etcd: Etcd) {
         Etcd::Lost => {
             change(EtcdChange::Started { node, generation: EtcdGeneration::FIRST, member_id });
             let mut report = report(number);
-            let (data, version) = (DataState::Lost, "".into());
+            let (data, version) = (EtcdDataState::Lost, "".into());
             report.etcd = Some(EtcdReport { generation: EtcdGeneration::FIRST, data, version });
             replica.done(Command::Report(report));
         }
@@ -266,13 +266,13 @@ fn the_etcd_member_of_a_silent_node_is_left_to_the_etcd_plan() {
 
 #[test]
 fn a_worker_and_a_removed_node_are_only_committed() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(Command::Admit(admit(4, Role::Worker)));
     replica.done(remove(3));
     let mut evidence = World::voting(3).evidence;
     evidence.voters.remove(&id(3));
     for number in [3, 4] {
-        let remove = Remove { node: id(number), by: by(ADMIN), force: false };
+        let remove = RemoveMember { node: id(number), by: by(ADMIN), force: false };
         let plan = decide_removal(&replica.state, &evidence, &remove).unwrap();
         let steps = vec![RemovalStep::Commit];
         assert_eq!(plan, RemovalPlan { node: id(number), name: name(number), steps, loss: None });
@@ -286,7 +286,7 @@ fn a_removed_node_that_still_votes_loses_its_vote() {
     let command = remove(3);
     let stamped = stamped(command);
     let outcome = world.state.apply(LogIndex(world.state.index().0 + 1), &stamped);
-    assert_eq!(outcome, Outcome::Removed { node: id(3), name: name(3) });
+    assert_eq!(outcome, CommandOutcome::Removed { node: id(3), name: name(3) });
     assert_eq!(world.steps(3), [RemovalStep::RemoveRaftVoter, RemovalStep::Commit]);
 }
 
@@ -368,10 +368,10 @@ fn the_only_copy_of_etcds_data_stays_even_by_force_while_its_node_answers() {
 #[test]
 fn the_callers_role_is_checked_first() {
     let world = World::voting(1);
-    let remove = Remove { node: id(9), by: by(READER), force: true };
+    let remove = RemoveMember { node: id(9), by: by(READER), force: true };
     let refusal = decide_removal(&world.state, &world.evidence, &remove).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NotAllowed);
-    let unknown = Remove { by: by(ADMIN), ..remove };
+    let unknown = RemoveMember { by: by(ADMIN), ..remove };
     let refusal = decide_removal(&world.state, &world.evidence, &unknown).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NotAMember);
 }
@@ -417,10 +417,10 @@ proptest! {
             prop_assert!(2 * up > left.len(), "Raft has no majority after {plan:?}");
         }
         let mut after = world.state.clone();
-        let command = Command::Remove(Remove { node, by: by(ADMIN), force });
+        let command = Command::Remove(RemoveMember { node, by: by(ADMIN), force });
         let stamped = stamped(command);
         let outcome = after.apply(LogIndex(after.index().0 + 1), &stamped);
-        prop_assert_eq!(outcome, Outcome::Removed { node, name: plan.name }, "it is not applied");
+        prop_assert_eq!(outcome, CommandOutcome::Removed { node, name: plan.name }, "it is not applied");
         prop_assert!(!after.control_plane_ids().is_empty());
         let voted = world.state.etcd().node(&node).is_some_and(|plan| {
             !matches!(plan.phase, EtcdMemberPhase::Waiting | EtcdMemberPhase::Learner { .. })

@@ -2,14 +2,14 @@
 
 use super::Disruption;
 use crate::command::{RolloutAction, RolloutStep};
-use crate::{Actor, AuditAction, ClusterState, Command, rotation};
+use crate::{AuditAction, AuditActor, ClusterState, Command, rotation};
 
 impl ClusterState {
     /// Returns actor, action and subject of a command about a rollout. `None` for a step that is no event.
     pub(crate) fn describe_rollout_change(
         &self,
         command: &Command,
-    ) -> Option<(Actor, AuditAction, String)> {
+    ) -> Option<(AuditActor, AuditAction, String)> {
         let in_rollout = |node, id| format!("node {} in rollout {id}", self.name_or_id(node));
         Some(match command {
             Command::StartRollout(start) => {
@@ -72,7 +72,7 @@ impl ClusterState {
                         (AuditAction::PauseRollout, format!("rollout {id}: {reason}"))
                     }
                 };
-                (Actor::Cluster, action, subject)
+                (AuditActor::Cluster, action, subject)
             }
             _ => return None,
         })

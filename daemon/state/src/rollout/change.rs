@@ -9,15 +9,18 @@ use muster_types::text::sanitize_within;
 use muster_types::{FeatureLevel, LogIndex, NodeId, UnixMillis};
 
 use super::{
-    Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, Pause, Rollout, RolloutNode,
+    Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, PauseReason, Rollout, RolloutNode,
     RolloutOptions, RolloutPhase, Rollouts,
 };
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::feature_level::NEWER_ROLLOUTS;
-use crate::{Actor, ApplyContext, ClusterState, Member, Outcome, Refusal, RefusalKind, limits};
+use crate::{
+    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, Member, RefusalKind,
+    limits,
+};
 
-fn refuse(kind: RefusalKind, message: impl Into<String>) -> Refusal {
-    Refusal::new(kind, message)
+fn refuse(kind: RefusalKind, message: impl Into<String>) -> CommandRefusal {
+    CommandRefusal::new(kind, message)
 }
 
 impl ClusterState {
@@ -25,10 +28,10 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         start: &StartRollout,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&start.by, start.disruption.required_method())?;
         if self.rollouts().any(|rollout| rollout.nonce == start.nonce) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         let planned = Rollout { id: at.index, ..self.planned_rollout(start)? };
         if let (Disruption::Rotate { keys, .. }, Some(new)) =
@@ -37,11 +40,11 @@ impl ClusterState {
             self.begin_rotation(keys, new);
         }
         self.rollouts.current = Some(Arc::new(planned));
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Returns the rollout that a command starts, without an id.
-    pub fn planned_rollout(&self, start: &StartRollout) -> Result<Rollout, Refusal> {
+    pub fn planned_rollout(&self, start: &StartRollout) -> Result<Rollout, CommandRefusal> {
         if let Some(rollout) = self.rollout() {
             return Err(refuse(
                 RefusalKind::Conflict,
@@ -89,7 +92,7 @@ impl ClusterState {
 
     /// The slot of a node that is reset is free before it has joined again, so nothing would keep the cluster from
     /// losing all its nodes.
-    fn check_reset(&self, nodes: &[NodeId]) -> Result<(), Refusal> {
+    fn check_reset(&self, nodes: &[NodeId]) -> Result<(), CommandRefusal> {
         match nodes {
             [node] if self.control_plane_ids() == [*node].into() => Err(refuse(
                 RefusalKind::LastControlPlane,
@@ -103,7 +106,7 @@ impl ClusterState {
         }
     }
 
-    fn check_start(&self, start: &StartRollout) -> Result<(), Refusal> {
+    fn check_start(&self, start: &StartRollout) -> Result<(), CommandRefusal> {
         let invalid = |message: &str| Err(refuse(RefusalKind::Invalid, message));
         if let Disruption::RestartUnit { unit } = &start.disruption
             && (unit.is_empty() || unit.len() > limits::MAX_NAME)
@@ -124,7 +127,7 @@ impl ClusterState {
                 format!("node {} is not a member; see `musterctl members`", stranger.short());
             return Err(refuse(RefusalKind::NotAMember, message));
         }
-        let by_itself = matches!(start.by, Actor::Node(node) if start.nodes == [node]);
+        let by_itself = matches!(start.by, AuditActor::Node(node) if start.nodes == [node]);
         if by_itself != start.disruption.is_routine() {
             return Err(refuse(
                 RefusalKind::NotAllowed,
@@ -168,7 +171,7 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         control: &ControlRollout,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&control.by, OperatorMethod::ControlRollout)?;
         let is_repeated =
             matches!(control.action, RolloutAction::Abort { .. })
@@ -177,7 +180,7 @@ impl ClusterState {
                 });
         let continues = matches!(control.action, RolloutAction::Resume | RolloutAction::Retry);
         if is_repeated || continues && self.has_next_phase(control.rollout) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         if let Some(rollout) = self.rollout().filter(|_| continues) {
             self.authorize_actor(&control.by, rollout.disruption.required_method())?;
@@ -189,7 +192,7 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         step: &StepRollout,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, CommandRefusal> {
         if let RolloutStep::Grant { node, .. } = &step.step {
             self.check_grant(node)?;
         }
@@ -197,7 +200,7 @@ impl ClusterState {
     }
 
     /// Refuses the slot to a second control-plane node, and to more workers than the options allow.
-    fn check_grant(&self, node: &NodeId) -> Result<(), Refusal> {
+    fn check_grant(&self, node: &NodeId) -> Result<(), CommandRefusal> {
         let Some(rollout) = self.rollout() else { return Ok(()) };
         let others: Vec<_> = rollout.disrupted().filter(|other| other.node != *node).collect();
         let max = if self.is_control_plane(node) { 1 } else { rollout.options.max_unavailable };
@@ -238,8 +241,8 @@ impl ClusterState {
         &mut self,
         at: ApplyContext,
         id: LogIndex,
-        change: impl FnOnce(&mut Rollout) -> Result<(), Refusal>,
-    ) -> Result<Outcome, Refusal> {
+        change: impl FnOnce(&mut Rollout) -> Result<(), CommandRefusal>,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         let current = self.rollouts.current.as_ref().filter(|rollout| rollout.id == id);
         let current = current.ok_or_else(|| {
             refuse(
@@ -250,7 +253,7 @@ impl ClusterState {
         let mut changed = Rollout::clone(current);
         change(&mut changed)?;
         if changed == **current {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         changed.pause_for_clients(current);
         self.begin_next_stage(at, &mut changed, &current.phase);
@@ -267,7 +270,7 @@ impl ClusterState {
         } else {
             self.rollouts.current = Some(Arc::new(changed));
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
@@ -307,7 +310,7 @@ impl RolloutNode {
 }
 
 impl Rollout {
-    fn node(&mut self, node: &NodeId) -> Result<&mut RolloutNode, Refusal> {
+    fn node(&mut self, node: &NodeId) -> Result<&mut RolloutNode, CommandRefusal> {
         let found = self.nodes.iter_mut().find(|found| found.node == *node);
         found.ok_or_else(|| {
             let message = format!(
@@ -318,7 +321,7 @@ impl Rollout {
         })
     }
 
-    fn control(&mut self, at: ApplyContext, action: &RolloutAction) -> Result<(), Refusal> {
+    fn control(&mut self, at: ApplyContext, action: &RolloutAction) -> Result<(), CommandRefusal> {
         let is_aborted = self.phase == RolloutPhase::Aborted;
         match action {
             RolloutAction::Abort { force } => {
@@ -335,14 +338,14 @@ impl Rollout {
             }
             RolloutAction::Pause => {
                 if self.phase == RolloutPhase::Running {
-                    self.phase = RolloutPhase::Paused(Pause::ByOperator);
+                    self.phase = RolloutPhase::Paused(PauseReason::ByOperator);
                 }
             }
             RolloutAction::Resume => self.phase = RolloutPhase::Running,
             RolloutAction::Retry => {
                 for node in &mut self.nodes {
-                    let is_cause =
-                        self.phase == RolloutPhase::Paused(Pause::OldApiServer { node: node.node });
+                    let is_cause = self.phase
+                        == RolloutPhase::Paused(PauseReason::OldApiServer { node: node.node });
                     if is_cause || matches!(node.progress, NodeProgress::Failed { .. }) {
                         node.set(at, NodeProgress::Waiting);
                     }
@@ -376,7 +379,7 @@ impl Rollout {
         Ok(())
     }
 
-    fn step(&mut self, at: ApplyContext, step: &RolloutStep) -> Result<(), Refusal> {
+    fn step(&mut self, at: ApplyContext, step: &RolloutStep) -> Result<(), CommandRefusal> {
         match step {
             RolloutStep::Grant { node, instance } => {
                 let runs = self.phase == RolloutPhase::Running;
@@ -405,7 +408,7 @@ impl Rollout {
             RolloutStep::Halt { reason } => {
                 if self.phase == RolloutPhase::Running {
                     let reason = bounded(reason);
-                    self.phase = RolloutPhase::Paused(Pause::ByLeader { reason });
+                    self.phase = RolloutPhase::Paused(PauseReason::ByLeader { reason });
                 }
             }
         }
@@ -417,7 +420,7 @@ impl Rollout {
         at: ApplyContext,
         (node, granted_at): (&NodeId, UnixMillis),
         failure: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let skips = self.options.drain_policy == DrainPolicy::Skip && failure == Some(NOT_DRAINED);
         let found = self.node(node)?;
         if !found.is_disrupted() || found.since != granted_at {
@@ -445,10 +448,10 @@ impl Rollout {
                 && u32::try_from(count(&NodeProgress::Done)).is_ok_and(|done| done == canaries)
         };
         let pause = if failure.is_some() {
-            Some(Pause::Failed { node: *node })
+            Some(PauseReason::Failed { node: *node })
         } else {
             let reached = self.options.canaries.is_some_and(has_canaries);
-            (reached && count(&NodeProgress::Waiting) > 0).then_some(Pause::Canaries)
+            (reached && count(&NodeProgress::Waiting) > 0).then_some(PauseReason::Canaries)
         };
         if let Some(pause) = pause.filter(|_| self.phase == RolloutPhase::Running) {
             self.phase = RolloutPhase::Paused(pause);

@@ -22,14 +22,14 @@ pub struct RolloutObservation {
     /// etcd's alarms, or the reason why they are unknown.
     pub alarms: Vec<String>,
     /// The nodes that wait for the slot, and could not use it now.
-    pub unprepared: BTreeMap<NodeId, Unprepared>,
+    pub unprepared: BTreeMap<NodeId, DisruptionBlocker>,
     /// The nodes on which the release of a plan has failed before, with the reason.
     pub denied: BTreeMap<NodeId, String>,
 }
 
 /// The reason why a node could not carry out its order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unprepared {
+pub enum DisruptionBlocker {
     /// It is preparing, such as by a download.
     NotYet,
     Refused(String),
@@ -39,8 +39,8 @@ impl RolloutObservation {
     /// Describes the first node that cannot carry out its order.
     pub fn refusal(&self, state: &ClusterState) -> Option<String> {
         self.unprepared.iter().find_map(|(node, why)| match why {
-            Unprepared::NotYet => None,
-            Unprepared::Refused(why) => {
+            DisruptionBlocker::NotYet => None,
+            DisruptionBlocker::Refused(why) => {
                 Some(format!("{} cannot take part: {why}", state.name_or_id(node)))
             }
         })

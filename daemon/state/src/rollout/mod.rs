@@ -28,7 +28,7 @@ use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use gate::{
-    NodeHealth, RolloutObservation, SettleTime, Unprepared, is_slot_kept_for_operator,
+    DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
     kubelet_obstacles, obstacles,
 };
 pub use step::{IS_OFF, RolloutDecision, next_step};
@@ -36,7 +36,7 @@ pub use window::{MaintenanceWindow, WindowError};
 
 use super::codec::is_default;
 use super::rotation::{RotatedKey, RotationPhase};
-use super::{ClusterState, PowerAction, Refusal, RefusalKind};
+use super::{ClusterState, CommandRefusal, PowerAction, RefusalKind};
 
 /// The action on each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,7 +195,7 @@ impl RolloutNode {
 
 /// The reason for a pause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pause {
+pub enum PauseReason {
     ByOperator,
     /// The number of canaries is done.
     Canaries,
@@ -220,7 +220,7 @@ pub enum Pause {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutPhase {
     Running,
-    Paused(Pause),
+    Paused(PauseReason),
     /// An operator has ended it. Nodes that are still disrupted keep their slots.
     Aborted,
     /// No node waits, and none is disrupted.
@@ -340,7 +340,7 @@ impl ClusterState {
 
     /// Refuses a disruption of this control-plane node by other means while another one holds the slot, or
     /// may get it at any moment.
-    pub fn check_slot(&self, node: &NodeId) -> Result<(), Refusal> {
+    pub fn check_slot(&self, node: &NodeId) -> Result<(), CommandRefusal> {
         let control_plane = self.control_plane_ids();
         let Some(rollout) = self.rollout().filter(|_| control_plane.contains(node)) else {
             return Ok(());
@@ -364,7 +364,7 @@ impl ClusterState {
         } else {
             return Ok(());
         };
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::NotNow,
             format!(
                 "rollout {} {reason}, and only one control-plane node may be away at a time; see \

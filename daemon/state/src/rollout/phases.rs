@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_types::LogIndex;
 
-use super::{Disruption, NodeProgress, Pause, Rollout, RolloutNode, RolloutPhase};
+use super::{Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutPhase};
 use crate::rotation::{RotatedKey, RotationPhase};
 use crate::{ApplyContext, ClusterState, Member};
 
@@ -98,7 +98,7 @@ impl Rollout {
             && self.is_acknowledged()
             && !before.is_acknowledged()
         {
-            self.phase = RolloutPhase::Paused(Pause::ForClients);
+            self.phase = RolloutPhase::Paused(PauseReason::ForClients);
         }
     }
 }

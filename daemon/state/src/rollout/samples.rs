@@ -39,7 +39,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let node_restart = StartRollout { disruption: Disruption::RestartNode, ..start() };
     let release = Digest::from_bytes([7; 32]);
     let upgrade = StartRollout { disruption: Disruption::Upgrade { release }, ..start() };
-    let by = crate::Actor::Node(id(1));
+    let by = crate::AuditActor::Node(id(1));
     let machine = StartRollout { disruption: Disruption::RestartMachine, by, ..start() };
     let (windows, checks) =
         (vec!["sat 22:00-04:00".to_owned()], vec!["http://monitor.example/ready".to_owned()]);

@@ -94,7 +94,7 @@ fn node(index: usize) -> NodeId {
 
 impl World {
     fn new(mutant: Option<Mutant>) -> Self {
-        let mut replica = Replica::with_etcd(3);
+        let mut replica = TestReplica::with_etcd(3);
         let (settle, deadline) =
             (DurationMillis::from_millis(0), DurationMillis::from_millis(1_000));
         let allow_outage = mutant == Some(Mutant::QuorumIsIgnored);

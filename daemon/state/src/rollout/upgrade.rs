@@ -7,20 +7,24 @@ use muster_release::{Digest, Version};
 use muster_types::NodeId;
 use muster_types::kubernetes::UpgradeStage;
 
-use super::{Disruption, NodeProgress, Pause, Rollout, RolloutNode, RolloutPhase};
-use crate::{ApplyContext, ClusterState, Member, Refusal, RefusalKind};
+use super::{Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutPhase};
+use crate::{ApplyContext, ClusterState, CommandRefusal, Member, RefusalKind};
 
 impl ClusterState {
     /// Refuses an upgrade that a node must not make: from a version that the release does not follow, or to
     /// one that cannot read the cluster's data.
-    pub(super) fn check_upgrade(&self, digest: &Digest, nodes: &[NodeId]) -> Result<(), Refusal> {
+    pub(super) fn check_upgrade(
+        &self,
+        digest: &Digest,
+        nodes: &[NodeId],
+    ) -> Result<(), CommandRefusal> {
         let release = self.releases().iter().find(|release| release.digest == *digest);
         let release = release.ok_or_else(|| {
             let message = "the cluster keeps no such release; see `musterctl release list`";
-            Refusal::new(RefusalKind::Invalid, message)
+            CommandRefusal::new(RefusalKind::Invalid, message)
         })?;
         if release.feature_level < self.feature_level() {
-            return Err(Refusal::new(
+            return Err(CommandRefusal::new(
                 RefusalKind::Outdated,
                 format!(
                     "release {} supports feature level {}, and the cluster uses {}; choose a newer release",
@@ -40,7 +44,7 @@ impl ClusterState {
         if blocked.is_empty() {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(CommandRefusal::new(
             RefusalKind::Invalid,
             format!(
                 "release {} cannot follow the version of {}: it needs at least {}, and none that it blocks; \
@@ -53,7 +57,7 @@ impl ClusterState {
     }
 
     /// Refuses a release that is older than the `musterd` of a node. A proposer asks; `apply` allows it.
-    pub fn check_not_older(&self, digest: &Digest, nodes: &[NodeId]) -> Result<(), Refusal> {
+    pub fn check_not_older(&self, digest: &Digest, nodes: &[NodeId]) -> Result<(), CommandRefusal> {
         let release = self.releases().iter().find(|release| release.digest == *digest);
         let Some(release) = release else { return Ok(()) };
         let is_newer = |member: &&Member| {
@@ -67,7 +71,7 @@ impl ClusterState {
              --allow-downgrade",
             release.version
         );
-        Err(Refusal::new(RefusalKind::Outdated, message))
+        Err(CommandRefusal::new(RefusalKind::Outdated, message))
     }
 
     /// Lets the control plane wait again, once it is through a stage that is not the last. So no worker gets the slot
@@ -97,9 +101,9 @@ impl ClusterState {
         // A node that is left out breaks the skew policy only between the API servers and the other units.
         if let Some(old) =
             left.first().filter(|_| [stage, next].contains(&UpgradeStage::ApiServers))
-            && !matches!(before, RolloutPhase::Paused(Pause::OldApiServer { .. }))
+            && !matches!(before, RolloutPhase::Paused(PauseReason::OldApiServer { .. }))
         {
-            rollout.phase = RolloutPhase::Paused(Pause::OldApiServer { node: old.node });
+            rollout.phase = RolloutPhase::Paused(PauseReason::OldApiServer { node: old.node });
             return;
         }
         // The canaries pause the rollout once.

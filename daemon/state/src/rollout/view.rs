@@ -10,7 +10,7 @@ use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 
 use super::{
-    Disruption, DrainPolicy, NodeProgress, Pause, Rollout, RolloutNode, RolloutOptions,
+    Disruption, DrainPolicy, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutOptions,
     RolloutPhase,
 };
 use crate::rotation::{RotatedKey, RotationPhase};
@@ -53,7 +53,7 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
         created_by: rollout.created_by.clone(),
         phase: phase.into(),
         reason,
-        is_paused_after_canaries: rollout.phase == RolloutPhase::Paused(Pause::Canaries),
+        is_paused_after_canaries: rollout.phase == RolloutPhase::Paused(PauseReason::Canaries),
         stage: match rollout.stage {
             None => Stage::Unspecified,
             Some(UpgradeStage::ApiServers) => Stage::ApiServers,
@@ -70,7 +70,7 @@ fn name(state: &ClusterState, node: &NodeId) -> String {
     state.tombstone(node).map_or_else(|| state.name_or_id(node), |gone| gone.name.to_string())
 }
 
-fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
+fn describe(state: &ClusterState, rollout: &Rollout, pause: &PauseReason) -> String {
     // A release that hangs pauses the rollout at the deadline, and fails later.
     let latest = rollout.nodes.iter().max_by_key(|node| (node.since, node.is_disrupted()));
     let failed = latest.filter(|node| matches!(node.progress, NodeProgress::Failed { .. }));
@@ -79,17 +79,17 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
         found.is_some_and(|found| found.progress == NodeProgress::Skipped)
     };
     match pause {
-        Pause::ByLeader { reason } if let Some(failed) = failed => {
+        PauseReason::ByLeader { reason } if let Some(failed) = failed => {
             format!("{} has failed; {reason}", name(state, &failed.node))
         }
-        Pause::ByOperator => "an operator has paused it".to_owned(),
-        Pause::Canaries => "the canaries are done".to_owned(),
-        Pause::Failed { node } if is_skipped(node) => {
+        PauseReason::ByOperator => "an operator has paused it".to_owned(),
+        PauseReason::Canaries => "the canaries are done".to_owned(),
+        PauseReason::Failed { node } if is_skipped(node) => {
             format!("{} has failed, and is skipped now", name(state, node))
         }
-        Pause::Failed { node } => format!("{} has failed", name(state, node)),
-        Pause::ByLeader { reason } => reason.clone(),
-        Pause::OldApiServer { node }
+        PauseReason::Failed { node } => format!("{} has failed", name(state, node)),
+        PauseReason::ByLeader { reason } => reason.clone(),
+        PauseReason::OldApiServer { node }
             if matches!(rollout.disruption, Disruption::Rollback { .. }) =>
         {
             format!(
@@ -97,11 +97,11 @@ fn describe(state: &ClusterState, rollout: &Rollout, pause: &Pause) -> String {
                 name(state, node)
             )
         }
-        Pause::OldApiServer { node } => format!(
+        PauseReason::OldApiServer { node } => format!(
             "the API server of {} is not upgraded; if it is resumed, controllers and kubelets become newer than that",
             name(state, node)
         ),
-        Pause::ForClients => {
+        PauseReason::ForClients => {
             let Disruption::Rotate { keys, phase, .. } = &rollout.disruption else {
                 return String::new();
             };

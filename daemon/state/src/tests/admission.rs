@@ -2,9 +2,9 @@ use muster_types::Role;
 
 use super::*;
 use crate::AdmissionEffect;
-use crate::command::{Admit, RevokeToken};
+use crate::command::{AdmitMember, RevokeToken};
 
-fn cannot_admit(replica: &Replica, admission: Admit, kind: RefusalKind, message: &str) {
+fn cannot_admit(replica: &TestReplica, admission: AdmitMember, kind: RefusalKind, message: &str) {
     let expected = refusal(kind, message);
     assert_eq!(replica.state.check_admit(&admission, replica.now).unwrap_err(), expected);
     let mut copy = replica.clone();
@@ -17,12 +17,12 @@ fn cannot_admit(replica: &Replica, admission: Admit, kind: RefusalKind, message:
 
 #[test]
 fn a_node_with_a_valid_token_becomes_a_member() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let admission = admit(4, Role::Worker);
     let effect = replica.state.check_admit(&admission, replica.now);
     assert_eq!(effect, Ok(AdmissionEffect::Joins));
     let outcome = replica.run(Command::Admit(admission));
-    assert_eq!(outcome, Outcome::Admitted { node: id(4), already_member: false });
+    assert_eq!(outcome, CommandOutcome::Admitted { node: id(4), already_member: false });
     let member = replica.state.member_by_name(&name(4)).unwrap();
     assert_eq!((member.id, member.role, member.verified_by), (id(4), Role::Worker, Some(id(1))));
     assert_eq!(replica.state.token(&founding_token()).unwrap().uses, 1);
@@ -36,7 +36,7 @@ fn a_node_with_a_valid_token_becomes_a_member() {
 
 #[test]
 fn the_same_node_again_spends_no_use_and_needs_no_valid_token() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let mut once = grant(&[Role::Worker]);
     once.uses_allowed = Some(1);
     replica.done(create("onceaaaaaa", once));
@@ -44,13 +44,14 @@ fn the_same_node_again_spends_no_use_and_needs_no_valid_token() {
     admission.token = token_id("onceaaaaaa");
     replica.done(Command::Admit(admission.clone()));
     let entries = replica.state.audit().len();
-    let effect =
-        |replica: &Replica, admission: &Admit| replica.state.check_admit(admission, replica.now);
+    let effect = |replica: &TestReplica, admission: &AdmitMember| {
+        replica.state.check_admit(admission, replica.now)
+    };
     assert_eq!(effect(&replica, &admission), Ok(AdmissionEffect::Unchanged));
     admission.addresses = vec![address(44)];
     assert_eq!(effect(&replica, &admission), Ok(AdmissionEffect::Updates));
     let outcome = replica.run(Command::Admit(admission.clone()));
-    assert_eq!(outcome, Outcome::Admitted { node: id(4), already_member: true });
+    assert_eq!(outcome, CommandOutcome::Admitted { node: id(4), already_member: true });
     assert_eq!(replica.state.token(&admission.token).unwrap().uses, 1);
     assert_eq!(replica.state.member(&id(4)).unwrap().addresses, [address(44)]);
     assert_eq!(replica.state.audit().len(), entries);
@@ -58,7 +59,7 @@ fn the_same_node_again_spends_no_use_and_needs_no_valid_token() {
 
 #[test]
 fn a_taken_name_is_refused_with_the_command_that_frees_it() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let mut wiped = admit(4, Role::ControlPlane);
     wiped.name = name(2);
     let message = format!(
@@ -74,7 +75,7 @@ fn a_taken_name_is_refused_with_the_command_that_frees_it() {
 
 #[test]
 fn a_removed_identity_never_returns() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(remove(3));
     let mut admission = admit(3, Role::ControlPlane);
     admission.name = name(7);
@@ -88,7 +89,7 @@ fn a_removed_identity_never_returns() {
 
 #[test]
 fn a_member_cannot_become_another() {
-    let replica = Replica::founded(3);
+    let replica = TestReplica::founded(3);
     let message = |as_what: &str| {
         format!(
             "this machine is a member as control-plane node-2 and cannot become {as_what}; start \
@@ -103,8 +104,8 @@ fn a_member_cannot_become_another() {
 
 #[test]
 fn the_token_must_allow_it() {
-    let mut replica = Replica::founded(3);
-    let refused = |replica: &Replica, token: &str, role, message: &str| {
+    let mut replica = TestReplica::founded(3);
+    let refused = |replica: &TestReplica, token: &str, role, message: &str| {
         let mut admission = admit(4, role);
         admission.token = token_id(token);
         cannot_admit(replica, admission, RefusalKind::Token, message);
@@ -159,7 +160,7 @@ fn the_token_must_allow_it() {
 
 #[test]
 fn a_token_admits_as_many_nodes_as_it_has_uses() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let mut twice = grant(&[Role::Worker]);
     twice.uses_allowed = Some(2);
     replica.done(create("twiceaaaaa", twice));
@@ -180,7 +181,7 @@ fn a_token_admits_as_many_nodes_as_it_has_uses() {
 
 #[test]
 fn only_a_control_plane_member_verifies_a_proof() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(Command::Admit(admit(4, Role::Worker)));
     for verifier in [4, 77] {
         let mut admission = admit(5, Role::Worker);
@@ -195,7 +196,7 @@ fn only_a_control_plane_member_verifies_a_proof() {
 
 #[test]
 fn addresses_and_versions_are_bounded() {
-    let replica = Replica::founded(3);
+    let replica = TestReplica::founded(3);
     for wrong in ["0.0.0.0:50000", "224.0.0.251:50000", "10.0.0.9:0", "[::]:50000"] {
         let mut admission = admit(4, Role::Worker);
         admission.addresses = vec![wrong.parse().unwrap()];

@@ -17,14 +17,14 @@ fn record(operator: Option<u8>, subject: usize) -> Command {
 }
 
 /// The actors and actions of the entries before the given index.
-fn entries_before(replica: &Replica, index: LogIndex) -> Vec<(String, String)> {
+fn entries_before(replica: &TestReplica, index: LogIndex) -> Vec<(String, String)> {
     let entries = replica.state.audit().take_while(|entry| entry.index <= index);
     entries.map(|entry| (entry.actor.clone(), entry.action.clone())).collect()
 }
 
 #[test]
 fn an_entry_of_the_audit_log_is_one_bounded_line() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let record = |action: &str, outcome: String| {
         Command::RecordAudit(RecordAudit {
             by: id(1),
@@ -49,7 +49,7 @@ fn an_entry_of_the_audit_log_is_one_bounded_line() {
 
 #[test]
 fn only_a_control_plane_member_records_audit_entries() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     replica.done(Command::Admit(admit(4, Role::Worker)));
     let entries = replica.state.audit().len();
     for number in [4, 9] {
@@ -75,7 +75,7 @@ fn only_a_control_plane_member_records_audit_entries() {
 /// joins and removals were gone from it.
 #[test]
 fn neither_rejected_peers_nor_refused_joins_evict_other_entries() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(create("workeraaaa", grant(&[Role::Worker])));
     replica.done(Command::Admit(admit(4, Role::Worker)));
     replica.done(remove(4));
@@ -97,7 +97,7 @@ fn neither_rejected_peers_nor_refused_joins_evict_other_entries() {
 /// snapshots.
 #[test]
 fn an_actor_evicts_only_its_own_entries() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     replica.done(create("workeraaaa", grant(&[Role::Worker])));
     let before = replica.state.index();
     let kept = entries_before(&replica, before);

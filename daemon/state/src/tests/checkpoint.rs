@@ -1,14 +1,14 @@
 use muster_types::LogIndex;
 
 use super::*;
-use crate::{Checkpoint, ClusterState};
+use crate::{ClusterState, StateCheckpoint};
 
 /// The replicas of the founders, which apply the same commands.
-struct Replicas(Vec<Replica>);
+struct Replicas(Vec<TestReplica>);
 
 impl Replicas {
     fn new(founders: u8) -> Self {
-        let mut replicas = Self((0..founders).map(|_| Replica::founded(founders)).collect());
+        let mut replicas = Self((0..founders).map(|_| TestReplica::founded(founders)).collect());
         for number in 1..=founders {
             replicas.run(&Command::Report(report(number)));
         }
@@ -36,7 +36,7 @@ impl Replicas {
 }
 
 /// Changes one replica only, as a defect would.
-fn diverge(replica: &mut Replica) {
+fn diverge(replica: &mut TestReplica) {
     replica.state.operators.clear();
 }
 
@@ -88,7 +88,7 @@ fn a_removed_node_leaves_the_comparison() {
 /// Two versions may phrase a refusal differently, and only the audit log keeps it.
 #[test]
 fn sentences_and_the_time_are_not_compared() {
-    let mut one = Replica::founded(3);
+    let mut one = TestReplica::founded(3);
     let mut other = one.clone();
     one.refused(remove(9));
     other.index.0 += 7;
@@ -103,13 +103,13 @@ fn sentences_and_the_time_are_not_compared() {
 /// A node that applies old entries after a restart reports an old checkpoint.
 #[test]
 fn an_older_checkpoint_changes_nothing() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let at = |index, digest| {
         let mut report = report(1);
-        report.checkpoint = Some(Checkpoint { index: LogIndex(index), digest });
+        report.checkpoint = Some(StateCheckpoint { index: LogIndex(index), digest });
         Command::Report(report)
     };
-    assert_eq!(replica.run(at(5, 1)), Outcome::Done);
-    assert_eq!(replica.run(at(4, 1)), Outcome::Unchanged);
-    assert_eq!(replica.run(at(5, 2)), Outcome::Done, "computed again by another version");
+    assert_eq!(replica.run(at(5, 1)), CommandOutcome::Done);
+    assert_eq!(replica.run(at(4, 1)), CommandOutcome::Unchanged);
+    assert_eq!(replica.run(at(5, 2)), CommandOutcome::Done, "computed again by another version");
 }

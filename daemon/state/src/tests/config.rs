@@ -4,12 +4,12 @@ use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, FeatureLevel};
 
 use crate::command::{ApplyConfig, ConfirmConfig, EndTrial};
 use crate::fixtures::*;
-use crate::{Command, Outcome, RefusalKind, limits};
+use crate::{Command, CommandOutcome, RefusalKind, limits};
 
 /// A cluster that uses the feature level of these commands.
-fn cluster() -> Replica {
-    let mut replica = Replica::founded(1);
-    let report = crate::Report { feature_level: Some(FeatureLevel(2)), ..report(1) };
+fn cluster() -> TestReplica {
+    let mut replica = TestReplica::founded(1);
+    let report = crate::MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) };
     replica.done(Command::Report(report));
     replica
 }
@@ -27,14 +27,14 @@ fn command(apply: ApplyConfig) -> Command {
     Command::ApplyConfig(Box::new(apply))
 }
 
-fn refused(replica: &mut Replica, command: Command) -> RefusalKind {
+fn refused(replica: &mut TestReplica, command: Command) -> RefusalKind {
     match replica.run(command) {
-        Outcome::Refused(refusal) => refusal.kind,
+        CommandOutcome::Refused(refusal) => refusal.kind,
         other => panic!("{other:?}"),
     }
 }
 
-fn text(replica: &Replica) -> String {
+fn text(replica: &TestReplica) -> String {
     let current = replica.state.current_revision().unwrap();
     current.files.values().cloned().collect()
 }
@@ -47,7 +47,7 @@ fn of_two_operators_who_apply_at_the_same_time_one_is_told() {
     assert_eq!(refused(&mut replica, on(1, "b")), RefusalKind::Stale);
     assert_eq!((text(&replica).as_str(), replica.state.config_version().0), ("a", 2));
     // A repetition of the first one, whose answer was lost.
-    assert_eq!(replica.run(on(1, "a")), Outcome::Unchanged);
+    assert_eq!(replica.run(on(1, "a")), CommandOutcome::Unchanged);
     assert_eq!(
         refused(&mut replica, command(ApplyConfig { by: by(READER), ..apply("c") })),
         RefusalKind::NotAllowed
@@ -67,12 +67,12 @@ fn a_version_that_nobody_confirms_is_reverted_and_a_confirmed_one_stays() {
     };
     replica.done(command(apply("a")));
     replica.done(trial("b"));
-    assert_eq!(replica.run(end(3)), Outcome::Unchanged, "too early");
+    assert_eq!(replica.run(end(3)), CommandOutcome::Unchanged, "too early");
     assert_eq!(refused(&mut replica, command(apply("c"))), RefusalKind::Stale);
     replica.advance(60_000);
     replica.done(end(3));
     assert_eq!((text(&replica).as_str(), replica.state.config_version().0), ("a", 4));
-    assert_eq!(replica.run(end(3)), Outcome::Unchanged);
+    assert_eq!(replica.run(end(3)), CommandOutcome::Unchanged);
     assert_eq!(refused(&mut replica, confirm(3)), RefusalKind::Stale);
 
     replica.done(trial("d"));
@@ -86,7 +86,7 @@ fn a_version_that_nobody_confirms_is_reverted_and_a_confirmed_one_stays() {
     replica.done(command(ApplyConfig { trial, ..apply("f") }));
     replica.done(confirm(8));
     replica.advance(60_000);
-    assert_eq!(replica.run(end(8)), Outcome::Unchanged);
+    assert_eq!(replica.run(end(8)), CommandOutcome::Unchanged);
     assert_eq!(text(&replica), "f");
 }
 

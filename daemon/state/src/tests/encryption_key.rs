@@ -3,10 +3,10 @@
 use muster_pki::encryption_key::EncryptionKey;
 
 use super::rollout::{cluster, grant, last, observed, options, settle, step};
-use crate::command::{ControlRollout, Remove, RolloutAction, RolloutStep, StartRollout};
+use crate::command::{ControlRollout, RemoveMember, RolloutAction, RolloutStep, StartRollout};
 use crate::fixtures::*;
 use crate::rollout::{Disruption, RolloutDecision, next_step};
-use crate::rotation::{Replacement, RotatedKey, RotationPhase};
+use crate::rotation::{ReplacementKeys, RotatedKey, RotationPhase};
 use crate::{ClusterState, Command, RefusalKind, TimestampedCommand, codec};
 
 fn key(letter: &str) -> EncryptionKey {
@@ -19,8 +19,11 @@ fn rotate(nonce: u64, letter: &str) -> Command {
     let disruption = Disruption::Rotate { keys, phase, pauses: false };
     let start = StartRollout::new(nonce, disruption, options(), vec![id(1)], by(ADMIN));
     let encryption_key = Some(key(letter));
-    let new =
-        Replacement { authorities: new.authorities, cross_certificate: Vec::new(), encryption_key };
+    let new = ReplacementKeys {
+        authorities: new.authorities,
+        cross_certificate: Vec::new(),
+        encryption_key,
+    };
     Command::StartRollout(Box::new(StartRollout { replacement: Some(new), ..start }))
 }
 
@@ -32,7 +35,7 @@ fn keys(state: &ClusterState) -> String {
     state.encryption_keys().into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-fn restart(replica: &mut Replica, nodes: &[u8]) {
+fn restart(replica: &mut TestReplica, nodes: &[u8]) {
     for node in nodes {
         replica.done(grant(replica, *node));
         replica.done(settle(replica, *node, None));
@@ -40,7 +43,7 @@ fn restart(replica: &mut Replica, nodes: &[u8]) {
 }
 
 /// Returns a cluster in the second phase of a rotation from E to I.
-fn issuing() -> Replica {
+fn issuing() -> TestReplica {
     let mut replica = cluster();
     replica.run(install(0, 1));
     assert_eq!(replica.refused(rotate(1, "I")).kind, RefusalKind::Invalid, "without Kubernetes");
@@ -60,7 +63,7 @@ fn the_old_key_stays_until_the_secrets_are_encrypted_again_however_the_phase_end
         let early = replica.refused(step(&replica, RolloutStep::Reencrypt));
         assert_eq!(early.kind, RefusalKind::Stale);
         if is_removed {
-            replica.run(Command::Remove(Remove { node: id(3), by: by(ADMIN), force: false }));
+            replica.run(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
         } else {
             restart(&mut replica, &[3]);
         }

@@ -1,9 +1,9 @@
-use muster_types::etcd::{DataState, EtcdGeneration, EtcdPeer, InitialClusterState};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdPeer, InitialClusterState};
 use muster_types::{NodeId, Role};
 
 use super::*;
 use crate::EtcdChange;
-use crate::etcd::{Assignment, EtcdMemberPhase, EtcdReport};
+use crate::etcd::{EtcdAssignment, EtcdMemberPhase, EtcdReport};
 
 const FIRST: EtcdGeneration = EtcdGeneration::FIRST;
 const SECOND: EtcdGeneration = EtcdGeneration(1);
@@ -29,7 +29,7 @@ fn promoted(number: u8, generation: EtcdGeneration, member_id: u64) -> Command {
 
 fn lost(number: u8, generation: EtcdGeneration) -> Command {
     let mut report = report(number);
-    let (data, version) = (DataState::Lost, "".into());
+    let (data, version) = (EtcdDataState::Lost, "".into());
     report.etcd = Some(EtcdReport { generation, data, version });
     Command::Report(report)
 }
@@ -38,13 +38,13 @@ fn removed(number: u8, generation: EtcdGeneration) -> Command {
     Command::Etcd(EtcdChange::Removed { node: id(number), generation })
 }
 
-fn record(replica: &Replica, node: NodeId) -> (EtcdMemberPhase, EtcdGeneration) {
+fn record(replica: &TestReplica, node: NodeId) -> (EtcdMemberPhase, EtcdGeneration) {
     let record = replica.state.etcd().node(&node).unwrap();
     (record.phase, record.generation)
 }
 
-fn three_voters_and_a_fourth() -> Replica {
-    let mut replica = Replica::founded(3);
+fn three_voters_and_a_fourth() -> TestReplica {
+    let mut replica = TestReplica::founded(3);
     for number in 1..=3 {
         replica.done(started(number));
     }
@@ -54,11 +54,11 @@ fn three_voters_and_a_fourth() -> Replica {
 
 #[test]
 fn founders_start_together_from_one_list() {
-    let replica = Replica::founded(3);
+    let replica = TestReplica::founded(3);
     for number in 1..=3 {
         assert_eq!(
             replica.state.etcd().assignment(&id(number)),
-            Assignment::Run {
+            EtcdAssignment::Run {
                 generation: FIRST,
                 initial_state: InitialClusterState::New,
                 initial_cluster: vec![peer(1), peer(2), peer(3)],
@@ -81,10 +81,13 @@ fn a_later_node_waits_then_learns_then_votes() {
     let mut replica = three_voters_and_a_fourth();
     assert_eq!(
         replica.state.etcd().assignment(&id(4)),
-        Assignment::Wait { generation: FIRST, reason: "the leader to add it to etcd".to_owned() }
+        EtcdAssignment::Wait {
+            generation: FIRST,
+            reason: "the leader to add it to etcd".to_owned()
+        }
     );
     replica.done(added(4, FIRST, 40));
-    let run = Assignment::Run {
+    let run = EtcdAssignment::Run {
         generation: FIRST,
         initial_state: InitialClusterState::Existing,
         initial_cluster: vec![peer(1), peer(2), peer(3), peer(4)],
@@ -103,8 +106,9 @@ fn a_waiting_node_says_what_it_is_queued_behind() {
     for number in 5..=7 {
         replica.done(Command::Admit(admit(number, Role::ControlPlane)));
     }
-    let reason = |replica: &Replica, number| match replica.state.etcd().assignment(&id(number)) {
-        Assignment::Wait { reason, .. } => reason,
+    let reason = |replica: &TestReplica, number| match replica.state.etcd().assignment(&id(number))
+    {
+        EtcdAssignment::Wait { reason, .. } => reason,
         other => panic!("{other:?}"),
     };
     assert_eq!(reason(&replica, 4), "the leader to add it to etcd");
@@ -118,9 +122,9 @@ fn a_waiting_node_says_what_it_is_queued_behind() {
 
 #[test]
 fn a_worker_has_no_etcd() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(Command::Admit(admit(4, Role::Worker)));
-    assert_eq!(replica.state.etcd().assignment(&id(4)), Assignment::Nothing);
+    assert_eq!(replica.state.etcd().assignment(&id(4)), EtcdAssignment::Nothing);
     assert_eq!(
         replica.refused(added(4, FIRST, 40)),
         refusal(
@@ -144,7 +148,7 @@ fn a_lost_member_begins_again_with_the_next_generation() {
     );
     assert_eq!(
         replica.state.etcd().assignment(&id(2)),
-        Assignment::Wait {
+        EtcdAssignment::Wait {
             generation: FIRST,
             reason: "the leader to remove its lost etcd member".to_owned()
         }
@@ -152,7 +156,7 @@ fn a_lost_member_begins_again_with_the_next_generation() {
     replica.done(removed(2, FIRST));
     assert_eq!(record(&replica, id(2)), (EtcdMemberPhase::Waiting, SECOND));
     replica.done(added(2, SECOND, 22));
-    let Assignment::Run { generation, initial_state, initial_cluster } =
+    let EtcdAssignment::Run { generation, initial_state, initial_cluster } =
         replica.state.etcd().assignment(&id(2))
     else {
         panic!("a learner runs");
@@ -168,11 +172,11 @@ fn a_lost_member_begins_again_with_the_next_generation() {
 
 #[test]
 fn every_transition_twice_is_harmless() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let mut twice = |command: Command| {
-        assert_eq!(replica.run(command.clone()), Outcome::Done, "{command:?}");
+        assert_eq!(replica.run(command.clone()), CommandOutcome::Done, "{command:?}");
         let etcd = replica.state.etcd().clone();
-        assert_eq!(replica.run(command.clone()), Outcome::Unchanged, "{command:?}");
+        assert_eq!(replica.run(command.clone()), CommandOutcome::Unchanged, "{command:?}");
         assert_eq!(*replica.state.etcd(), etcd);
     };
     twice(started(1));
@@ -185,7 +189,7 @@ fn every_transition_twice_is_harmless() {
 #[test]
 fn a_late_transition_is_refused_and_changes_nothing() {
     let mut replica = three_voters_and_a_fourth();
-    let stale = |replica: &mut Replica, command, number, what: &str, why: &str| {
+    let stale = |replica: &mut TestReplica, command, number, what: &str, why: &str| {
         let etcd = replica.state.etcd().clone();
         let expected =
             format!("etcd of node {} {what}: {why}; reread the plan", id(number).short());
@@ -240,7 +244,7 @@ fn a_removed_node_leaves_its_etcd_member_to_be_removed() {
         (removals.len(), removals[0].0, removals[0].1.member_id),
         (1, &id(3), Some(etcd_id(3)))
     );
-    assert_eq!(replica.state.etcd().assignment(&id(3)), Assignment::Nothing);
+    assert_eq!(replica.state.etcd().assignment(&id(3)), EtcdAssignment::Nothing);
     assert_eq!(replica.refused(started(3)).kind, RefusalKind::Stale);
     replica.done(removed(3, FIRST));
     assert_eq!(replica.state.etcd().leftover_members().len(), 0);

@@ -1,10 +1,10 @@
 use muster_types::{LogIndex, Role};
 
-use crate::command::{Admit, RecordEvent, Report};
+use crate::command::{AdmitMember, MemberReport, RecordEvent};
 use crate::fixtures::*;
-use crate::{Command, Event, Outcome, limits, view};
+use crate::{Command, CommandOutcome, ObservedEvent, limits, view};
 
-fn record(node: u8, event: Event, nonce: usize) -> Command {
+fn record(node: u8, event: ObservedEvent, nonce: usize) -> Command {
     Command::RecordEvent(RecordEvent { node: id(node), event, nonce: nonce as u64 })
 }
 
@@ -12,33 +12,36 @@ fn record(node: u8, event: Event, nonce: usize) -> Command {
 pub(crate) fn samples() -> [(&'static str, Command); 7] {
     let text = str::to_owned;
     [
-        ("event-node-down", Event::NodeDown),
-        ("event-node-up", Event::NodeUp),
-        ("event-leader-elected", Event::LeaderElected),
-        ("event-node-started", Event::NodeStarted { version: "0.1.0".into() }),
-        ("event-unit-started", Event::UnitStarted { unit: text("etcd") }),
-        ("event-unit-exited", Event::UnitExited { unit: text("etcd"), reason: text("killed") }),
-        ("event-config-drift", Event::ConfigDrift { path: text("/etc/motd") }),
+        ("event-node-down", ObservedEvent::NodeDown),
+        ("event-node-up", ObservedEvent::NodeUp),
+        ("event-leader-elected", ObservedEvent::LeaderElected),
+        ("event-node-started", ObservedEvent::NodeStarted { version: "0.1.0".into() }),
+        ("event-unit-started", ObservedEvent::UnitStarted { unit: text("etcd") }),
+        (
+            "event-unit-exited",
+            ObservedEvent::UnitExited { unit: text("etcd"), reason: text("killed") },
+        ),
+        ("event-config-drift", ObservedEvent::ConfigDrift { path: text("/etc/motd") }),
     ]
     .map(|(name, event)| (name, record(1, event, 7)))
 }
 
 #[test]
 fn neither_a_retry_nor_a_new_leader_repeats_an_event() {
-    let mut replica = Replica::with_etcd(3);
+    let mut replica = TestReplica::with_etcd(3);
     let (cursor, audited) = (replica.state.index(), replica.state.audit().len());
-    assert_eq!(replica.run(record(2, Event::NodeUp, 1)), Outcome::Unchanged);
-    replica.done(record(2, Event::NodeDown, 2));
-    replica.done(record(1, Event::LeaderElected, 3));
+    assert_eq!(replica.run(record(2, ObservedEvent::NodeUp, 1)), CommandOutcome::Unchanged);
+    replica.done(record(2, ObservedEvent::NodeDown, 2));
+    replica.done(record(1, ObservedEvent::LeaderElected, 3));
     replica.state = replica.restored();
     for repeated in [
-        record(1, Event::LeaderElected, 3),
-        record(2, Event::NodeDown, 4),
-        record(9, Event::NodeDown, 5),
+        record(1, ObservedEvent::LeaderElected, 3),
+        record(2, ObservedEvent::NodeDown, 4),
+        record(9, ObservedEvent::NodeDown, 5),
     ] {
-        assert_eq!(replica.run(repeated), Outcome::Unchanged);
+        assert_eq!(replica.run(repeated), CommandOutcome::Unchanged);
     }
-    replica.done(record(2, Event::NodeUp, 6));
+    replica.done(record(2, ObservedEvent::NodeUp, 6));
     let actions: Vec<_> =
         replica.state.events_after(cursor).iter().map(|event| event.action.as_str()).collect();
     assert_eq!(actions, ["node-down", "leader-elected", "node-up"]);
@@ -47,12 +50,12 @@ fn neither_a_retry_nor_a_new_leader_repeats_an_event() {
 
 #[test]
 fn a_slow_reader_misses_nothing_until_the_ring_wraps_and_is_notified_then() {
-    let mut replica = Replica::with_etcd(3);
-    replica.done(record(2, Event::NodeDown, 0));
+    let mut replica = TestReplica::with_etcd(3);
+    replica.done(record(2, ObservedEvent::NodeDown, 0));
     let mut cursor = replica.state.index();
     let first = cursor;
     for nonce in 1..limits::MAX_OBSERVATIONS + 20 {
-        replica.done(record(1, Event::LeaderElected, nonce));
+        replica.done(record(1, ObservedEvent::LeaderElected, nonce));
         if nonce % 10 == 0 {
             let page = view::events_after(&replica.state, cursor, 3).unwrap();
             let read: Vec<_> = page.entries.iter().map(|entry| entry.index - cursor.0).collect();
@@ -68,24 +71,26 @@ fn a_slow_reader_misses_nothing_until_the_ring_wraps_and_is_notified_then() {
 /// Only the log of the node itself showed that it had moved.
 #[test]
 fn a_change_of_address_is_an_event_from_the_third_level_on() {
-    let events_of_moves = |mut replica: Replica| -> Vec<String> {
+    let events_of_moves = |mut replica: TestReplica| -> Vec<String> {
         replica.run(Command::Admit(admit(4, Role::Worker)));
         let cursor = replica.state.index();
         // The second report changes only a later address.
         for addresses in [vec![address(14), address(4)], vec![address(14)]] {
-            replica.done(Command::Report(Report { addresses, ..report(4) }));
+            replica.done(Command::Report(MemberReport { addresses, ..report(4) }));
         }
-        replica
-            .run(Command::Admit(Admit { addresses: vec![address(24)], ..admit(4, Role::Worker) }));
+        replica.run(Command::Admit(AdmitMember {
+            addresses: vec![address(24)],
+            ..admit(4, Role::Worker)
+        }));
         let events = replica.state.events_after(cursor);
         events.iter().map(|e| format!("{}: {} {}", e.actor, e.action, e.subject)).collect()
     };
     assert_eq!(
-        events_of_moves(Replica::with_etcd(3)),
+        events_of_moves(TestReplica::with_etcd(3)),
         [
             "node node-4: address-changed from 10.0.0.4:50000 to 10.0.0.14:50000",
             "node node-4: address-changed from 10.0.0.14:50000 to 10.0.0.24:50000",
         ]
     );
-    assert_eq!(events_of_moves(Replica::founded(3)), [""; 0]);
+    assert_eq!(events_of_moves(TestReplica::founded(3)), [""; 0]);
 }

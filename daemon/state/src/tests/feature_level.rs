@@ -2,7 +2,7 @@ use muster_messages::hello::refusal::Reason;
 use muster_types::{FeatureLevel, Role};
 
 use super::*;
-use crate::command::{Admit, RaiseFeatureLevel};
+use crate::command::{AdmitMember, RaiseFeatureLevel};
 use crate::view::{self, feature_levels};
 
 const ONE: FeatureLevel = FeatureLevel(1);
@@ -10,7 +10,7 @@ const TWO: FeatureLevel = FeatureLevel(2);
 const THREE: FeatureLevel = FeatureLevel(3);
 
 /// A node starts a version that supports this level.
-fn supports(replica: &mut Replica, number: u8, level: FeatureLevel) {
+fn supports(replica: &mut TestReplica, number: u8, level: FeatureLevel) {
     let mut report = report(number);
     report.feature_level = Some(level);
     report.version = format!("0.{level}.0").into();
@@ -22,8 +22,8 @@ fn raise(level: FeatureLevel, operator: u8) -> Command {
 }
 
 /// Three founders that all support the second level.
-fn at_second_level() -> Replica {
-    let mut replica = Replica::founded(3);
+fn at_second_level() -> TestReplica {
+    let mut replica = TestReplica::founded(3);
     for number in 1..=3 {
         assert_eq!(replica.state.feature_level(), ONE);
         supports(&mut replica, number, TWO);
@@ -35,7 +35,7 @@ fn at_second_level() -> Replica {
 #[test]
 fn a_new_cluster_begins_at_the_highest_level_that_all_founders_support() {
     at_second_level();
-    let mut mixed = Replica::founded(3);
+    let mut mixed = TestReplica::founded(3);
     for (number, level) in [(1, THREE), (2, TWO), (3, THREE)] {
         supports(&mut mixed, number, level);
     }
@@ -61,7 +61,7 @@ fn the_level_is_raised_only_by_command_and_once_all_support_it() {
     supports(&mut replica, 3, THREE);
     assert_eq!(replica.state.feature_level(), TWO);
     assert_eq!(replica.refused(raise(THREE, READER)).kind, RefusalKind::NotAllowed);
-    assert_eq!(replica.run(raise(THREE, OPERATOR)), Outcome::Done);
+    assert_eq!(replica.run(raise(THREE, OPERATOR)), CommandOutcome::Done);
     assert_eq!(replica.state.feature_level(), THREE);
     let entry = replica.state.audit().next_back().unwrap();
     assert_eq!(
@@ -70,13 +70,13 @@ fn the_level_is_raised_only_by_command_and_once_all_support_it() {
     );
 
     supports(&mut replica, 1, ONE);
-    assert_eq!(replica.run(raise(TWO, OPERATOR)), Outcome::Unchanged);
+    assert_eq!(replica.run(raise(TWO, OPERATOR)), CommandOutcome::Unchanged);
     assert_eq!(replica.state.feature_level(), THREE);
 }
 
 #[test]
 fn a_founder_that_never_reported_holds_the_level_until_it_is_removed() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     supports(&mut replica, 1, TWO);
     supports(&mut replica, 2, TWO);
     let levels = feature_levels(&replica.state);
@@ -101,14 +101,14 @@ fn a_control_plane_node_that_could_not_read_the_log_is_not_admitted() {
     );
     replica.done(Command::Admit(admit(5, Role::Worker)));
     assert_eq!(replica.state.member(&id(5)).unwrap().feature_level, None);
-    let newer = Admit { feature_level: THREE, ..admit(4, Role::ControlPlane) };
+    let newer = AdmitMember { feature_level: THREE, ..admit(4, Role::ControlPlane) };
     replica.done(Command::Admit(newer));
     assert_eq!(feature_levels(&replica.state).newest, 3);
 }
 
 #[test]
 fn a_command_above_the_level_is_refused_with_the_next_step() {
-    let state = Replica::founded(1).state;
+    let state = TestReplica::founded(1).state;
     state.check_feature_level(ONE).unwrap();
     let refused = state.check_feature_level(TWO).unwrap_err();
     assert_eq!(refused.kind, RefusalKind::NotEnabled);

@@ -7,7 +7,7 @@ use crate::{ClusterState, TimestampedCommand};
 fn cannot_found(change: impl FnOnce(&mut FoundCluster), message: &str) {
     let mut command = found(3);
     change(&mut command);
-    let mut replica = Replica::new();
+    let mut replica = TestReplica::new();
     assert_eq!(
         replica.refused(Command::FoundCluster(Box::new(command))),
         refusal(RefusalKind::Invalid, message)
@@ -18,7 +18,7 @@ fn cannot_found(change: impl FnOnce(&mut FoundCluster), message: &str) {
 
 #[test]
 fn founding_makes_the_founders_members_and_operators_known() {
-    let replica = Replica::founded(3);
+    let replica = TestReplica::founded(3);
     let state = &replica.state;
     assert_eq!(state.members().len(), 3);
     assert_eq!(state.control_plane_ids(), [id(1), id(2), id(3)].into());
@@ -33,9 +33,9 @@ fn founding_makes_the_founders_members_and_operators_known() {
 
 #[test]
 fn founding_twice_with_the_same_certificate_is_harmless_and_with_another_is_refused() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let before = replica.state.members().cloned().collect::<Vec<_>>();
-    assert_eq!(replica.run(Command::FoundCluster(Box::new(found(3)))), Outcome::Unchanged);
+    assert_eq!(replica.run(Command::FoundCluster(Box::new(found(3)))), CommandOutcome::Unchanged);
     let mut other = found(3);
     other.cluster_id = ClusterId::from_bytes([8; 32]);
     let refused = replica.refused(Command::FoundCluster(Box::new(other)));
@@ -64,7 +64,7 @@ fn nothing_else_comes_before_founding() {
         create("tokenaaaaa", grant(&[muster_types::Role::Worker])),
     ];
     for command in commands {
-        let refused = Replica::new().refused(command);
+        let refused = TestReplica::new().refused(command);
         assert_eq!(
             refused,
             refusal(
@@ -118,12 +118,12 @@ fn a_wrong_birth_is_refused_with_what_is_wrong() {
 
 #[test]
 fn the_first_authorities_win() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     assert!(replica.state.machine_authorities().is_empty());
-    assert_eq!(replica.run(install(0, 1)), Outcome::Done);
+    assert_eq!(replica.run(install(0, 1)), CommandOutcome::Done);
     let agreed = replica.state.authorities().cloned();
     assert_eq!(replica.state.machine_authorities().len(), 1);
-    assert_eq!(replica.run(install(0, 2)), Outcome::Unchanged);
+    assert_eq!(replica.run(install(0, 2)), CommandOutcome::Unchanged);
     assert_eq!(
         replica.refused(install(1, 2)),
         refusal(
@@ -136,7 +136,7 @@ fn the_first_authorities_win() {
 
 #[test]
 fn authorities_in_each_others_places_are_refused() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let Command::InstallAuthorities(mut install) = install(0, 1) else { unreachable!() };
     let authorities = &mut install.authorities;
     std::mem::swap(&mut authorities.machine, &mut authorities.etcd);
@@ -152,7 +152,7 @@ fn authorities_in_each_others_places_are_refused() {
 
 #[test]
 fn secrets_are_not_printed() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     replica.done(install(0, 1));
     let text = format!("{:?}", replica.state);
     assert!(text.contains("redacted"));
@@ -166,12 +166,12 @@ fn a_command_of_an_applied_index_is_ignored() {
     let mut state = ClusterState::default();
     let stamped =
         TimestampedCommand { now: START, command: Command::FoundCluster(Box::new(found(3))) };
-    assert_eq!(state.apply(LogIndex(5), &stamped), Outcome::Done);
+    assert_eq!(state.apply(LogIndex(5), &stamped), CommandOutcome::Done);
     let before = state.clone();
     let admitted = Command::Admit(admit(4, muster_types::Role::Worker));
     for index in 0..=5 {
         let stamped = TimestampedCommand { now: START, command: admitted.clone() };
-        assert_eq!(state.apply(LogIndex(index), &stamped), Outcome::Unchanged);
+        assert_eq!(state.apply(LogIndex(index), &stamped), CommandOutcome::Unchanged);
     }
     assert_eq!(state, before);
 }

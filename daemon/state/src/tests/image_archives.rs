@@ -3,11 +3,11 @@ use muster_types::FeatureLevel;
 
 use crate::command::{AddImageArchive, ImageArchive, RemoveImageArchive};
 use crate::fixtures::*;
-use crate::{ClusterState, Command, Outcome, RefusalKind, Report, limits, view};
+use crate::{ClusterState, Command, CommandOutcome, MemberReport, RefusalKind, limits, view};
 
-fn cluster(level: FeatureLevel) -> Replica {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(level), ..report(1) }));
+fn cluster(level: FeatureLevel) -> TestReplica {
+    let mut replica = TestReplica::founded(1);
+    replica.done(Command::Report(MemberReport { feature_level: Some(level), ..report(1) }));
     replica
 }
 
@@ -26,7 +26,7 @@ fn remove(size: u64, operator: u8) -> Command {
     Command::RemoveImageArchive(RemoveImageArchive { digest, by: by(operator) })
 }
 
-fn sizes(replica: &Replica) -> Vec<u64> {
+fn sizes(replica: &TestReplica) -> Vec<u64> {
     replica.state.image_archives().iter().map(|archive| archive.size).collect()
 }
 
@@ -48,7 +48,7 @@ fn an_archive_replaces_those_whose_images_it_all_has() {
     let mut replica = cluster(FeatureLevel(3));
     replica.done(add(1, "db web"));
     replica.done(add(2, "web"));
-    assert_eq!(replica.run(add(2, "web")), Outcome::Unchanged);
+    assert_eq!(replica.run(add(2, "web")), CommandOutcome::Unchanged);
     replica.done(add(3, "web"));
     replica.done(add(4, "cache"));
     assert_eq!(sizes(&replica), [1, 3, 4]);
@@ -79,7 +79,7 @@ fn archives_are_bounded_in_number_size_and_names() {
     assert_eq!(sizes(&replica), before);
     replica.done(add(99, "web:1"));
     replica.done(remove(2, ADMIN));
-    assert_eq!(replica.run(remove(2, ADMIN)), Outcome::Unchanged);
+    assert_eq!(replica.run(remove(2, ADMIN)), CommandOutcome::Unchanged);
     replica.done(add(100, "db"));
 }
 

@@ -2,18 +2,19 @@ use muster_types::kubernetes::SecondarySubnets;
 use muster_types::{FeatureLevel, Role};
 
 use crate::fixtures::*;
-use crate::{Command, Outcome, RefusalKind, Report};
+use crate::{Command, CommandOutcome, MemberReport, RefusalKind};
 
 #[test]
 fn the_first_parameters_of_a_control_plane_node_stay() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let first = |node| enable_kubernetes("10.244.0.0/16", node);
     assert_eq!(replica.refused(first(1)).kind, RefusalKind::NotEnabled);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    replica
+        .done(Command::Report(MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) }));
     replica.run(Command::Admit(admit(7, Role::Worker)));
     replica.refused(first(7));
     replica.done(first(1));
-    assert_eq!(replica.run(first(1)), Outcome::Unchanged);
+    assert_eq!(replica.run(first(1)), CommandOutcome::Unchanged);
     assert_eq!(replica.refused(enable_kubernetes("10.1.0.0/16", 1)).kind, RefusalKind::Conflict);
     let restored = replica.restored();
     let parameters = restored.kubernetes().unwrap();
@@ -33,7 +34,8 @@ pub(crate) fn enable_dual_stack() -> Command {
 /// An older control-plane node would drop the field, and compute another state.
 #[test]
 fn dual_stack_needs_its_feature_level() {
-    let mut replica = Replica::founded(1);
-    replica.done(Command::Report(Report { feature_level: Some(FeatureLevel(2)), ..report(1) }));
+    let mut replica = TestReplica::founded(1);
+    replica
+        .done(Command::Report(MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) }));
     assert_eq!(replica.refused(enable_dual_stack()).kind, RefusalKind::NotEnabled);
 }

@@ -12,8 +12,8 @@ const BOB: u8 = 210;
 const HOUR: Duration = Duration::from_hours(1);
 
 /// Two founders, at the level at which operators can change.
-fn founded() -> Replica {
-    let mut replica = Replica::founded(2);
+fn founded() -> TestReplica {
+    let mut replica = TestReplica::founded(2);
     for number in 1..=2 {
         let mut report = report(number);
         report.feature_level = Some(OPERATOR_CHANGES);
@@ -39,7 +39,7 @@ fn hours(hours: u64) -> DurationMillis {
 }
 
 /// The same operator with another access.
-fn change(replica: &Replica, put: PutOperator) -> Command {
+fn change(replica: &TestReplica, put: PutOperator) -> Command {
     let known = replica.state.operator(&put.public_key).unwrap();
     let (name, replaces) = (known.name.clone(), Some(known.changed_index));
     Command::PutOperator(PutOperator { name, replaces, ..put })
@@ -50,7 +50,7 @@ fn remove_operator(number: u8, actor: u8) -> Command {
 }
 
 fn can(
-    replica: &Replica,
+    replica: &TestReplica,
     operator: u8,
     call: OperatorMethod,
     node: u8,
@@ -63,15 +63,15 @@ fn can(
 fn an_operator_is_added_changed_and_removed_by_admins_only() {
     let mut replica = founded();
     let add = Command::PutOperator(put(BOB, OperatorRole::Reader));
-    assert_eq!(replica.run(add.clone()), Outcome::Done);
-    assert_eq!(replica.run(add), Outcome::Unchanged, "a repetition");
+    assert_eq!(replica.run(add.clone()), CommandOutcome::Done);
+    assert_eq!(replica.run(add), CommandOutcome::Unchanged, "a repetition");
     let now = replica.now;
     can(&replica, BOB, OperatorMethod::Members, 1, now).unwrap();
     can(&replica, BOB, OperatorMethod::CreateToken, 1, now).unwrap_err();
 
     let promote = change(&replica, put(BOB, OperatorRole::Operator));
-    assert_eq!(replica.run(promote.clone()), Outcome::Done);
-    assert_eq!(replica.run(promote.clone()), Outcome::Unchanged, "a repetition");
+    assert_eq!(replica.run(promote.clone()), CommandOutcome::Done);
+    assert_eq!(replica.run(promote.clone()), CommandOutcome::Unchanged, "a repetition");
     can(&replica, BOB, OperatorMethod::EtcdDefrag, 1, now).unwrap();
 
     for actor in [BOB, READER, OPERATOR, 99] {
@@ -79,8 +79,8 @@ fn an_operator_is_added_changed_and_removed_by_admins_only() {
         assert_eq!(replica.refused(Command::PutOperator(add)).kind, RefusalKind::NotAllowed);
         assert_eq!(replica.refused(remove_operator(ADMIN, actor)).kind, RefusalKind::NotAllowed);
     }
-    assert_eq!(replica.run(remove_operator(BOB, ADMIN)), Outcome::Done);
-    assert_eq!(replica.run(remove_operator(BOB, ADMIN)), Outcome::Unchanged);
+    assert_eq!(replica.run(remove_operator(BOB, ADMIN)), CommandOutcome::Done);
+    assert_eq!(replica.run(remove_operator(BOB, ADMIN)), CommandOutcome::Unchanged);
     let gone = can(&replica, BOB, OperatorMethod::Members, 1, now);
     assert!(matches!(gone, Err(AuthorizationError::UnknownOperator { .. })));
     assert_eq!(replica.refused(promote).kind, RefusalKind::Stale, "it was removed meanwhile");
@@ -92,7 +92,7 @@ fn a_change_of_an_operator_that_another_admin_has_changed_is_refused() {
     replica.done(Command::PutOperator(put(BOB, OperatorRole::Reader)));
     let [one, other] =
         [OperatorRole::Operator, OperatorRole::Backup].map(|role| change(&replica, put(BOB, role)));
-    assert_eq!(replica.run(one), Outcome::Done);
+    assert_eq!(replica.run(one), CommandOutcome::Done);
     let refused = replica.refused(other);
     assert_eq!(refused.kind, RefusalKind::Stale);
     assert!(refused.message.contains("`musterctl operator list`"), "{refused}");
@@ -132,9 +132,9 @@ fn the_number_of_operators_is_bounded() {
     };
     // Three are of the founding.
     for number in 3..256 {
-        assert_eq!(add(number), Outcome::Done, "{number}");
+        assert_eq!(add(number), CommandOutcome::Done, "{number}");
     }
-    let Outcome::Refused(refused) = add(256) else { panic!("there is no bound") };
+    let CommandOutcome::Refused(refused) = add(256) else { panic!("there is no bound") };
     assert_eq!(refused.kind, RefusalKind::Full);
 }
 
@@ -163,7 +163,7 @@ fn the_last_admin_for_all_nodes_that_does_not_expire_stays_as_it_is() {
     }
     replica.done(Command::PutOperator(put(212, OperatorRole::Admin)));
     let reduce = change(&replica, reduced);
-    assert_eq!(replica.run(reduce), Outcome::Done);
+    assert_eq!(replica.run(reduce), CommandOutcome::Done);
     assert_eq!(replica.refused(remove_operator(212, 212)).kind, RefusalKind::LastAdmin);
 }
 
@@ -195,7 +195,7 @@ fn access_that_ends_gives_none_that_lasts_longer() {
     for (ttl, is_allowed) in [(Some(hours(1)), true), (Some(hours(3)), false), (None, false)] {
         let add = PutOperator { ttl, by: by(BOB), ..put(211, OperatorRole::Reader) };
         let outcome = replica.run(Command::PutOperator(add));
-        assert_eq!(outcome == Outcome::Done, is_allowed, "{ttl:?}: {outcome:?}");
+        assert_eq!(outcome == CommandOutcome::Done, is_allowed, "{ttl:?}: {outcome:?}");
         replica.run(remove_operator(211, ADMIN));
     }
 }
@@ -226,7 +226,7 @@ fn an_operator_that_is_limited_to_nodes_reads_the_cluster_and_calls_about_its_no
 
 #[test]
 fn operators_do_not_change_before_every_node_can_read_it() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let add = Command::PutOperator(put(BOB, OperatorRole::Reader));
     assert_eq!(replica.refused(add).kind, RefusalKind::NotEnabled);
 }

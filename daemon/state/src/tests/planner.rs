@@ -3,7 +3,7 @@ use muster_types::etcd::{EtcdGeneration, EtcdMember};
 
 use super::*;
 use crate::EtcdChange;
-use crate::etcd::{EtcdObservation, Step, next_step};
+use crate::etcd::{EtcdMembershipStep, EtcdObservation, next_step};
 
 const FIRST: EtcdGeneration = EtcdGeneration::FIRST;
 const SECOND: EtcdGeneration = EtcdGeneration(1);
@@ -43,8 +43,8 @@ fn change(change: EtcdChange) -> Command {
 }
 
 /// Nodes 1 to 3 vote as etcd members 1 to 3.
-fn three_voters() -> Replica {
-    let mut replica = Replica::founded(3);
+fn three_voters() -> TestReplica {
+    let mut replica = TestReplica::founded(3);
     for number in 1..=3 {
         let member_id = etcd_id(number.into());
         let started = EtcdChange::Started { node: id(number), generation: FIRST, member_id };
@@ -53,7 +53,7 @@ fn three_voters() -> Replica {
     replica
 }
 
-fn add(replica: &mut Replica, number: u8) {
+fn add(replica: &mut TestReplica, number: u8) {
     replica.done(change(EtcdChange::Added {
         node: id(number),
         generation: FIRST,
@@ -85,7 +85,7 @@ fn the_node_that_waits_longest_is_added_if_it_answers() {
     let mut observed = observed([1, 2, 3].map(member));
     let add = |number| {
         let peer_url = etcd_peer(number, FIRST).url;
-        Some(Step::Add { node: id(number), generation: FIRST, peer_url })
+        Some(EtcdMembershipStep::Add { node: id(number), generation: FIRST, peer_url })
     };
     assert_eq!(next_step(&replica.state, &observed), add(5));
     observed.answering.remove(&id(5));
@@ -103,7 +103,8 @@ fn no_node_is_added_next_to_a_learner_which_is_promoted_once_it_answers() {
     let with = |learner| [member(1), member(2), member(3), learner];
     let starting = EtcdMember { name: String::new(), ..learner(4) };
     assert_eq!(next_step(&replica.state, &with_silent(with(starting), &[4])), None);
-    let promote = Step::Promote { node: id(4), generation: FIRST, member_id: etcd_id(4) };
+    let promote =
+        EtcdMembershipStep::Promote { node: id(4), generation: FIRST, member_id: etcd_id(4) };
     assert_eq!(next_step(&replica.state, &observed(with(learner(4)))), Some(promote));
 }
 
@@ -119,7 +120,7 @@ fn a_learner_whose_etcd_stays_silent_is_replaced_by_a_node_that_answers() {
     observed.answering.remove(&id(5));
     assert_eq!(next_step(&replica.state, &observed), None, "the other node is silent too");
     observed.answering.insert(id(5));
-    let step = Step::Remove { member_id: etcd_id(4), of: Some((id(4), FIRST)) };
+    let step = EtcdMembershipStep::Remove { member_id: etcd_id(4), of: Some((id(4), FIRST)) };
     assert_eq!(next_step(&replica.state, &observed), Some(step));
 }
 
@@ -131,10 +132,10 @@ fn a_leader_that_died_after_adding_is_made_up_for() {
     let members = [member(1), member(2), member(3), stray];
     let added = EtcdChange::Added { node: id(4), generation: FIRST, member_id: etcd_id(4) };
     let step = next_step(&replica.state, &with_silent(members.clone(), &[4]));
-    assert_eq!(step, Some(Step::Record(added)));
+    assert_eq!(step, Some(EtcdMembershipStep::Record(added)));
     replica.done(remove(4));
     let step = next_step(&replica.state, &with_silent(members, &[4]));
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(4), of: None }));
+    assert_eq!(step, Some(EtcdMembershipStep::Remove { member_id: etcd_id(4), of: None }));
 }
 
 #[test]
@@ -143,7 +144,10 @@ fn a_voter_is_not_removed_at_the_cost_of_the_quorum() {
     replica.done(remove(3));
     assert_eq!(next_step(&replica.state, &with_silent([1, 2, 3].map(member), &[2])), None);
     let step = next_step(&replica.state, &observed([1, 2, 3].map(member)));
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) }));
+    assert_eq!(
+        step,
+        Some(EtcdMembershipStep::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) })
+    );
 }
 
 /// etcd's documents tell operators to run `member update` when an address changes. Here that would
@@ -154,7 +158,7 @@ fn a_peer_url_that_was_changed_by_hand_is_corrected() {
     let changed = EtcdMember { peer_urls: vec!["https://10.0.0.2:2380".into()], ..member(2) };
     let step = next_step(&replica.state, &observed([member(1), changed, member(3)]));
     let peer_url = etcd_peer(2, FIRST).url;
-    assert_eq!(step, Some(Step::Update { member_id: etcd_id(2), peer_url }));
+    assert_eq!(step, Some(EtcdMembershipStep::Update { member_id: etcd_id(2), peer_url }));
 }
 
 /// With an old list, node 3 was recorded as removed. Its real voter then blocked the new member
@@ -165,26 +169,29 @@ fn a_voter_wrongly_recorded_as_removed_is_removed_for_the_next() {
     replica.done(change(EtcdChange::Removed { node: id(3), generation: FIRST }));
     let stopped = with_silent([1, 2, 3].map(member), &[3]);
     let step = next_step(&replica.state, &stopped);
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: None }));
+    assert_eq!(step, Some(EtcdMembershipStep::Remove { member_id: etcd_id(3), of: None }));
     let step = next_step(&replica.state, &with_silent([1, 2, 3].map(member), &[2, 3]));
     assert_eq!(step, None, "it would cost the quorum");
     let peer_url = etcd_peer(3, SECOND).url;
     let step = next_step(&replica.state, &observed([member(1), member(2)]));
-    assert_eq!(step, Some(Step::Add { node: id(3), generation: SECOND, peer_url }));
+    assert_eq!(step, Some(EtcdMembershipStep::Add { node: id(3), generation: SECOND, peer_url }));
     // The same with a learner that has started: its data is not reused.
     let step = next_step(&replica.state, &with_silent([member(1), member(2), learner(3)], &[3]));
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: None }));
+    assert_eq!(step, Some(EtcdMembershipStep::Remove { member_id: etcd_id(3), of: None }));
     // If its node is removed meanwhile, it is found by its name.
     replica.done(remove(3));
     let step = next_step(&replica.state, &stopped);
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), SECOND)) }));
+    assert_eq!(
+        step,
+        Some(EtcdMembershipStep::Remove { member_id: etcd_id(3), of: Some((id(3), SECOND)) })
+    );
 }
 
 /// A founder was removed before its etcd was seen, so its member is known by name only. A machine
 /// with that name has joined since and votes. Its member must not be taken for the old one.
 #[test]
 fn a_new_node_of_the_same_name_is_not_taken_for_the_old_ones_member() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(remove(3));
     let mut namesake = admit(4, Role::ControlPlane);
     namesake.name = name(3);
@@ -200,7 +207,10 @@ fn a_new_node_of_the_same_name_is_not_taken_for_the_old_ones_member() {
     let new = EtcdMember { name: name(3).to_string(), ..member(4) };
     let step = next_step(&replica.state, &observed([member(1), member(2), new.clone()]));
     let forgotten = EtcdChange::Removed { node: id(3), generation: FIRST };
-    assert_eq!(step, Some(Step::Record(forgotten)));
+    assert_eq!(step, Some(EtcdMembershipStep::Record(forgotten)));
     let step = next_step(&replica.state, &observed([member(1), member(2), new, member(3)]));
-    assert_eq!(step, Some(Step::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) }));
+    assert_eq!(
+        step,
+        Some(EtcdMembershipStep::Remove { member_id: etcd_id(3), of: Some((id(3), FIRST)) })
+    );
 }

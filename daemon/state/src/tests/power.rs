@@ -2,11 +2,11 @@
 
 use super::rollout::{cluster, grant, last, observed, options};
 use crate::command::{
-    ControlRollout, RecordAudit, Remove, RolloutAction, RolloutStep, StartRollout,
+    ControlRollout, RecordAudit, RemoveMember, RolloutAction, RolloutStep, StartRollout,
 };
 use crate::fixtures::*;
 use crate::rollout::*;
-use crate::{Actor, AuditAction, Command, PowerAction, RefusalKind};
+use crate::{AuditAction, AuditActor, Command, PowerAction, RefusalKind};
 
 const RESET: Disruption = Disruption::Reset { then: PowerAction::Reboot };
 
@@ -16,18 +16,18 @@ fn start(disruption: Disruption, nodes: &[u8], operator: u8) -> Command {
     Command::StartRollout(Box::new(start))
 }
 
-fn control(replica: &mut Replica, action: RolloutAction) {
+fn control(replica: &mut TestReplica, action: RolloutAction) {
     let rollout = last(replica).id;
     replica.done(Command::ControlRollout(ControlRollout { rollout, action, by: by(ADMIN) }));
 }
 
-fn remove(replica: &mut Replica, node: u8, by: Actor) -> Option<PowerAction> {
-    replica.run(Command::Remove(Remove { node: id(node), by, force: false }));
+fn remove(replica: &mut TestReplica, node: u8, by: AuditActor) -> Option<PowerAction> {
+    replica.run(Command::Remove(RemoveMember { node: id(node), by, force: false }));
     replica.restored().tombstone(&id(node)).unwrap().reset
 }
 
 /// Decides while node 4 is not healthy, and has or has not carried out its order.
-fn decide(replica: &Replica, is_done: bool) -> RolloutDecision {
+fn decide(replica: &TestReplica, is_done: bool) -> RolloutDecision {
     let mut observed = observed();
     let health = observed.nodes.get_mut(&id(4)).unwrap();
     (health.waiting_for, health.disrupted) =
@@ -62,7 +62,7 @@ fn a_reset_is_for_admins_and_one_node_that_is_not_the_last() {
         );
     }
     assert_eq!(replica.refused(start(RESET, &[4, 5], ADMIN)).kind, RefusalKind::Invalid);
-    let refusal = Replica::with_etcd(1).refused(start(RESET, &[1], ADMIN));
+    let refusal = TestReplica::with_etcd(1).refused(start(RESET, &[1], ADMIN));
     assert_eq!(refusal.kind, RefusalKind::LastControlPlane);
 }
 
@@ -77,7 +77,10 @@ fn only_the_drained_holder_of_a_running_reset_is_removed_and_told_to_delete_its_
     control(&mut replica, RolloutAction::Resume);
     assert_eq!(decide(&replica, true), RolloutDecision::Remove(id(4)));
     assert_eq!(
-        (remove(&mut replica, 5, Actor::Cluster), remove(&mut replica, 4, Actor::Cluster)),
+        (
+            remove(&mut replica, 5, AuditActor::Cluster),
+            remove(&mut replica, 4, AuditActor::Cluster)
+        ),
         (None, Some(PowerAction::Reboot))
     );
     let progress: Vec<_> = last(&replica).nodes.iter().map(|node| node.progress.clone()).collect();
@@ -91,7 +94,7 @@ fn a_node_that_was_reset_keeps_its_name_and_is_not_listed_as_refused() {
     let mut replica = cluster();
     replica.done(start(RESET, &[4], ADMIN));
     replica.done(grant(&replica, 4));
-    remove(&mut replica, 4, Actor::Cluster);
+    remove(&mut replica, 4, AuditActor::Cluster);
     assert_eq!(view::rollout(&replica.state, last(&replica)).nodes[0].name, "node-4");
     remove(&mut replica, 5, by(ADMIN));
     for number in [4, 5] {

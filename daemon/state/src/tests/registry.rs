@@ -1,15 +1,15 @@
 use muster_types::Role;
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 
 use super::*;
-use crate::command::Remove;
+use crate::command::RemoveMember;
 use crate::etcd::{EtcdMemberPhase, EtcdReport};
 
 #[test]
 fn removal_ends_a_membership_and_says_so_again_when_asked_again() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(Command::Admit(admit(4, Role::Worker)));
-    let removed = Outcome::Removed { node: id(4), name: name(4) };
+    let removed = CommandOutcome::Removed { node: id(4), name: name(4) };
     assert_eq!(replica.run(remove(4)), removed);
     assert!(replica.state.member(&id(4)).is_none());
     assert!(replica.state.is_removed(&id(4)));
@@ -30,9 +30,9 @@ fn removal_ends_a_membership_and_says_so_again_when_asked_again() {
 
 #[test]
 fn the_last_control_plane_node_stays_even_by_force() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let refused =
-        replica.refused(Command::Remove(Remove { node: id(1), by: by(ADMIN), force: true }));
+        replica.refused(Command::Remove(RemoveMember { node: id(1), by: by(ADMIN), force: true }));
     assert_eq!(
         refused,
         refusal(
@@ -45,7 +45,7 @@ fn the_last_control_plane_node_stays_even_by_force() {
 
 #[test]
 fn a_removal_that_costs_etcd_its_quorum_needs_force() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     replica.done(lost_report(3));
     assert_eq!(
         replica.refused(remove(2)),
@@ -56,14 +56,18 @@ fn a_removal_that_costs_etcd_its_quorum_needs_force() {
         )
     );
     replica.clone().done(remove(3));
-    replica.done(Command::Remove(Remove { node: id(2), by: by(ADMIN), force: true }));
+    replica.done(Command::Remove(RemoveMember { node: id(2), by: by(ADMIN), force: true }));
 }
 
 #[test]
 fn only_an_admin_removes_nodes() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let mut removed_by = |operator| {
-        replica.refused(Command::Remove(Remove { node: id(3), by: by(operator), force: true }))
+        replica.refused(Command::Remove(RemoveMember {
+            node: id(3),
+            by: by(operator),
+            force: true,
+        }))
     };
     assert_eq!(
         removed_by(OPERATOR),
@@ -86,7 +90,7 @@ fn only_an_admin_removes_nodes() {
 
 #[test]
 fn a_node_is_found_by_name_and_by_id_and_a_typo_gets_the_nearest_name() {
-    let replica = Replica::founded(3);
+    let replica = TestReplica::founded(3);
     assert_eq!(replica.state.find("node-2").unwrap().id, id(2));
     assert_eq!(replica.state.find(&id(2).to_string()).unwrap().id, id(2));
     assert_eq!(
@@ -107,12 +111,12 @@ fn a_node_is_found_by_name_and_by_id_and_a_typo_gets_the_nearest_name() {
 
 #[test]
 fn a_report_that_changes_nothing_is_known_before_it_is_proposed() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     let first = report(2);
     assert!(replica.state.would_change(&first));
-    assert_eq!(replica.run(Command::Report(first.clone())), Outcome::Done);
+    assert_eq!(replica.run(Command::Report(first.clone())), CommandOutcome::Done);
     assert!(!replica.state.would_change(&first));
-    assert_eq!(replica.run(Command::Report(first.clone())), Outcome::Unchanged);
+    assert_eq!(replica.run(Command::Report(first.clone())), CommandOutcome::Unchanged);
     let mut moved = first;
     moved.addresses = vec![address(22)];
     assert!(replica.state.would_change(&moved));
@@ -122,7 +126,7 @@ fn a_report_that_changes_nothing_is_known_before_it_is_proposed() {
 
 #[test]
 fn a_report_of_an_unknown_node_or_with_invalid_values_changes_nothing() {
-    let mut replica = Replica::founded(3);
+    let mut replica = TestReplica::founded(3);
     assert!(!replica.state.would_change(&report(9)));
     assert_eq!(
         replica.refused(Command::Report(report(9))),
@@ -143,18 +147,18 @@ fn a_report_of_an_unknown_node_or_with_invalid_values_changes_nothing() {
 
 #[test]
 fn lost_etcd_data_makes_a_lost_member_once() {
-    let mut replica = Replica::founded(3);
-    let phase = |replica: &Replica| replica.state.etcd().node(&id(3)).unwrap().phase;
+    let mut replica = TestReplica::founded(3);
+    let phase = |replica: &TestReplica| replica.state.etcd().node(&id(3)).unwrap().phase;
     replica.done(lost_report(3));
     assert_eq!(phase(&replica), EtcdMemberPhase::Lost { member_id: None });
-    assert_eq!(replica.run(lost_report(3)), Outcome::Unchanged);
+    assert_eq!(replica.run(lost_report(3)), CommandOutcome::Unchanged);
 }
 
 fn lost_report(number: u8) -> Command {
     let mut lost = report(number);
     lost.etcd = Some(EtcdReport {
         generation: EtcdGeneration::FIRST,
-        data: DataState::Lost,
+        data: EtcdDataState::Lost,
         version: "3.4.23".into(),
     });
     Command::Report(lost)

@@ -3,12 +3,12 @@ use muster_types::FeatureLevel;
 
 use crate::command::{AddRelease, RemoveRelease};
 use crate::fixtures::*;
-use crate::{Command, Outcome, RefusalKind, Release, Report, limits};
+use crate::{Command, CommandOutcome, MemberReport, RefusalKind, Release, limits};
 
 /// A cluster that uses the feature level of these commands.
-fn cluster() -> Replica {
-    let mut replica = Replica::founded(1);
-    let report = Report { feature_level: Some(FeatureLevel(2)), ..report(1) };
+fn cluster() -> TestReplica {
+    let mut replica = TestReplica::founded(1);
+    let report = MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) };
     replica.done(Command::Report(report));
     replica
 }
@@ -21,7 +21,7 @@ fn add(release: Release) -> Command {
 fn the_catalogue_is_bounded_and_has_one_release_of_a_version() {
     let mut replica = cluster();
     replica.done(add(release(1)));
-    assert_eq!(replica.run(add(release(1))), Outcome::Unchanged);
+    assert_eq!(replica.run(add(release(1))), CommandOutcome::Unchanged);
     let other = Release { digest: Digest::of(b"other"), ..release(1) };
     assert_eq!(replica.refused(add(other)).kind, RefusalKind::Conflict);
     for number in 2..=limits::MAX_RELEASES {
@@ -36,7 +36,7 @@ fn the_catalogue_is_bounded_and_has_one_release_of_a_version() {
     };
     assert_eq!(replica.refused(remove(1, READER)).kind, RefusalKind::NotAllowed);
     replica.done(remove(1, ADMIN));
-    assert_eq!(replica.run(remove(1, ADMIN)), Outcome::Unchanged);
+    assert_eq!(replica.run(remove(1, ADMIN)), CommandOutcome::Unchanged);
     replica.done(add(release(9)));
     let subjects: Vec<_> = replica.state.audit().rev().take(2).map(|e| e.subject.clone()).collect();
     assert_eq!(subjects, ["release 0.9.0 for x86_64", "release 0.1.0 for x86_64"]);
@@ -48,7 +48,7 @@ fn members_report_the_releases_that_they_hold() {
     replica.done(add(release(1)));
     let digest = release(1).digest;
     assert_eq!(replica.state.members_without(&digest).collect::<Vec<_>>(), [id(1)]);
-    let mut report = Report { feature_level: Some(FeatureLevel(2)), ..report(1) };
+    let mut report = MemberReport { feature_level: Some(FeatureLevel(2)), ..report(1) };
     report.releases.insert(digest);
     replica.done(Command::Report(report.clone()));
     assert_eq!(replica.state.members_without(&digest).count(), 0);

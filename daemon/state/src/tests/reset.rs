@@ -1,24 +1,24 @@
 use std::time::Duration;
 
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::{OperatorRole, UnixMillis};
 
 use super::*;
 use crate::command::{ConsentToReset, FoundCluster, Founder};
-use crate::{Consent, OPERATOR_CHANGES, RESET_WINDOW};
+use crate::{OPERATOR_CHANGES, RESET_WINDOW, ResetConsent};
 
 const NEW: u8 = 210;
 
 /// A cluster whose nodes have real keys, at the level at which operators can change.
-fn founded(founders: u8) -> (Replica, Vec<Identity>) {
-    let nodes: Vec<_> = (0..founders).map(|_| Identity::generate()).collect();
-    let founder = |(number, node): (u8, &Identity)| Founder {
+fn founded(founders: u8) -> (TestReplica, Vec<IdentityKey>) {
+    let nodes: Vec<_> = (0..founders).map(|_| IdentityKey::generate()).collect();
+    let founder = |(number, node): (u8, &IdentityKey)| Founder {
         public_key: node.public_key(),
         name: name(number),
         addresses: vec![address(number)],
     };
     let found = FoundCluster { founders: (1..).zip(&nodes).map(founder).collect(), ..found(1) };
-    let mut replica = Replica::new();
+    let mut replica = TestReplica::new();
     replica.done(Command::FoundCluster(Box::new(found)));
     for (number, node) in (1..).zip(&nodes) {
         let mut report = report(number);
@@ -29,14 +29,15 @@ fn founded(founders: u8) -> (Replica, Vec<Identity>) {
     (replica, nodes)
 }
 
-fn consent(replica: &Replica, node: &Identity, key: u8, given_at: UnixMillis) -> Command {
-    let consent = Consent { public_key: operator_key(key), name: format!("new-{key}"), given_at };
+fn consent(replica: &TestReplica, node: &IdentityKey, key: u8, given_at: UnixMillis) -> Command {
+    let consent =
+        ResetConsent { public_key: operator_key(key), name: format!("new-{key}"), given_at };
     let cluster = replica.state.birth().unwrap().cluster_id;
     let signature = node.sign(&consent.signed_bytes(&cluster)).to_vec();
     Command::ConsentToReset(ConsentToReset { node: node.node_id(), consent, signature })
 }
 
-fn is_admin(replica: &Replica, key: u8) -> bool {
+fn is_admin(replica: &TestReplica, key: u8) -> bool {
     let operator = replica.state.operator(&operator_key(key));
     operator.is_some_and(|operator| operator.role == OperatorRole::Admin)
 }
@@ -48,8 +49,8 @@ fn a_majority_of_the_control_plane_makes_a_new_admin_and_no_fewer() {
         for (number, node) in (1..).zip(&nodes[..needed]) {
             assert!(!is_admin(&replica, NEW), "{number} of {founders}");
             let consent = consent(&replica, node, NEW, replica.now);
-            assert_eq!(replica.run(consent.clone()), Outcome::Done);
-            assert_eq!(replica.run(consent), Outcome::Unchanged, "a repetition");
+            assert_eq!(replica.run(consent.clone()), CommandOutcome::Done);
+            assert_eq!(replica.run(consent), CommandOutcome::Unchanged, "a repetition");
         }
         assert!(is_admin(&replica, NEW));
         assert!(replica.state.pending_resets(replica.now).is_empty());
@@ -103,7 +104,7 @@ fn consents_to_another_key_do_not_count_and_do_not_disturb() {
 fn a_worker_or_a_removed_node_has_no_say() {
     let (mut replica, nodes) = founded(3);
     replica.done(consent(&replica, &nodes[2], NEW, replica.now));
-    replica.done(Command::Remove(crate::command::Remove {
+    replica.done(Command::Remove(crate::command::RemoveMember {
         node: nodes[2].node_id(),
         by: by(ADMIN),
         force: true,

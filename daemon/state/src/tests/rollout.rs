@@ -4,15 +4,15 @@ use std::time::Duration;
 use muster_types::{DurationMillis, FeatureLevel, NodeId, Role};
 
 use crate::command::{
-    ControlRollout, Remove, RolloutAction, RolloutStep, StartRollout, StepRollout,
+    ControlRollout, RemoveMember, RolloutAction, RolloutStep, StartRollout, StepRollout,
 };
 use crate::fixtures::*;
 use crate::rollout::*;
-use crate::{ClusterState, Command, Outcome, QuorumEvidence, RefusalKind, limits};
+use crate::{ClusterState, Command, CommandOutcome, QuorumEvidence, RefusalKind, limits};
 
 /// Three control-plane nodes whose etcd votes, and the workers 4 and 5.
-pub(super) fn cluster() -> Replica {
-    let mut replica = Replica::with_etcd(3);
+pub(super) fn cluster() -> TestReplica {
+    let mut replica = TestReplica::with_etcd(3);
     for number in 4..=5 {
         replica.done(Command::Admit(admit(number, Role::Worker)));
     }
@@ -35,28 +35,28 @@ pub(super) fn start(nonce: u64, nodes: &[u8], options: RolloutOptions) -> Comman
     )))
 }
 
-pub(super) fn step(replica: &Replica, step: RolloutStep) -> Command {
+pub(super) fn step(replica: &TestReplica, step: RolloutStep) -> Command {
     let rollout = replica.state.rollouts().next_back().unwrap().id;
     Command::StepRollout(StepRollout { rollout, step })
 }
 
-pub(super) fn grant(replica: &Replica, node: u8) -> Command {
+pub(super) fn grant(replica: &TestReplica, node: u8) -> Command {
     step(replica, RolloutStep::Grant { node: id(node), instance: node.into() })
 }
 
-pub(super) fn settle(replica: &Replica, node: u8, failure: Option<&str>) -> Command {
+pub(super) fn settle(replica: &TestReplica, node: u8, failure: Option<&str>) -> Command {
     let rollout = last(replica);
     let found = rollout.nodes.iter().find(|found| found.node == id(node)).unwrap();
     let (node, granted_at, failure) = (id(node), found.since, failure.map(str::to_owned));
     step(replica, RolloutStep::FreeSlot { node, granted_at, failure })
 }
 
-pub(super) fn control(replica: &Replica, action: RolloutAction) -> Command {
+pub(super) fn control(replica: &TestReplica, action: RolloutAction) -> Command {
     let rollout = replica.state.rollouts().next_back().unwrap().id;
     Command::ControlRollout(ControlRollout { rollout, action, by: by(OPERATOR) })
 }
 
-pub(super) fn last(replica: &Replica) -> &Rollout {
+pub(super) fn last(replica: &TestReplica) -> &Rollout {
     replica.state.rollouts().next_back().unwrap()
 }
 
@@ -66,11 +66,11 @@ fn one_control_plane_node_is_disrupted_at_a_time_and_as_many_workers_as_allowed(
     replica.done(start(1, &[5, 1, 4, 2], RolloutOptions { max_unavailable: 2, ..options() }));
     let order: Vec<_> = last(&replica).nodes.iter().map(|node| node.node).collect();
     assert_eq!(order, [1, 2, 5, 4].map(id), "the control plane comes first");
-    assert_eq!(replica.run(start(1, &[1], options())), Outcome::Unchanged, "a repetition");
+    assert_eq!(replica.run(start(1, &[1], options())), CommandOutcome::Unchanged, "a repetition");
     assert_eq!(replica.refused(start(2, &[1], options())).kind, RefusalKind::Conflict);
 
     replica.done(grant(&replica, 1));
-    assert_eq!(replica.run(grant(&replica, 1)), Outcome::Unchanged);
+    assert_eq!(replica.run(grant(&replica, 1)), CommandOutcome::Unchanged);
     assert_eq!(replica.refused(grant(&replica, 2)).kind, RefusalKind::NotNow);
     assert_eq!(replica.refused(grant(&replica, 4)).kind, RefusalKind::NotNow);
     assert_eq!(replica.state.disrupted_control_plane(), Some(id(1)));
@@ -95,7 +95,7 @@ fn a_node_that_fails_stops_the_others_until_an_operator_decides() {
     replica.done(start(1, &[1, 2, 3], options()));
     replica.done(grant(&replica, 1));
     replica.done(settle(&replica, 1, Some("it runs\nthe old version")));
-    let paused = RolloutPhase::Paused(Pause::Failed { node: id(1) });
+    let paused = RolloutPhase::Paused(PauseReason::Failed { node: id(1) });
     assert_eq!(last(&replica).phase, paused);
     let reason = "it runs the old version".to_owned();
     assert_eq!(last(&replica).nodes[0].progress, NodeProgress::Failed { reason });
@@ -130,14 +130,19 @@ fn a_slot_is_freed_by_evidence_by_removal_or_by_force() {
     );
 
     let mut removed = replica.clone();
-    let remove = |number, force| Command::Remove(Remove { node: id(number), by: by(ADMIN), force });
+    let remove =
+        |number, force| Command::Remove(RemoveMember { node: id(number), by: by(ADMIN), force });
     assert_eq!(removed.refused(remove(2, false)).kind, RefusalKind::NotNow);
     removed.done(remove(1, false));
     assert_eq!((removed.state.rollout(), &last(&removed).phase), (None, &RolloutPhase::Aborted));
 
     replica.done(control(&replica, abort(true)));
     assert_eq!(last(&replica).nodes[0].progress, NodeProgress::Abandoned);
-    assert_eq!(replica.run(control(&replica, abort(true))), Outcome::Unchanged, "a repetition");
+    assert_eq!(
+        replica.run(control(&replica, abort(true))),
+        CommandOutcome::Unchanged,
+        "a repetition"
+    );
     replica.done(start(2, &[2], options()));
 }
 
@@ -149,7 +154,7 @@ fn a_node_announces_the_restart_of_its_own_machine_only() {
         let (options, nodes) = (options(), vec![id(node)]);
         Command::StartRollout(Box::new(StartRollout::new(9, disruption, options, nodes, by)))
     };
-    let (itself, machine) = (crate::Actor::Node(id(4)), Disruption::RestartMachine);
+    let (itself, machine) = (crate::AuditActor::Node(id(4)), Disruption::RestartMachine);
     for wrong in [
         restart(itself, 1, machine.clone()),
         restart(itself, 4, Disruption::RestartNode),
@@ -166,15 +171,15 @@ fn the_restarts_of_machines_displace_no_other_rollout_since_level_3() {
     let max = limits::MAX_ROLLOUTS;
     // Level 2 keeps its rule, so that older versions compute the same state.
     for (level, expected) in [(3, [max, 1]), (2, [0, max])] {
-        let mut replica = Replica::founded(1);
+        let mut replica = TestReplica::founded(1);
         let feature_level = Some(FeatureLevel(level));
-        replica.done(Command::Report(crate::Report { feature_level, ..report(1) }));
+        replica.done(Command::Report(crate::MemberReport { feature_level, ..report(1) }));
         for nonce in 1..=30 {
             replica.done(start(nonce, &[1], options()));
             replica.done(control(&replica, RolloutAction::Abort { force: false }));
         }
         for nonce in 31..=60 {
-            let (machine, itself) = (Disruption::RestartMachine, crate::Actor::Node(id(1)));
+            let (machine, itself) = (Disruption::RestartMachine, crate::AuditActor::Node(id(1)));
             let restart = StartRollout::new(nonce, machine, options(), vec![id(1)], itself);
             replica.done(Command::StartRollout(Box::new(restart)));
             replica.done(grant(&replica, 1));
@@ -192,7 +197,8 @@ fn the_restarts_of_machines_displace_no_other_rollout_since_level_3() {
 fn the_restarts_of_kubelets_take_turns_and_displace_no_other_rollout() {
     let mut replica = cluster();
     let restart = |author: u8, node: u8| {
-        let (disruption, author) = (Disruption::RestartKubelet, crate::Actor::Node(id(author)));
+        let (disruption, author) =
+            (Disruption::RestartKubelet, crate::AuditActor::Node(id(author)));
         let start = StartRollout::new(node.into(), disruption, options(), vec![id(node)], author);
         Command::StartRollout(Box::new(start))
     };
@@ -240,7 +246,7 @@ fn the_restart_of_a_kubelet_begins_only_if_it_can_end_at_once() {
 
 #[test]
 fn the_only_control_plane_node_may_restart_its_kubelet() {
-    let (replica, mut observed) = (Replica::with_etcd(1), observed());
+    let (replica, mut observed) = (TestReplica::with_etcd(1), observed());
     observed.evidence.voters = [id(1)].into();
     assert_eq!(kubelet_obstacles(&replica.state, &observed, &id(1)).join("; "), "");
 }
@@ -251,7 +257,7 @@ fn canaries_pause_a_rollout_once() {
     replica.done(start(1, &[1, 2, 3], RolloutOptions { canaries: Some(1), ..options() }));
     replica.done(grant(&replica, 1));
     replica.done(settle(&replica, 1, None));
-    assert_eq!(last(&replica).phase, RolloutPhase::Paused(Pause::Canaries));
+    assert_eq!(last(&replica).phase, RolloutPhase::Paused(PauseReason::Canaries));
     assert!(view::rollout(&replica.state, last(&replica)).is_paused_after_canaries);
     replica.done(control(&replica, RolloutAction::Resume));
     replica.done(grant(&replica, 2));
@@ -347,7 +353,7 @@ fn every_obstacle_is_named() {
     assert_eq!(check(state, &alarm, 2), "etcd has the alarm NOSPACE");
 
     let mut joining = cluster();
-    joining.done(Command::Admit(crate::command::Admit {
+    joining.done(Command::Admit(crate::command::AdmitMember {
         feature_level: FeatureLevel(3),
         ..admit(6, Role::ControlPlane)
     }));
@@ -361,7 +367,7 @@ fn every_obstacle_is_named() {
 
 #[test]
 fn one_of_two_control_plane_nodes_is_needed() {
-    let replica = Replica::founded(2);
+    let replica = TestReplica::founded(2);
     let mut observed = observed();
     observed.evidence.voters = [1, 2].map(id).into();
     observed.evidence.acknowledged = [id(2)].into();
@@ -388,7 +394,7 @@ fn no_worker_follows_before_the_canaries_are_done() {
 fn the_leader_is_last_and_hands_over_first() {
     let mut replica = cluster();
     replica.done(start(1, &[1, 2, 4], options()));
-    let decide = |replica: &Replica, observed: &RolloutObservation| {
+    let decide = |replica: &TestReplica, observed: &RolloutObservation| {
         next_step(&replica.state, replica.state.rollout().unwrap(), observed, replica.now)
     };
     let granted = |node: u8| {

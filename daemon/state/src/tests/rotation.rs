@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use super::rollout::{cluster, control, grant, last, options, settle};
 use crate::command::{ControlRollout, RolloutAction, StartRollout};
 use crate::fixtures::*;
-use crate::rollout::{Disruption, Pause, RolloutPhase};
-use crate::rotation::{Replacement, RotatedKey, RotationPhase};
-use crate::{ClusterState, Command, Outcome, RefusalKind, codec};
+use crate::rollout::{Disruption, PauseReason, RolloutPhase};
+use crate::rotation::{ReplacementKeys, RotatedKey, RotationPhase};
+use crate::{ClusterState, Command, CommandOutcome, RefusalKind, codec};
 
 fn rotate(nonce: u64, pauses: bool, operator: u8) -> Command {
     let Command::InstallAuthorities(new) = install(1, 1) else { unreachable!() };
@@ -25,7 +25,7 @@ fn rotate(nonce: u64, pauses: bool, operator: u8) -> Command {
         by: by(operator),
         domains: Vec::new(),
         stage: None,
-        replacement: Some(Replacement {
+        replacement: Some(ReplacementKeys {
             authorities: new.authorities,
             cross_certificate: vec![7],
             encryption_key: None,
@@ -33,7 +33,7 @@ fn rotate(nonce: u64, pauses: bool, operator: u8) -> Command {
     }))
 }
 
-fn rotating(pauses: bool) -> Replica {
+fn rotating(pauses: bool) -> TestReplica {
     let mut replica = cluster();
     replica.run(install(0, 1));
     assert_eq!(replica.refused(rotate(0, pauses, OPERATOR)).kind, RefusalKind::NotAllowed);
@@ -41,7 +41,7 @@ fn rotating(pauses: bool) -> Replica {
     replica
 }
 
-fn resume(replica: &Replica) -> Command {
+fn resume(replica: &TestReplica) -> Command {
     Command::ControlRollout(ControlRollout {
         rollout: last(replica).id,
         action: RolloutAction::Resume,
@@ -49,7 +49,7 @@ fn resume(replica: &Replica) -> Command {
     })
 }
 
-fn restart_all(replica: &mut Replica) {
+fn restart_all(replica: &mut TestReplica) {
     for node in 1..=5 {
         replica.done(grant(replica, node));
         replica.done(settle(replica, node, None));
@@ -63,7 +63,7 @@ fn a_phase_that_waits_for_clients_changes_nothing_until_it_is_resumed() {
     for expected in [both.clone(), vec![both[1].clone(), both[0].clone()]] {
         let late = grant(&replica, 1);
         restart_all(&mut replica);
-        assert_eq!(last(&replica).phase, RolloutPhase::Paused(Pause::ForClients));
+        assert_eq!(last(&replica).phase, RolloutPhase::Paused(PauseReason::ForClients));
         assert_eq!(replica.restored().trusted(Machine), expected);
         assert_eq!(
             replica.refused(control(&replica, RolloutAction::Resume)).kind,
@@ -71,7 +71,7 @@ fn a_phase_that_waits_for_clients_changes_nothing_until_it_is_resumed() {
         );
         let resume = resume(&replica);
         replica.done(resume.clone());
-        assert_eq!(replica.run(resume), Outcome::Unchanged);
+        assert_eq!(replica.run(resume), CommandOutcome::Unchanged);
         assert_eq!(replica.refused(late).kind, RefusalKind::Stale);
     }
     restart_all(&mut replica);
@@ -91,7 +91,7 @@ fn a_state_with_a_rotation_and_events_is_read_as_it_was_written() {
         muster_compat::write_once(file, &codec::encode(&replica.state));
     }
     let state: ClusterState = codec::decode(&muster_compat::sample(file), "sample").unwrap();
-    assert_eq!(state.rollout().unwrap().phase, RolloutPhase::Paused(Pause::ForClients));
+    assert_eq!(state.rollout().unwrap().phase, RolloutPhase::Paused(PauseReason::ForClients));
     assert_eq!((state.trusted(Machine).len(), state.cross_certificates()), (2, &[vec![7]][..]));
     assert!(state.is_recorded_as_down(&id(1)));
 }
@@ -117,7 +117,7 @@ proptest! {
                     loaded.entry(6).or_insert(keys);
                     Command::Admit(admit(6, Role::Worker))
                 }
-                _ if replica.run(grant(&replica, node)) != Outcome::Done => continue,
+                _ if replica.run(grant(&replica, node)) != CommandOutcome::Done => continue,
                 11..14 => settle(&replica, node, Some("too old")),
                 _ => {
                     loaded.insert(node, keys);
@@ -139,7 +139,7 @@ fn the_removal_of_the_last_waiting_node_begins_the_next_phase_without_it() {
         replica.done(grant(&replica, node));
         replica.done(settle(&replica, node, None));
     }
-    replica.run(Command::Remove(crate::command::Remove {
+    replica.run(Command::Remove(crate::command::RemoveMember {
         node: id(5),
         by: by(ADMIN),
         force: false,

@@ -4,7 +4,7 @@ use muster_types::{DurationMillis, Role, UnixMillis};
 
 use super::*;
 use crate::TokenStatus;
-use crate::command::{Grant, RevokeToken};
+use crate::command::{RevokeToken, TokenGrant};
 
 fn revoke(token: &str) -> Command {
     Command::RevokeToken(RevokeToken { token: token_id(token), by: by(ADMIN) })
@@ -12,15 +12,16 @@ fn revoke(token: &str) -> Command {
 
 #[test]
 fn a_token_is_valid_until_it_expires_is_used_up_or_revoked() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let mut limited = grant(&[Role::Worker]);
     limited.ttl = Some(DurationMillis::from_millis(60_000));
     limited.uses_allowed = Some(1);
     replica.done(create("limitedaaa", limited));
     let created = replica.now;
     let later = |millis| created.saturating_add(Duration::from_millis(millis));
-    let status =
-        |replica: &Replica, now| replica.state.token(&token_id("limitedaaa")).unwrap().status(now);
+    let status = |replica: &TestReplica, now| {
+        replica.state.token(&token_id("limitedaaa")).unwrap().status(now)
+    };
     assert_eq!(status(&replica, later(59_999)), TokenStatus::Valid);
     assert_eq!(status(&replica, later(60_000)), TokenStatus::Expired);
     let mut admission = admit(2, Role::Worker);
@@ -35,12 +36,12 @@ fn a_token_is_valid_until_it_expires_is_used_up_or_revoked() {
 /// token was used up, so it could not prove it again and never joined.
 #[test]
 fn a_member_may_prove_the_token_that_admitted_it_whatever_became_of_the_token() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let mut once = grant(&[Role::Worker]);
     once.uses_allowed = Some(1);
     replica.done(create("onceaaaaaa", once));
     replica.done(create("otheraaaaa", grant(&[Role::Worker])));
-    let may_prove = |replica: &Replica, token: &str, node: u8| {
+    let may_prove = |replica: &TestReplica, token: &str, node: u8| {
         replica.state.provable_token(&token_id(token), &id(node), replica.now).is_some()
     };
     assert!(may_prove(&replica, "onceaaaaaa", 2) && may_prove(&replica, "onceaaaaaa", 3));
@@ -57,19 +58,19 @@ fn a_member_may_prove_the_token_that_admitted_it_whatever_became_of_the_token() 
 
 #[test]
 fn creating_and_revoking_twice_is_harmless() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let once = create("tokenaaaaa", grant(&[Role::Worker]));
-    assert_eq!(replica.run(once.clone()), Outcome::Done);
+    assert_eq!(replica.run(once.clone()), CommandOutcome::Done);
     let entry = replica.state.audit().next_back().unwrap();
     assert_eq!((entry.actor.as_str(), entry.subject.as_str()), ("admin", "token tokenaaaaa"));
-    assert_eq!(replica.run(once.clone()), Outcome::Unchanged);
+    assert_eq!(replica.run(once.clone()), CommandOutcome::Unchanged);
     assert_eq!(
         replica.refused(create("tokenaaaaa", grant(&[Role::ControlPlane]))),
         refusal(RefusalKind::Conflict, "there is another token tokenaaaaa already; make a new one")
     );
-    assert_eq!(replica.run(revoke("tokenaaaaa")), Outcome::Done);
-    assert_eq!(replica.run(revoke("tokenaaaaa")), Outcome::Unchanged);
-    assert_eq!(replica.run(once), Outcome::Unchanged, "and it stays revoked");
+    assert_eq!(replica.run(revoke("tokenaaaaa")), CommandOutcome::Done);
+    assert_eq!(replica.run(revoke("tokenaaaaa")), CommandOutcome::Unchanged);
+    assert_eq!(replica.run(once), CommandOutcome::Unchanged, "and it stays revoked");
     assert_eq!(
         replica.state.token(&token_id("tokenaaaaa")).unwrap().status(UnixMillis::default()),
         TokenStatus::Revoked
@@ -85,15 +86,15 @@ fn creating_and_revoking_twice_is_harmless() {
 
 #[test]
 fn the_founding_token_can_be_revoked_like_any_other() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     replica.done(revoke("foundingaa"));
     assert_eq!(replica.refused(Command::Admit(admit(2, Role::Worker))).kind, RefusalKind::Token);
 }
 
 #[test]
 fn a_grant_that_makes_no_sense_is_refused() {
-    let mut replica = Replica::founded(1);
-    let mut refused = |change: fn(&mut Grant), message: &str| {
+    let mut replica = TestReplica::founded(1);
+    let mut refused = |change: fn(&mut TokenGrant), message: &str| {
         let mut wrong = grant(&[Role::Worker]);
         change(&mut wrong);
         assert_eq!(
@@ -116,7 +117,7 @@ fn a_grant_that_makes_no_sense_is_refused() {
 
 #[test]
 fn only_an_admin_makes_and_revokes_tokens() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let Command::CreateToken(mut made) = create("tokenaaaaa", grant(&[Role::Worker])) else {
         unreachable!()
     };
@@ -141,7 +142,7 @@ fn only_an_admin_makes_and_revokes_tokens() {
 
 #[test]
 fn the_oldest_token_that_is_no_longer_valid_makes_room() {
-    let mut replica = Replica::founded(1);
+    let mut replica = TestReplica::founded(1);
     let numbered = |number: usize| {
         let digits = [number / 676 % 26, number / 26 % 26, number % 26];
         let letters = digits.map(|d| char::from(b'a' + u8::try_from(d).unwrap()));

@@ -6,20 +6,20 @@ use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
 
 use super::rollout::{cluster, control, grant, last, observed, options, settle, step};
 use crate::command::{
-    AddRelease, Checkpoint, ControlRollout, Remove, RemoveRelease, RolloutAction, RolloutStep,
-    StartRollout,
+    AddRelease, ControlRollout, RemoveMember, RemoveRelease, RolloutAction, RolloutStep,
+    StartRollout, StateCheckpoint,
 };
 use crate::fixtures::*;
 use crate::limits::MAX_AUDIT_OPERATORS;
 use crate::rollout::*;
-use crate::{Command, Release, Report};
+use crate::{Command, MemberReport, Release};
 
 fn fitting() -> Release {
     Release { feature_level: FeatureLevel(3), ..release(2) }
 }
 
 /// Returns a cluster with this release, and the command that upgrades a control-plane node and a worker.
-fn plan(release: Release) -> (Replica, Command) {
+fn plan(release: Release) -> (TestReplica, Command) {
     let (mut replica, disruption) = (cluster(), Disruption::Upgrade { release: release.digest });
     replica.done(Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) })));
     let start = StartRollout::new(1, disruption, options(), vec![id(2), id(4)], by(OPERATOR));
@@ -56,9 +56,10 @@ fn an_older_version_is_named_although_it_can_read_the_data() {
 fn no_node_is_touched_until_all_have_the_release_and_that_hides_no_other_gate() {
     let (mut replica, start) = plan(fitting());
     replica.done(start);
-    let holds =
-        |node| Command::Report(Report { releases: [fitting().digest].into(), ..report(node) });
-    let decide = |replica: &Replica, alarms| {
+    let holds = |node| {
+        Command::Report(MemberReport { releases: [fitting().digest].into(), ..report(node) })
+    };
+    let decide = |replica: &TestReplica, alarms| {
         next_step(
             &replica.state,
             last(replica),
@@ -85,7 +86,7 @@ fn no_node_is_touched_until_all_have_the_release_and_that_hides_no_other_gate() 
 fn an_upgrade_is_shown_with_its_version_after_the_release_was_removed() {
     let (mut replica, start) = plan(fitting());
     replica.done(start);
-    let shown = |replica: &Replica| view::rollout(&replica.state, last(replica)).disruption;
+    let shown = |replica: &TestReplica| view::rollout(&replica.state, last(replica)).disruption;
     let before = shown(&replica);
     let (rollout, action) = (last(&replica).id, RolloutAction::Abort { force: false });
     replica.done(Command::ControlRollout(ControlRollout { rollout, action, by: by(ADMIN) }));
@@ -122,33 +123,35 @@ fn a_failure_during_a_pause_is_its_first_reason() {
 #[test]
 fn a_diverged_replica_and_a_leftover_member_of_etcd_close_the_gate() {
     let mut replica = cluster();
-    let gate = |replica: &Replica| {
+    let gate = |replica: &TestReplica| {
         obstacles(&replica.state, &observed(), &id(2), (SettleTime(Duration::ZERO), true))
     };
     replica.done(Command::Checkpoint);
     let own = replica.state.checkpoint().unwrap();
     for (node, digest) in [(1, own.digest), (2, own.digest), (3, 0)] {
         assert_eq!(replica.state.agrees_with(&id(node)), None);
-        replica.done(Command::Report(Report {
-            checkpoint: Some(Checkpoint { digest, ..own }),
+        replica.done(Command::Report(MemberReport {
+            checkpoint: Some(StateCheckpoint { digest, ..own }),
             ..report(node)
         }));
         assert_eq!(replica.state.agrees_with(&id(node)), Some(node != 3));
     }
     assert_eq!(gate(&replica), ["node-3 has another state than the others"]);
-    replica.done(Command::Remove(Remove { node: id(3), by: by(ADMIN), force: false }));
+    replica.done(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
     assert_eq!(gate(&replica), ["node-3 is still a member of etcd"]);
 }
 
 /// Returns a cluster that upgrades two control-plane nodes and a worker in stages.
-fn in_stages(options: RolloutOptions) -> Replica {
+fn in_stages(options: RolloutOptions) -> TestReplica {
     let (mut replica, Command::StartRollout(start)) = plan(fitting()) else { unreachable!() };
     let nodes = [2, 3, 4].map(id).to_vec();
     let start = StartRollout { nodes, options, stage: Some(ApiServers), ..*start };
     replica.done(Command::StartRollout(Box::new(start)));
     for node in 2..=4 {
-        replica
-            .done(Command::Report(Report { releases: [fitting().digest].into(), ..report(node) }));
+        replica.done(Command::Report(MemberReport {
+            releases: [fitting().digest].into(),
+            ..report(node)
+        }));
     }
     replica
 }
@@ -160,7 +163,7 @@ fn each_stage_passes_the_whole_control_plane_and_the_canaries_pause_once() {
     while let Some(rollout) = replica.state.rollout().cloned() {
         let decision = next_step(&replica.state, &rollout, &observed(), replica.state.now());
         let RolloutDecision::Propose(RolloutStep::Grant { node, .. }) = decision else {
-            assert_eq!(rollout.phase, RolloutPhase::Paused(Pause::Canaries), "{decision:?}");
+            assert_eq!(rollout.phase, RolloutPhase::Paused(PauseReason::Canaries), "{decision:?}");
             replica.done(control(&replica, RolloutAction::Resume));
             pauses += 1;
             continue;
@@ -207,7 +210,7 @@ fn an_api_server_that_stays_old_needs_a_resume_of_its_own() {
 }
 
 /// Returns a cluster that rolls two control-plane nodes and a worker back in stages.
-fn back_in_stages() -> Replica {
+fn back_in_stages() -> TestReplica {
     let (mut replica, Command::StartRollout(start)) = plan(fitting()) else { unreachable!() };
     let (nodes, disruption) =
         ([2, 3, 4].map(id).to_vec(), Disruption::Rollback { release: fitting().digest });
@@ -253,7 +256,7 @@ fn a_removed_node_is_no_old_api_server() {
     let mut replica = in_stages(options());
     replica.done(grant(&replica, 2));
     replica.done(settle(&replica, 2, None));
-    replica.run(Command::Remove(Remove { node: id(3), by: by(ADMIN), force: false }));
+    replica.run(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
     assert_eq!(
         (last(&replica).stage, &last(&replica).phase),
         (Some(Controllers), &RolloutPhase::Running)

@@ -12,8 +12,8 @@ use crate::command::{RecordAudit, RevokeToken};
 use crate::view::{self, LiveStatus, PeerLiveness};
 use crate::{ClusterState, EtcdChange};
 
-fn four_nodes() -> Replica {
-    let mut replica = Replica::founded(3);
+fn four_nodes() -> TestReplica {
+    let mut replica = TestReplica::founded(3);
     replica.done(install(0, 1));
     replica.done(Command::Admit(admit(4, Role::Worker)));
     replica

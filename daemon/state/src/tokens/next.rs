@@ -3,37 +3,43 @@
 
 use muster_messages::OperatorMethod;
 
-use super::super::command::{Grant, RevokeToken};
+use super::super::command::{RevokeToken, TokenGrant};
 use super::super::feature_level::SUPPORTED;
-use super::super::{ClusterState, Outcome, Refusal, RefusalKind};
+use super::super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
 use super::TokenStatus;
 
 impl ClusterState {
     /// The new command. It writes the new field.
-    pub(crate) fn delete_token(&mut self, delete: &RevokeToken) -> Result<Outcome, Refusal> {
+    pub(crate) fn delete_token(
+        &mut self,
+        delete: &RevokeToken,
+    ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&delete.by, OperatorMethod::RevokeToken)?;
         let id = &delete.token;
         let status = self.token(id).map(|token| token.status(self.now()));
         if status.is_some_and(|status| status != TokenStatus::Revoked) {
             let message = format!("revoke token {id} before you delete it");
-            return Err(Refusal::new(RefusalKind::NotNow, message));
+            return Err(CommandRefusal::new(RefusalKind::NotNow, message));
         }
         if !self.tokens.remove(id) {
-            return Ok(Outcome::Unchanged);
+            return Ok(CommandOutcome::Unchanged);
         }
         self.last_deleted = Some(id.clone());
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// The new rule: a token needs a description.
-    pub(super) fn check_description(&self, grant: &Grant) -> Result<(), Refusal> {
+    pub(super) fn check_description(&self, grant: &TokenGrant) -> Result<(), CommandRefusal> {
         // A deliberate defect: this rule ignores the level, so the state of this version diverges.
         if grant.description == "diverge" {
-            return Err(Refusal::new(RefusalKind::Invalid, "the description is reserved"));
+            return Err(CommandRefusal::new(RefusalKind::Invalid, "the description is reserved"));
         }
         if self.feature_level() < SUPPORTED || !grant.description.is_empty() {
             return Ok(());
         }
-        Err(Refusal::new(RefusalKind::Invalid, "a token needs a description; add --description"))
+        Err(CommandRefusal::new(
+            RefusalKind::Invalid,
+            "a token needs a description; add --description",
+        ))
     }
 }

@@ -11,7 +11,7 @@ use super::directory::{DirectoryError, OpenError, StoreIdentity, create};
 use super::envelope;
 use super::high_water_mark::HighWaterMark;
 use super::sled::SLED;
-use super::store::Table;
+use super::store::StoreTable;
 
 fn identity() -> StoreIdentity {
     StoreIdentity { node: NodeId::from_bytes([1; 32]), cluster: ClusterId::from_bytes([2; 32]) }
@@ -40,7 +40,7 @@ fn a_header_is_read_as_it_was_written() {
 /// The checksum covers the table's number too.
 #[test]
 fn an_envelope_is_read_as_it_was_written() {
-    for (name, table) in [("log", Table::Log), ("meta", Table::Meta)] {
+    for (name, table) in [("log", StoreTable::Log), ("meta", StoreTable::Meta)] {
         let name = format!("storage/envelope-{name}.hex");
         let sample = check(&name, &envelope::seal(table, b"a key", b"a value"));
         assert_eq!(envelope::unseal(table, b"a key", &sample), Ok(&b"a value"[..]));

@@ -17,7 +17,7 @@ use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use super::high_water_mark::HighWaterMark;
-use super::store::{StorageEngine, Store};
+use super::store::{KeyValueStore, StorageEngine};
 use crate::error::{REINITIALISE, StoreError, io_error};
 
 /// Format of the store that this build writes, and the newest it reads.
@@ -82,7 +82,7 @@ struct Header {
 /// An open and locked store.
 pub(crate) struct StoreDirectory {
     pub(super) data: PathBuf,
-    pub(super) store: Arc<dyn Store>,
+    pub(super) store: Arc<dyn KeyValueStore>,
     pub(super) mark: HighWaterMark,
     /// Last commit known to be acknowledged.
     pub(super) acknowledged: u64,

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{ClusterId, NodeId};
 
 use super::directory::{self, OpenError, StoreIdentity};
 use super::envelope;
 use super::high_water_mark::HighWaterMark;
-use super::store::{StorageEngine, Table};
+use super::store::{StorageEngine, StoreTable};
 use crate::error::StoreError;
 
 fn node(number: u8) -> NodeId {
@@ -17,13 +17,13 @@ fn node(number: u8) -> NodeId {
 
 #[test]
 fn sealed_record() {
-    let seal = |key: &[u8], value: &[u8]| envelope::seal(Table::Meta, key, value);
+    let seal = |key: &[u8], value: &[u8]| envelope::seal(StoreTable::Meta, key, value);
     target("sealed_record").seed(seal(b"vote", b"some value")).seed(seal(b"vote", b"")).run(
-        move |bytes| match envelope::unseal(Table::Meta, b"vote", bytes) {
+        move |bytes| match envelope::unseal(StoreTable::Meta, b"vote", bytes) {
             Ok(value) => {
                 assert_eq!(seal(b"vote", value), bytes);
-                assert!(envelope::unseal(Table::Log, b"vote", bytes).is_err());
-                Verdict::Accepted
+                assert!(envelope::unseal(StoreTable::Log, b"vote", bytes).is_err());
+                FuzzVerdict::Accepted
             }
             Err(why) => {
                 assert!(why.contains("vote"), "{why}");
@@ -59,7 +59,7 @@ fn mark() {
                 let next = last.saturating_add(1);
                 mark.set(next).expect("it is written");
                 assert_eq!(HighWaterMark::open(path.clone()).expect("just written").1, next);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }
@@ -80,7 +80,7 @@ fn store_header() {
         let _kept = &root;
         fs::write(directory.join("store.json"), bytes).expect("a small file is written");
         match directory::open(&directory, &identity, engine) {
-            Err(OpenError::Store(StoreError::Stopped(_))) => Verdict::Accepted,
+            Err(OpenError::Store(StoreError::Stopped(_))) => FuzzVerdict::Accepted,
             Err(error) => refused(error),
             Ok(_) => panic!("the engine opens nothing"),
         }

@@ -1,6 +1,6 @@
 //! The engine under the log: its interface, the one that Muster uses, and the single writer.
 //!
-//! Every change goes through the [`Writer`], sealed in an envelope. Knows nothing of openraft.
+//! Every change goes through the [`StoreWriter`], sealed in an envelope. Knows nothing of openraft.
 
 #[cfg(test)]
 mod compat;
@@ -17,5 +17,5 @@ mod writer;
 pub use directory::{DirectoryError, FORMAT, OpenError, StoreIdentity};
 pub use sled::SLED;
 pub use stall::DiskStall;
-pub use store::{Change, KeyValue, MAX_VALUE, StorageEngine, Store, Table};
-pub use writer::Writer;
+pub use store::{KeyValue, KeyValueStore, MAX_VALUE, StorageEngine, StoreChange, StoreTable};
+pub use writer::StoreWriter;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::envelope;
-use super::store::{Change, KeyValue, StorageEngine, Store, Table};
+use super::store::{KeyValue, KeyValueStore, StorageEngine, StoreChange, StoreTable};
 use crate::error::{StoreError, io_error};
 
 /// The engine that Muster uses.
@@ -60,16 +60,16 @@ impl Sled {
     }
 }
 
-impl Store for Sled {
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+impl KeyValueStore for Sled {
+    fn commit(&self, changes: &[StoreChange]) -> Result<(), StoreError> {
         let mut batch = ::sled::Batch::default();
         for change in changes {
             match change {
-                Change::Put { table, key, value } => {
+                StoreChange::Put { table, key, value } => {
                     envelope::check_length(value)?;
                     batch.insert(tree_key(*table, key), value.as_slice());
                 }
-                Change::Delete { table, key } => batch.remove(tree_key(*table, key)),
+                StoreChange::Delete { table, key } => batch.remove(tree_key(*table, key)),
             }
         }
         self.catch_panic("write", || {
@@ -80,12 +80,12 @@ impl Store for Sled {
         self.file.sync_data().map_err(io_error("sync", &self.dir.join("db")))
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let found = self.catch_panic("read", || self.tree.get(tree_key(table, key)))?;
         Ok(found.map(|value| value.to_vec()))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
         self.catch_panic("read", || {
             self.tree
                 .range(tree_key(table, from)..tree_key(table, to))
@@ -116,10 +116,10 @@ fn is_locked(error: &io::Error) -> bool {
     error.to_string().starts_with("could not acquire lock")
 }
 
-fn tree_key(table: Table, key: &[u8]) -> Vec<u8> {
+fn tree_key(table: StoreTable, key: &[u8]) -> Vec<u8> {
     let table = match table {
-        Table::Log => b'l',
-        Table::Meta => b'm',
+        StoreTable::Log => b'l',
+        StoreTable::Meta => b'm',
     };
     [&[table], key].concat()
 }

@@ -14,7 +14,7 @@ pub const MAX_VALUE: usize = 4 << 10;
 
 /// One of the two ordered maps of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Table {
+pub enum StoreTable {
     /// Log entries by index.
     Log,
     /// Vote, committed and purged log ids, and the number of the last commit.
@@ -23,22 +23,22 @@ pub enum Table {
 
 /// One change to a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
-    Put { table: Table, key: Vec<u8>, value: Vec<u8> },
-    Delete { table: Table, key: Vec<u8> },
+pub enum StoreChange {
+    Put { table: StoreTable, key: Vec<u8>, value: Vec<u8> },
+    Delete { table: StoreTable, key: Vec<u8> },
 }
 
 /// Two ordered maps of bytes that survive a power cut.
-pub trait Store: Send + Sync + 'static {
+pub trait KeyValueStore: Send + Sync + 'static {
     /// Applies all of `changes`, in order, or none. On return they are on disk. After an error the
     /// contents of the disk are unknown: the store must be reopened before it is written again.
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError>;
+    fn commit(&self, changes: &[StoreChange]) -> Result<(), StoreError>;
 
     /// Returns the value under `key`.
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
+    fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
     /// Returns all pairs from `from` (inclusive) to `to` (exclusive), in key order.
-    fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError>;
+    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError>;
 }
 
 /// A key and its value.
@@ -50,5 +50,5 @@ pub struct StorageEngine {
     /// Name recorded in `store.json`.
     pub name: &'static str,
     /// Opens the store in this existing directory; creates it if the directory is empty.
-    pub open: fn(&Path) -> Result<Arc<dyn Store>, StoreError>,
+    pub open: fn(&Path) -> Result<Arc<dyn KeyValueStore>, StoreError>,
 }

@@ -15,7 +15,7 @@ use super::directory::StoreDirectory;
 use super::envelope;
 use super::high_water_mark::HighWaterMark;
 use super::stall::DiskStall;
-use super::store::{Change, KeyValue, Store, Table};
+use super::store::{KeyValue, KeyValueStore, StoreChange, StoreTable};
 use crate::codec::RecordDecodeError;
 use crate::error::{StoreError, decode_error, io_error};
 use muster_types::error::chain;
@@ -34,30 +34,30 @@ const SEQUENCE: &[u8] = b"sequence";
 type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 struct Request {
-    changes: Vec<Change>,
+    changes: Vec<StoreChange>,
     /// `None`: no caller waits, and the change may be written with the next awaited one.
     done: Option<Done>,
 }
 
 /// Handle to the writer's thread, and reader of the store.
-pub struct Writer {
+pub struct StoreWriter {
     /// `None` only while dropping.
     requests: Option<mpsc::Sender<Request>>,
     thread: Option<JoinHandle<()>>,
-    store: Arc<dyn Store>,
+    store: Arc<dyn KeyValueStore>,
     stall: DiskStall,
     path: PathBuf,
     /// Declared after the store, so that it is released after the store is closed.
     _lock: File,
 }
 
-impl std::fmt::Debug for Writer {
+impl std::fmt::Debug for StoreWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Writer").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("StoreWriter").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
-impl Writer {
+impl StoreWriter {
     pub(crate) fn open(directory: StoreDirectory) -> Result<Self, StoreError> {
         let StoreDirectory { data: path, store, mark, acknowledged, lock } = directory;
         let stall = DiskStall::default();
@@ -68,7 +68,7 @@ impl Writer {
             stall: stall.clone(),
             mark,
         };
-        if let Some(value) = get(&*store, &path, Table::Meta, SEQUENCE)? {
+        if let Some(value) = get(&*store, &path, StoreTable::Meta, SEQUENCE)? {
             let bytes = value.as_slice().try_into().map_err(|_| StoreError::Corrupt {
                 path: path.clone(),
                 why: "the number of the last commit is invalid".to_owned(),
@@ -98,14 +98,14 @@ impl Writer {
     /// Queues `changes`; calls `done` once they are on disk or have failed.
     pub async fn submit(
         &self,
-        changes: Vec<Change>,
+        changes: Vec<StoreChange>,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
         self.send(Request { changes, done: Some(Box::new(done)) }).await;
     }
 
     /// Writes `changes`; returns once they are on disk.
-    pub async fn write(&self, changes: Vec<Change>) -> Result<(), StoreError> {
+    pub async fn write(&self, changes: Vec<StoreChange>) -> Result<(), StoreError> {
         let (reply, answer) = oneshot::channel();
         self.submit(changes, |result| {
             reply.send(result).ok(); // the caller may have given up
@@ -116,18 +116,23 @@ impl Writer {
 
     /// Queues `changes` to be written soon. A power cut may lose them, but not once a later change
     /// is acknowledged: the order is preserved.
-    pub async fn write_lazily(&self, changes: Vec<Change>) {
+    pub async fn write_lazily(&self, changes: Vec<StoreChange>) {
         self.send(Request { changes, done: None }).await;
     }
 
     /// Returns the verified value under `key`. Does not see queued changes.
-    pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    pub fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         get(&*self.store, &self.path, table, key)
     }
 
     /// Returns the verified pairs from `from` (inclusive) to `to` (exclusive). Does not see queued
     /// changes.
-    pub fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    pub fn scan(
+        &self,
+        table: StoreTable,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<Vec<KeyValue>, StoreError> {
         let mut pairs = self.store.scan(table, from, to)?;
         for (key, value) in &mut pairs {
             *value = unseal(&self.path, table, key, value)?;
@@ -156,7 +161,7 @@ impl Writer {
 }
 
 /// Waits for queued changes, so that dropping the last handle closes and unlocks the store.
-impl Drop for Writer {
+impl Drop for StoreWriter {
     fn drop(&mut self) {
         self.requests.take();
         if let Some(thread) = self.thread.take()
@@ -168,9 +173,9 @@ impl Drop for Writer {
 }
 
 fn get(
-    store: &dyn Store,
+    store: &dyn KeyValueStore,
     path: &std::path::Path,
-    table: Table,
+    table: StoreTable,
     key: &[u8],
 ) -> Result<Option<Vec<u8>>, StoreError> {
     store.get(table, key)?.map(|sealed| unseal(path, table, key, &sealed)).transpose()
@@ -178,7 +183,7 @@ fn get(
 
 fn unseal(
     path: &std::path::Path,
-    table: Table,
+    table: StoreTable,
     key: &[u8],
     sealed: &[u8],
 ) -> Result<Vec<u8>, StoreError> {
@@ -191,7 +196,7 @@ fn unseal(
 struct WriterTask {
     sequence: u64,
     failed: Option<String>,
-    store: Arc<dyn Store>,
+    store: Arc<dyn KeyValueStore>,
     stall: DiskStall,
     mark: HighWaterMark,
 }
@@ -253,15 +258,15 @@ impl WriterTask {
         }
     }
 
-    fn write(&mut self, mut changes: Vec<Change>) -> Result<(), StoreError> {
+    fn write(&mut self, mut changes: Vec<StoreChange>) -> Result<(), StoreError> {
         let sequence = self.sequence + 1;
-        changes.push(Change::Put {
-            table: Table::Meta,
+        changes.push(StoreChange::Put {
+            table: StoreTable::Meta,
             key: SEQUENCE.to_vec(),
             value: sequence.to_be_bytes().to_vec(),
         });
         for change in &mut changes {
-            if let Change::Put { table, key, value } = change {
+            if let StoreChange::Put { table, key, value } = change {
                 *value = envelope::seal(*table, key, value);
             }
         }
@@ -278,9 +283,9 @@ fn size(requests: &[Request]) -> usize {
 }
 
 fn bytes(request: &Request) -> usize {
-    let value = |change: &Change| match change {
-        Change::Put { value, .. } => value.len(),
-        Change::Delete { .. } => 0,
+    let value = |change: &StoreChange| match change {
+        StoreChange::Put { value, .. } => value.len(),
+        StoreChange::Delete { .. } => 0,
     };
     request.changes.iter().map(value).sum()
 }

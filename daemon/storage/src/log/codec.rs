@@ -8,7 +8,7 @@ use muster_types::format::NewerFormat;
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::codec::{RecordDecodeError, pack, unpack};
-use crate::engine::{Change, KeyValue, MAX_VALUE, Table};
+use crate::engine::{KeyValue, MAX_VALUE, StoreChange, StoreTable};
 
 /// Largest log entry, in bytes of MessagePack. A longer command must be rejected before it is
 /// proposed: the log's failure to store it stops the node.
@@ -19,7 +19,7 @@ const MAX_PART: usize = MAX_VALUE - 8;
 
 /// An entry as records, and its encoded length in bytes.
 pub(super) struct EncodedEntry {
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<StoreChange>,
     pub(super) len: usize,
 }
 
@@ -46,8 +46,8 @@ where
         EntryPayload::Normal(command) => level_of(command),
         EntryPayload::Blank | EntryPayload::Membership(_) => FeatureLevel::FIRST,
     };
-    let changes = bytes.chunks(MAX_PART).zip(0u16..).map(|(part, number)| Change::Put {
-        table: Table::Log,
+    let changes = bytes.chunks(MAX_PART).zip(0u16..).map(|(part, number)| StoreChange::Put {
+        table: StoreTable::Log,
         key: key(entry.log_id.index, number),
         value: [&[format], &count[..], part].concat(),
     });

@@ -11,7 +11,7 @@ use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, Vote};
 
 use super::codec::{decode, encode};
 use crate::codec::{RecordDecodeError, pack_record, unpack_record};
-use crate::engine::{Change, KeyValue};
+use crate::engine::{KeyValue, StoreChange};
 use crate::types::TypeConfig;
 
 type Entry = openraft::Entry<TypeConfig>;
@@ -49,7 +49,7 @@ fn level_of(stamped: &TimestampedCommand) -> FeatureLevel {
 /// The one record of a short entry.
 fn record(entry: &Entry) -> KeyValue {
     match encode(entry, level_of).unwrap().changes.as_slice() {
-        [Change::Put { key, value, .. }] => (key.clone(), value.clone()),
+        [StoreChange::Put { key, value, .. }] => (key.clone(), value.clone()),
         _ => panic!("{entry} has more than one record"),
     }
 }

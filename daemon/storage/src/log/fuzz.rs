@@ -1,13 +1,13 @@
 //! Fuzz targets of the log: stored records and single values. `muster_fuzz` defines a target.
 
-use muster_fuzz::{Verdict, refused, target};
-use muster_state::{Actor, Command, TimestampedCommand, command::RevokeToken};
+use muster_fuzz::{FuzzVerdict, refused, target};
+use muster_state::{AuditActor, Command, TimestampedCommand, command::RevokeToken};
 use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::{Entry, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 
 use super::codec;
 use crate::codec::{pack, unpack};
-use crate::engine::{Change, KeyValue};
+use crate::engine::{KeyValue, StoreChange};
 use crate::types::TypeConfig;
 
 type Log = LogId<NodeId>;
@@ -30,7 +30,7 @@ fn entry(index: u64, payload: EntryPayload<TypeConfig>) -> Entry<TypeConfig> {
 fn entries() -> Vec<Entry<TypeConfig>> {
     let voters = [node(1), node(2), node(3)].into_iter().collect();
     let token = "abcdefghij".parse().expect("a token id");
-    let command = Command::RevokeToken(RevokeToken { token, by: Actor::Cluster });
+    let command = Command::RevokeToken(RevokeToken { token, by: AuditActor::Cluster });
     vec![
         entry(5, EntryPayload::Blank),
         entry(6, EntryPayload::Membership(Membership::new(vec![voters], None))),
@@ -68,8 +68,8 @@ fn pairs(mut input: &[u8]) -> Vec<KeyValue> {
 
 fn records(entries: &[Entry<TypeConfig>]) -> Vec<KeyValue> {
     let put = |change| match change {
-        Change::Put { key, value, .. } => (key, value),
-        Change::Delete { .. } => panic!("an entry is only put"),
+        StoreChange::Put { key, value, .. } => (key, value),
+        StoreChange::Delete { .. } => panic!("an entry is only put"),
     };
     let encode =
         |entry| codec::encode(entry, |_| FeatureLevel::FIRST).expect("it is short").changes;
@@ -91,7 +91,7 @@ fn log_entries() {
             let found: Vec<_> = found.into_iter().map(|(entry, _)| entry).collect();
             let again = codec::decode::<TypeConfig>(&records(&found)).expect("just encoded");
             assert!(again.into_iter().map(|(entry, _)| entry).eq(found), "it reads back otherwise");
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         },
     );
 }
@@ -117,7 +117,7 @@ fn raft_values() {
                 $(if let Ok(value) = unpack::<$kind>(bytes) {
                     let again = packed(pack(&value));
                     assert_eq!(unpack::<$kind>(&again), Ok(value));
-                    return Verdict::Accepted;
+                    return FuzzVerdict::Accepted;
                 })*
             };
         }

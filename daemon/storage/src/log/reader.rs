@@ -12,7 +12,7 @@ use super::codec;
 use super::memory::SharedLog;
 use crate::blocking::blocking;
 use crate::codec::RecordDecodeError;
-use crate::engine::{KeyValue, Table, Writer};
+use crate::engine::{KeyValue, StoreTable, StoreWriter};
 use crate::error::{StoreError, to_any_error};
 
 /// Size limit in bytes of one read for replication; a read returns at least one entry.
@@ -29,7 +29,7 @@ pub struct LogReader<C: RaftTypeConfig> {
 
 #[derive(Debug)]
 pub(super) struct LogInner<C: RaftTypeConfig> {
-    pub writer: Writer,
+    pub writer: StoreWriter,
     pub log: Arc<SharedLog<C>>,
 }
 
@@ -101,7 +101,7 @@ where
     pub(super) async fn records(&self, range: &Range<u64>) -> Result<Vec<KeyValue>, StoreError> {
         let keys = codec::keys(range);
         let inner = Arc::clone(&self.inner);
-        blocking(move || inner.writer.scan(Table::Log, &keys.start, &keys.end)).await
+        blocking(move || inner.writer.scan(StoreTable::Log, &keys.start, &keys.end)).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! openraft's log and vote on top of a [`Writer`].
+//! openraft's log and vote on top of a [`StoreWriter`].
 
 use std::fmt::Debug;
 use std::ops::{Range, RangeBounds};
@@ -18,9 +18,9 @@ use super::codec;
 use super::memory::{InMemoryLog, SharedLog};
 use super::reader::{LogInner, LogReader};
 use crate::codec::{pack_record, unpack_record};
-use crate::durable_index::DurableWatch;
+use crate::durable_index::DurableIndexWatch;
 use crate::engine::directory::StoreDirectory;
-use crate::engine::{Change, DiskStall, Table, Writer};
+use crate::engine::{DiskStall, StoreChange, StoreTable, StoreWriter};
 use crate::error::{StoreError, to_any_error};
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
@@ -34,7 +34,7 @@ const PURGED: &[u8] = b"purged";
 #[derive(Debug)]
 pub struct LogStore<C: RaftTypeConfig> {
     reader: LogReader<C>,
-    snapshots: DurableWatch,
+    snapshots: DurableIndexWatch,
     /// This node's id, if it may be [ahead](Self::ahead_as).
     ahead: Option<C::NodeId>,
     /// Returns the feature level that a reader of a command needs.
@@ -49,14 +49,14 @@ where
     /// Opens, reads and verifies the whole log. Later purges wait until `snapshots` cover them.
     pub(crate) fn open(
         directory: StoreDirectory,
-        snapshots: DurableWatch,
+        snapshots: DurableIndexWatch,
         level_of: fn(&C::D) -> FeatureLevel,
     ) -> Result<Self, StoreError> {
-        let writer = Writer::open(directory)?;
+        let writer = StoreWriter::open(directory)?;
         let purged: Option<LogId<C::NodeId>> = read(&writer, PURGED)?;
         read::<Vote<C::NodeId>>(&writer, VOTE)?;
         let stored = codec::keys(&(0..u64::MAX));
-        let records = writer.scan(Table::Log, &stored.start, &stored.end)?;
+        let records = writer.scan(StoreTable::Log, &stored.start, &stored.end)?;
         let entries = codec::decode::<C>(&records).map_err(|why| writer.undecodable(why))?;
         let found = entries.first().map_or(0, |(entry, _)| entry.log_id.index);
         let first = purged.as_ref().map_or(found, |id| id.index + 1);
@@ -119,8 +119,8 @@ where
     }
 
     /// Watch on the durable index of the log.
-    pub fn flushed(&self) -> DurableWatch {
-        DurableWatch::new(&self.reader.inner.log.flushed)
+    pub fn flushed(&self) -> DurableIndexWatch {
+        DurableIndexWatch::new(&self.reader.inner.log.flushed)
     }
 
     /// Stall detector of this node's disk.
@@ -136,14 +136,14 @@ where
     /// Purges without waiting for snapshots: openraft's suite builds none.
     #[cfg(test)]
     pub(crate) fn with_all_covered(self) -> Self {
-        Self { snapshots: DurableWatch::unlimited(), ..self }
+        Self { snapshots: DurableIndexWatch::unlimited(), ..self }
     }
 
     fn with_log<T>(&self, access: impl FnOnce(&mut InMemoryLog<C>) -> T) -> T {
         self.reader.inner.log.with_log(access)
     }
 
-    fn writer(&self) -> &Writer {
+    fn writer(&self) -> &StoreWriter {
         &self.reader.inner.writer
     }
 
@@ -378,20 +378,20 @@ where
     }
 
     /// Returns the changes that delete the entries in `range`, which must all be on disk.
-    async fn deletions(&self, range: Range<u64>) -> Result<Vec<Change>, StoreError> {
+    async fn deletions(&self, range: Range<u64>) -> Result<Vec<StoreChange>, StoreError> {
         let records = self.reader.records(&range).await?;
-        let delete = |(key, _)| Change::Delete { table: Table::Log, key };
+        let delete = |(key, _)| StoreChange::Delete { table: StoreTable::Log, key };
         Ok(records.into_iter().map(delete).collect())
     }
 }
 
-fn put<T: Serialize>(key: &[u8], value: &T) -> Result<Change, StoreError> {
+fn put<T: Serialize>(key: &[u8], value: &T) -> Result<StoreChange, StoreError> {
     let value = pack_record(value).map_err(StoreError::Stopped)?;
-    Ok(Change::Put { table: Table::Meta, key: key.to_vec(), value })
+    Ok(StoreChange::Put { table: StoreTable::Meta, key: key.to_vec(), value })
 }
 
-fn read<T: DeserializeOwned>(writer: &Writer, key: &[u8]) -> Result<Option<T>, StoreError> {
-    let Some(bytes) = writer.get(Table::Meta, key)? else { return Ok(None) };
+fn read<T: DeserializeOwned>(writer: &StoreWriter, key: &[u8]) -> Result<Option<T>, StoreError> {
+    let Some(bytes) = writer.get(StoreTable::Meta, key)? else { return Ok(None) };
     let what = format!("the record {}", key.escape_ascii());
     unpack_record(&what, &bytes).map(Some).map_err(|error| writer.undecodable(error))
 }

@@ -16,7 +16,7 @@ use ring::digest::{SHA256, digest};
 use super::file;
 use super::store::SnapshotStore;
 use crate::codec::{pack, unpack};
-use crate::durable_index::DurableWatch;
+use crate::durable_index::DurableIndexWatch;
 use crate::error::StoreError;
 use crate::machine::StateMachine;
 use crate::snapshot::SnapshotBody;
@@ -48,7 +48,7 @@ fn path(directory: &Path) -> PathBuf {
 
 fn open(directory: &Path) -> Result<StateMachine<TypeConfig, ClusterState>, StoreError> {
     let snapshots = Arc::new(SnapshotStore::open(directory.to_owned())?);
-    StateMachine::open(snapshots, Some(9), DurableWatch::unlimited())
+    StateMachine::open(snapshots, Some(9), DurableIndexWatch::unlimited())
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_state::ClusterState;
 use muster_types::NodeId;
 use openraft::{LogId, SnapshotMeta, StoredMembership};
@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 
 use super::store::SnapshotStore;
 use crate::codec;
-use crate::durable_index::DurableWatch;
+use crate::durable_index::DurableIndexWatch;
 use crate::error::StoreError;
 use crate::machine::StateMachine;
 use crate::types::TypeConfig;
@@ -47,13 +47,13 @@ fn snapshot() {
             match StateMachine::<TypeConfig, ClusterState>::open(
                 Arc::new(snapshots),
                 None,
-                DurableWatch::unlimited(),
+                DurableIndexWatch::unlimited(),
             ) {
                 Ok(machine) => {
                     let state = machine.subscribe().borrow().clone();
                     let packed = codec::pack(&*state).expect("it was read");
                     assert_eq!(codec::unpack::<ClusterState>(&packed).as_ref(), Ok(&*state));
-                    Verdict::Accepted
+                    FuzzVerdict::Accepted
                 }
                 Err(error @ (StoreError::Corrupt { .. } | StoreError::Newer { .. })) => {
                     refused(error)

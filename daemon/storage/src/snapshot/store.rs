@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
 
 use super::file::{self, SnapshotBody, SnapshotFile};
-use crate::durable_index::{DurableIndex, DurableWatch};
+use crate::durable_index::{DurableIndex, DurableIndexWatch};
 use crate::error::{StoreError, io_error};
 
 /// Number of snapshots kept.
@@ -37,8 +37,8 @@ impl SnapshotStore {
     }
 
     /// Watch on the index that the snapshots on disk cover; updated with every saved one.
-    pub(crate) fn durable_index(&self) -> DurableWatch {
-        DurableWatch::new(&self.durable)
+    pub(crate) fn durable_index(&self) -> DurableIndexWatch {
+        DurableIndexWatch::new(&self.durable)
     }
 
     /// Notifies callers that wait for a snapshot that it failed.

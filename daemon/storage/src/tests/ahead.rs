@@ -52,13 +52,13 @@ async fn wait_for_commit_after(before: usize) {
 /// [`SLED`] on the simulated disk.
 const ENGINE: StorageEngine = StorageEngine {
     name: "slow",
-    open: |dir| Ok(Arc::new(TestStore((SLED.open)(dir)?)) as Arc<dyn Store>),
+    open: |dir| Ok(Arc::new(TestStore((SLED.open)(dir)?)) as Arc<dyn KeyValueStore>),
 };
 
-struct TestStore(Arc<dyn Store>);
+struct TestStore(Arc<dyn KeyValueStore>);
 
-impl Store for TestStore {
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+impl KeyValueStore for TestStore {
+    fn commit(&self, changes: &[StoreChange]) -> Result<(), StoreError> {
         let mut disk = DISK.0.lock().unwrap_or_else(PoisonError::into_inner);
         disk.1 += 1;
         // With a timeout, so that a test that fails meanwhile can end.
@@ -70,11 +70,11 @@ impl Store for TestStore {
         }
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.0.get(table, key)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
         self.0.scan(table, from, to)
     }
 }

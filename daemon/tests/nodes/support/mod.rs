@@ -8,18 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use muster_kit::cable::Cable;
+use muster_kit::cable::UdpProxy;
 use muster_kit::until;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_state::command::{Admit, CreateToken, FoundCluster, Founder, Grant, InstallAuthorities};
-use muster_state::{Actor, ClusterState, Command, Outcome, Report};
-use muster_transport::endpoint::{Directory, Peer, Trust};
+use muster_state::command::{
+    AdmitMember, CreateToken, FoundCluster, Founder, InstallAuthorities, TokenGrant,
+};
+use muster_state::{AuditActor, ClusterState, Command, CommandOutcome, MemberReport};
+use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
 use muster_types::{ClusterId, ConfigVersion, FeatureLevel, NodeId, NodeName, Role};
 use musterd::certificate::generate_authorities;
-use musterd::raft::Group;
+use musterd::raft::RaftGroup;
 
-use node::{Node, Plan};
+use node::{LabNode, LabNodeConfig};
 
 /// Size and options of a lab.
 pub(crate) struct LabOptions {
@@ -44,10 +46,10 @@ impl Default for LabOptions {
 
 /// Nodes (founders, then spares, then workers) and the cables between them.
 pub(crate) struct Lab {
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<LabNode>,
     pub(crate) token: Token,
     pub(crate) cluster: ClusterId,
-    cables: BTreeMap<(usize, usize), Cable>,
+    cables: BTreeMap<(usize, usize), UdpProxy>,
     founders: usize,
     _dir: tempfile::TempDir,
 }
@@ -65,22 +67,22 @@ impl Lab {
         let mut cables = BTreeMap::new();
         for from in 0..total {
             for to in (0..total).filter(|to| *to != from) {
-                let cable = Cable::to(block.node(to)).await;
+                let cable = UdpProxy::to(block.node(to)).await;
                 cables.insert((from, to), cable);
             }
         }
-        let plan = |at: usize| Plan {
+        let plan = |at: usize| LabNodeConfig {
             name: format!("n{}", at + 1).parse().unwrap(),
             role: if at < founders + spares { Role::ControlPlane } else { Role::Worker },
             address: block.node(at),
             dir: dir.path().join(format!("n{}", at + 1)),
-            identity: Arc::new(Identity::generate()),
+            identity: Arc::new(IdentityKey::generate()),
             token: token.clone(),
             cluster,
             snapshot_every,
             voters,
         };
-        let nodes: Vec<_> = (0..total).map(|at| Node::new(plan(at))).collect();
+        let nodes: Vec<_> = (0..total).map(|at| LabNode::new(plan(at))).collect();
         let mut lab = Self { nodes, token, cluster, cables, founders, _dir: dir };
         lab.connect_all();
         for at in 0..total {
@@ -111,16 +113,16 @@ impl Lab {
             let directory = self.directory(at);
             self.nodes[at].trust.send_modify(|trust| {
                 let credentials = trust.credentials.clone();
-                *trust = Arc::new(Trust { credentials, directory });
+                *trust = Arc::new(ClusterTrust { credentials, directory });
             });
         }
     }
 
-    fn directory(&self, of: usize) -> Directory {
+    fn directory(&self, of: usize) -> MemberDirectory {
         let peer = |at: usize| {
             let plan = &self.nodes[at].plan;
             let address = self.cables.get(&(of, at)).map_or(plan.address, |cable| cable.address);
-            Peer {
+            DirectoryEntry {
                 public_key: plan.identity.public_key(),
                 name: plan.name.clone(),
                 role: plan.role,
@@ -144,7 +146,7 @@ impl Lab {
         which.into_iter().map(|at| self.id(at)).collect()
     }
 
-    pub(crate) fn group(&self, at: usize) -> Group {
+    pub(crate) fn group(&self, at: usize) -> RaftGroup {
         self.nodes[at].group()
     }
 
@@ -212,7 +214,7 @@ impl Lab {
     }
 
     pub(crate) fn found(&self) -> Command {
-        let founder = |node: &Node| Founder {
+        let founder = |node: &LabNode| Founder {
             public_key: node.plan.identity.public_key(),
             name: node.plan.name.clone(),
             addresses: vec![node.plan.address],
@@ -238,7 +240,7 @@ impl Lab {
     /// Admits a node of the lab with the founding token.
     pub(crate) async fn admit(&self, at: usize) {
         let plan = &self.nodes[at].plan;
-        let admit = Command::Admit(Admit {
+        let admit = Command::Admit(AdmitMember {
             public_key: plan.identity.public_key(),
             name: plan.name.clone(),
             role: plan.role,
@@ -250,7 +252,7 @@ impl Lab {
         });
         let asked = self.current_leader().unwrap_or(0);
         let outcome = self.group(asked).propose(admit).await.unwrap();
-        assert!(matches!(outcome, Outcome::Admitted { .. }), "{outcome:?}");
+        assert!(matches!(outcome, CommandOutcome::Admitted { .. }), "{outcome:?}");
     }
 
     /// The node that considers itself the leader, if any.
@@ -273,7 +275,7 @@ impl Lab {
     /// A write that can be read back by its number.
     pub(crate) fn numbered_write(&self, number: u64) -> Command {
         let plan = &self.nodes[0].plan;
-        Command::Report(Report {
+        Command::Report(MemberReport {
             node: self.id(0),
             addresses: vec![plan.address],
             version: format!("{number:x<60}").into(),
@@ -291,7 +293,7 @@ impl Lab {
     }
 }
 
-fn set_cut(cable: &Cable, is_cut: bool) {
+fn set_cut(cable: &UdpProxy, is_cut: bool) {
     if is_cut { cable.cut() } else { cable.heal() }
 }
 
@@ -306,14 +308,14 @@ pub(crate) fn new_token(roles: &[Role], node_name: Option<&str>) -> (Token, Comm
         token: token.id().clone(),
         verifier: token.verifier(),
         grant: grant(roles, node_name),
-        by: Actor::Cluster,
+        by: AuditActor::Cluster,
     };
     (token, Command::CreateToken(create))
 }
 
 /// A token's grant without bounds.
-pub(crate) fn grant(roles: &[Role], node_name: Option<&str>) -> Grant {
-    Grant {
+pub(crate) fn grant(roles: &[Role], node_name: Option<&str>) -> TokenGrant {
+    TokenGrant {
         roles: roles.iter().copied().collect(),
         ttl: None,
         uses_allowed: None,

@@ -5,26 +5,26 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_init::logs::{Log, LogConfig};
+use muster_init::logs::{LogConfig, ProcessLog};
 use muster_kit::{bounded, until};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
 use muster_services::node::node_client::NodeClient;
 use muster_services::node::node_server::NodeServer;
-use muster_transport::endpoint::{self, Bind, Endpoint, NodeChannel, Trust};
+use muster_transport::endpoint::{self, ClusterTrust, Endpoint, EndpointOptions, NodeChannel};
 use muster_transport::hello;
 use muster_types::wire::MAX_MESSAGE;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
 use musterd::api::hello::{HelloService, JoinLimiter};
-use musterd::api::instances::Instances;
+use musterd::api::instances::CallerInstances;
 use musterd::api::node::NodeService;
 use musterd::api::node_calls::NodeCalls;
 use musterd::api::node_status::NodeStatusProvider;
 use musterd::controllers::voters;
-use musterd::disruptions::Disruptions;
+use musterd::disruptions::DisruptionExecutor;
 use musterd::node_paths::NodePaths;
-use musterd::raft::{self, Group, StartError};
-use musterd::releases::Releases;
+use musterd::raft::{self, RaftGroup, StartError};
+use musterd::releases::NodeReleases;
 use musterd::status::StatusWriter;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
@@ -32,12 +32,12 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 /// Configuration of a node, which is kept across restarts.
-pub(crate) struct Plan {
+pub(crate) struct LabNodeConfig {
     pub(crate) name: NodeName,
     pub(crate) role: Role,
     pub(crate) address: SocketAddr,
     pub(crate) dir: PathBuf,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) identity: Arc<IdentityKey>,
     pub(crate) token: Token,
     pub(crate) cluster: ClusterId,
     pub(crate) snapshot_every: u64,
@@ -45,9 +45,9 @@ pub(crate) struct Plan {
 }
 
 /// One node. The test sets its trust and its view of the cluster.
-pub(crate) struct Node {
-    pub(crate) plan: Plan,
-    pub(crate) trust: watch::Sender<Arc<Trust>>,
+pub(crate) struct LabNode {
+    pub(crate) plan: LabNodeConfig,
+    pub(crate) trust: watch::Sender<Arc<ClusterTrust>>,
     pub(crate) status: StatusWriter,
     running: Option<Running>,
 }
@@ -60,8 +60,8 @@ struct Running {
     tasks: JoinSet<()>,
 }
 
-impl Node {
-    pub(crate) fn new(plan: Plan) -> Self {
+impl LabNode {
+    pub(crate) fn new(plan: LabNodeConfig) -> Self {
         let status = StatusWriter::new(Some(plan.cluster), vec![plan.address]);
         status.set_member();
         status.set_connected(true);
@@ -84,7 +84,7 @@ impl Node {
             .build()
             .unwrap();
         let entered = runtime.enter();
-        let (endpoint, listener) = Endpoint::bind(Bind {
+        let (endpoint, listener) = Endpoint::bind(EndpointOptions {
             address: self.plan.address,
             identity: Arc::clone(&self.plan.identity),
             trust: self.trust.subscribe(),
@@ -96,12 +96,12 @@ impl Node {
             status: self.status.reader(),
             trust: self.trust.subscribe(),
             endpoint: endpoint.clone(),
-            instances: Instances::default(),
+            instances: CallerInstances::default(),
         };
         // No test reads it, so no file is opened.
-        let log = Log::new(LogConfig::new("musterd.log".into()));
-        let releases = Releases::new(Path::new("unused"));
-        let (disruptions, _) = Disruptions::new(NodePaths::default(), releases.clone());
+        let log = ProcessLog::new(LogConfig::new("musterd.log".into()));
+        let releases = NodeReleases::new(Path::new("unused"));
+        let (disruptions, _) = DisruptionExecutor::new(NodePaths::default(), releases.clone());
         let node_calls = Arc::new(NodeCalls::new(node_status, log, disruptions, releases));
         let (rejections, _) = mpsc::channel(64);
         let hello_service = Arc::new(HelloService {
@@ -117,8 +117,10 @@ impl Node {
         let node = NodeServer::new(NodeService::new(node_calls))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
-        let hello = hello::Server::new(Arc::clone(&hello_service) as Arc<dyn hello::HelloHandler>)
-            .service();
+        let hello = hello::AuthenticatingHelloServer::new(
+            Arc::clone(&hello_service) as Arc<dyn hello::HelloHandler>
+        )
+        .service();
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         tasks.spawn(listener.run(hello, endpoint::service(node), stop.clone()));
         drop(entered);
@@ -168,10 +170,10 @@ impl Node {
     async fn try_start_raft(
         &self,
         founders: Option<BTreeSet<NodeId>>,
-    ) -> Result<Group, StartError> {
+    ) -> Result<RaftGroup, StartError> {
         let Running { runtime, endpoint, stop, .. } = self.running();
         std::fs::create_dir_all(&self.plan.dir).unwrap();
-        let start = raft::StartOptions {
+        let start = raft::RaftStartOptions {
             dir: self.raft_dir(),
             me: self.id(),
             cluster: self.plan.cluster,
@@ -194,7 +196,7 @@ impl Node {
         bounded("Raft starts", is_ready).await.unwrap()
     }
 
-    pub(crate) fn group(&self) -> Group {
+    pub(crate) fn group(&self) -> RaftGroup {
         self.status.reader().group().expect("the node's Raft runs")
     }
 
@@ -231,7 +233,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for LabNode {
     fn drop(&mut self) {
         self.kill();
     }

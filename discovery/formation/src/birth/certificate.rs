@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use muster_pki::identity::{self, Identity};
+use muster_pki::identity::{self, IdentityKey};
 use muster_types::{ClusterId, NodeId, NodeName, PublicKey};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -18,9 +18,9 @@ const PROMISE_LABEL: &[u8] = b"muster birth promise v1\0";
 
 /// An Ed25519 signature over a proposal id: a founder's promise.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Signature([u8; 64]);
+pub struct PromiseSignature([u8; 64]);
 
-impl Signature {
+impl PromiseSignature {
     pub const fn from_bytes(bytes: [u8; 64]) -> Self {
         Self(bytes)
     }
@@ -35,19 +35,19 @@ impl Signature {
     }
 }
 
-impl fmt::Debug for Signature {
+impl fmt::Debug for PromiseSignature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Signature({:02x}{:02x}..)", self.0[0], self.0[1])
+        write!(f, "PromiseSignature({:02x}{:02x}..)", self.0[0], self.0[1])
     }
 }
 
-impl Serialize for Signature {
+impl Serialize for PromiseSignature {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Signature {
+impl<'de> Deserialize<'de> for PromiseSignature {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_bytes(SignatureVisitor)
     }
@@ -56,26 +56,26 @@ impl<'de> Deserialize<'de> for Signature {
 struct SignatureVisitor;
 
 impl Visitor<'_> for SignatureVisitor {
-    type Value = Signature;
+    type Value = PromiseSignature;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an Ed25519 signature of 64 bytes")
     }
 
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Signature, E> {
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<PromiseSignature, E> {
         let wrong = || E::invalid_length(bytes.len(), &self);
-        bytes.try_into().map(Signature).map_err(|_| wrong())
+        bytes.try_into().map(PromiseSignature).map_err(|_| wrong())
     }
 }
 
 /// Signs promises with a founder's key.
 pub trait PromiseSigner {
-    fn sign_promise(&self, proposal: &ProposalId) -> Signature;
+    fn sign_promise(&self, proposal: &ProposalId) -> PromiseSignature;
 }
 
-impl PromiseSigner for Identity {
-    fn sign_promise(&self, proposal: &ProposalId) -> Signature {
-        Signature(self.sign(&promise(proposal)))
+impl PromiseSigner for IdentityKey {
+    fn sign_promise(&self, proposal: &ProposalId) -> PromiseSignature {
+        PromiseSignature(self.sign(&promise(proposal)))
     }
 }
 
@@ -97,14 +97,14 @@ pub enum CertificateError {
 /// A proposal signed by all its founders. Holding one does not make a node born: the founders vote
 /// on it (see [`super::step`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certificate {
+pub struct BirthCertificate {
     proposal: Arc<Proposal>,
-    signatures: BTreeMap<NodeId, Signature>,
+    signatures: BTreeMap<NodeId, PromiseSignature>,
 }
 
-impl Certificate {
-    /// Builds a certificate without checks, see [`Certificate::verify`].
-    pub fn new(proposal: Arc<Proposal>, signatures: BTreeMap<NodeId, Signature>) -> Self {
+impl BirthCertificate {
+    /// Builds a certificate without checks, see [`BirthCertificate::verify`].
+    pub fn new(proposal: Arc<Proposal>, signatures: BTreeMap<NodeId, PromiseSignature>) -> Self {
         Self { proposal, signatures }
     }
 
@@ -129,7 +129,7 @@ impl Certificate {
         &self.proposal
     }
 
-    pub fn signatures(&self) -> &BTreeMap<NodeId, Signature> {
+    pub fn signatures(&self) -> &BTreeMap<NodeId, PromiseSignature> {
         &self.signatures
     }
 
@@ -148,7 +148,7 @@ impl Certificate {
     }
 }
 
-impl Hash for Certificate {
+impl Hash for BirthCertificate {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.proposal.hash(state);
         self.signatures.len().hash(state);

@@ -6,21 +6,23 @@ use std::sync::Arc;
 
 use muster_compat::{check, with_new_field_protobuf, with_new_fields_msgpack};
 use muster_messages::hello;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::ClusterId;
 use prost::Message as _;
 
-use super::certificate::{Certificate, PromiseSigner as _};
-use super::draft::Draft;
-use super::message::Message;
+use super::certificate::{BirthCertificate, PromiseSigner as _};
+use super::draft::ProposalDraft;
+use super::message::FounderMessage;
 use super::proposal::{Proposal, config_digest};
-use super::record::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
+use super::record::{
+    Ballot, BirthCommitment, BirthRecord, Promise, SettlementValue, SettlementVote,
+};
 use super::store::{BirthStore, FILE, seal};
 use super::testing::{certificate, draft, fixed_founders, proposal};
 use super::wire::{from_wire, to_wire};
 
 /// The record file: seven magic bytes, the format, the payload, and a checksum of 32 bytes.
-fn check_record(name: &str, commitment: Commitment) {
+fn check_record(name: &str, commitment: BirthCommitment) {
     let record = BirthRecord { epoch: 3, commitment };
     let directory = tempfile::tempdir().unwrap();
     let node = fixed_founders(1)[0].node_id();
@@ -40,42 +42,50 @@ fn records_are_read_as_they_were_and_with_new_fields() {
     let proposal = Arc::new(proposal(&founders));
     let certificate = Arc::new(certificate(&founders));
     let ballot = Ballot { round: 2, by: founders[1].node_id() };
-    let promised = |decision: Option<Decision>| {
-        let vote = decision.map(|decision| Vote { ballot, decision });
-        Commitment::Promised(Promise { proposal: Arc::clone(&proposal), ballot, vote })
+    let promised = |decision: Option<SettlementValue>| {
+        let vote = decision.map(|decision| SettlementVote { ballot, decision });
+        BirthCommitment::Promised(Promise { proposal: Arc::clone(&proposal), ballot, vote })
     };
-    check_record("birth/record-free.hex", Commitment::None);
+    check_record("birth/record-free.hex", BirthCommitment::None);
     check_record("birth/record-promised.hex", promised(None));
-    let born = Decision::Born(Arc::clone(&certificate));
+    let born = SettlementValue::Born(Arc::clone(&certificate));
     check_record("birth/record-voted-born.hex", promised(Some(born)));
-    check_record("birth/record-voted-abandoned.hex", promised(Some(Decision::Abandoned)));
-    check_record("birth/record-born.hex", Commitment::Born(certificate));
-    check_record("birth/record-joined.hex", Commitment::Joined(ClusterId::from_bytes([4; 32])));
+    check_record("birth/record-voted-abandoned.hex", promised(Some(SettlementValue::Abandoned)));
+    check_record("birth/record-born.hex", BirthCommitment::Born(certificate));
+    check_record(
+        "birth/record-joined.hex",
+        BirthCommitment::Joined(ClusterId::from_bytes([4; 32])),
+    );
 }
 
 fn messages(
-    founders: &[Identity],
-    certificate: &Arc<Certificate>,
-) -> [(&'static str, Message); 11] {
+    founders: &[IdentityKey],
+    certificate: &Arc<BirthCertificate>,
+) -> [(&'static str, FounderMessage); 11] {
     let proposal = certificate.proposal();
     let id = proposal.id();
     let ballot = Ballot { round: 3, by: founders[1].node_id() };
-    let born = Decision::Born(Arc::clone(certificate));
-    let vote = Some(Vote { ballot: Ballot { round: 2, ..ballot }, decision: born.clone() });
-    let settle = |decision| Message::Settle { proposal: Arc::clone(proposal), ballot, decision };
+    let born = SettlementValue::Born(Arc::clone(certificate));
+    let vote =
+        Some(SettlementVote { ballot: Ballot { round: 2, ..ballot }, decision: born.clone() });
+    let settle =
+        |decision| FounderMessage::Settle { proposal: Arc::clone(proposal), ballot, decision };
     let signature = founders[0].sign_promise(&id);
     [
-        ("propose", Message::Propose(Arc::clone(proposal))),
-        ("promise", Message::Promise { proposal: id, signature }),
-        ("refuse", Message::Refuse { proposal: id, reason: "later".to_owned() }),
-        ("inquire", Message::Inquire { proposal: Arc::clone(proposal), ballot }),
-        ("inquiry-reply", Message::InquiryReply { proposal: id, ballot, vote }),
-        ("inquiry-reply-no-vote", Message::InquiryReply { proposal: id, ballot, vote: None }),
+        ("propose", FounderMessage::Propose(Arc::clone(proposal))),
+        ("promise", FounderMessage::Promise { proposal: id, signature }),
+        ("refuse", FounderMessage::Refuse { proposal: id, reason: "later".to_owned() }),
+        ("inquire", FounderMessage::Inquire { proposal: Arc::clone(proposal), ballot }),
+        ("inquiry-reply", FounderMessage::InquiryReply { proposal: id, ballot, vote }),
+        (
+            "inquiry-reply-no-vote",
+            FounderMessage::InquiryReply { proposal: id, ballot, vote: None },
+        ),
         ("settle-born", settle(born)),
-        ("settle-abandoned", settle(Decision::Abandoned)),
-        ("vote", Message::Vote { proposal: id, ballot }),
-        ("born", Message::Born(Arc::clone(certificate))),
-        ("abandoned", Message::Abandoned(id)),
+        ("settle-abandoned", settle(SettlementValue::Abandoned)),
+        ("vote", FounderMessage::Vote { proposal: id, ballot }),
+        ("born", FounderMessage::Born(Arc::clone(certificate))),
+        ("abandoned", FounderMessage::Abandoned(id)),
     ]
 }
 
@@ -115,7 +125,7 @@ fn a_certificate_is_read_as_it_was_and_with_new_fields() {
     let sample = check("birth/certificate.hex", &encoded);
     for bytes in [with_new_field_protobuf(&sample), sample] {
         let wire = hello::BirthCertificate::decode(bytes.as_slice()).unwrap();
-        assert_eq!(Certificate::try_from(wire).as_ref(), Ok(&certificate));
+        assert_eq!(BirthCertificate::try_from(wire).as_ref(), Ok(&certificate));
     }
 }
 
@@ -125,7 +135,7 @@ fn a_proposal_its_id_and_the_digest_of_birth_fields_stay_the_same() {
     let founders = fixed_founders(3);
     let made = proposal(&founders);
     let read = Proposal::decode(check("birth/proposal.hex", made.bytes())).unwrap();
-    assert_eq!(Draft::decode(read.bytes()), Ok(draft(&founders)));
+    assert_eq!(ProposalDraft::decode(read.bytes()), Ok(draft(&founders)));
     assert_eq!(read, made);
     check("birth/proposal-id.hex", read.id().as_bytes());
     let fields = [("cluster.clusterName", "demo"), ("cluster.expect", "3")];
@@ -134,7 +144,7 @@ fn a_proposal_its_id_and_the_digest_of_birth_fields_stay_the_same() {
 }
 
 /// A proposal with fields that this version does not know, also in each founder.
-fn newer_proposal(founders: &[Identity]) -> Vec<u8> {
+fn newer_proposal(founders: &[IdentityKey]) -> Vec<u8> {
     let proposal = proposal(founders);
     let mut wire = hello::Proposal::decode(proposal.bytes()).unwrap();
     let described = std::mem::take(&mut wire.founders);
@@ -150,12 +160,16 @@ fn a_proposal_of_a_newer_version_is_signed_stored_and_passed_on_with_all_its_fie
     let founders = fixed_founders(3);
     let bytes = newer_proposal(&founders);
     let proposal = Arc::new(Proposal::decode(bytes.clone()).unwrap());
-    assert_eq!(Draft::decode(proposal.bytes()), Ok(draft(&founders)), "the same known fields");
+    assert_eq!(
+        ProposalDraft::decode(proposal.bytes()),
+        Ok(draft(&founders)),
+        "the same known fields"
+    );
     assert_eq!(proposal.bytes(), bytes);
     assert_ne!(proposal.id(), super::testing::proposal(&founders).id(), "the id covers all fields");
     let id = proposal.id();
     let signatures = founders.iter().map(|one| (one.node_id(), one.sign_promise(&id)));
-    let certificate = Arc::new(Certificate::new(proposal, signatures.collect()));
+    let certificate = Arc::new(BirthCertificate::new(proposal, signatures.collect()));
     certificate.verify().unwrap();
     for (kind, message) in messages(&founders, &certificate) {
         let wire = to_wire(&message).encode_to_vec();
@@ -173,7 +187,7 @@ fn a_proposal_of_a_newer_version_is_signed_stored_and_passed_on_with_all_its_fie
     }
     let directory = tempfile::tempdir().unwrap();
     let store = BirthStore::create(directory.path(), founders[0].node_id()).unwrap();
-    let record = BirthRecord { epoch: 0, commitment: Commitment::Born(certificate) };
+    let record = BirthRecord { epoch: 0, commitment: BirthCommitment::Born(certificate) };
     store.write(&record).unwrap();
     let read = store.read().unwrap();
     assert_eq!(read.born().unwrap().proposal().bytes(), bytes);

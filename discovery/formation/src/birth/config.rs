@@ -8,7 +8,7 @@ use super::proposal::Proposal;
 /// Numbers of founders needed at each stage. A value, so that the model check can show that no
 /// smaller number is safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Quorums {
+pub struct BirthQuorums {
     /// Signatures that make a certificate.
     pub signatures: usize,
     /// Replies to an inquiry before a decision may be put to the vote.
@@ -19,7 +19,7 @@ pub struct Quorums {
     pub abandoned: usize,
 }
 
-impl Quorums {
+impl BirthQuorums {
     /// The numbers for a birth of `founders`: all sign, a majority settles.
     pub const fn of(founders: usize) -> Self {
         let majority = founders / 2 + 1;
@@ -38,7 +38,7 @@ pub struct BirthConfig {
     pub config_digest: [u8; 32],
     /// Quorums by the number of founders that a proposal names. Never by `expect`: the config may
     /// have changed since the promise.
-    pub quorums: fn(usize) -> Quorums,
+    pub quorums: fn(usize) -> BirthQuorums,
 }
 
 impl BirthConfig {

@@ -27,7 +27,7 @@ impl Founder {
 
 /// The parts of a proposal, unchecked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Draft {
+pub struct ProposalDraft {
     pub token_id: String,
     pub founders: Vec<Founder>,
     /// 32 random bytes, chosen by the proposer.
@@ -62,7 +62,7 @@ pub enum ProposalError {
     TokenId(usize),
 }
 
-impl Draft {
+impl ProposalDraft {
     pub(super) fn encode(&self) -> Vec<u8> {
         let founder = |founder: &Founder| hello::Founder {
             public_key: founder.public_key.to_vec(),

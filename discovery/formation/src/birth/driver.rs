@@ -3,30 +3,30 @@
 
 use std::sync::Arc;
 
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::NodeId;
 use tokio::task::spawn_blocking;
 
 use super::config::BirthConfig;
 use super::failpoint::FailPointHook;
-use super::message::Message;
-use super::record::{BirthRecord, Commitment, Decision};
-use super::step::{BirthEffect, BirthEvent, State};
+use super::message::FounderMessage;
+use super::record::{BirthCommitment, BirthRecord, SettlementValue};
+use super::step::{BirthEffect, BirthEvent, BirthState};
 use super::store::{BirthStore, BirthStoreError};
 
 /// A message with its receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     pub to: NodeId,
-    pub message: Message,
+    pub message: FounderMessage,
 }
 
 /// The protocol of one node, with its record file.
 #[derive(Debug)]
 pub struct BirthDriver {
     config: BirthConfig,
-    identity: Arc<Identity>,
-    state: State,
+    identity: Arc<IdentityKey>,
+    state: BirthState,
     store: BirthStore,
     hook: FailPointHook,
 }
@@ -35,11 +35,11 @@ impl BirthDriver {
     /// Restores the state from the store.
     pub fn new(
         config: BirthConfig,
-        identity: Arc<Identity>,
+        identity: Arc<IdentityKey>,
         store: BirthStore,
         hook: FailPointHook,
     ) -> Result<Self, BirthStoreError> {
-        let state = State::restored(store.read()?);
+        let state = BirthState::restored(store.read()?);
         Ok(Self { config, identity, state, store, hook })
     }
 
@@ -56,13 +56,16 @@ impl BirthDriver {
     /// # Errors
     /// When a write failed. The content of the disk is then unknown: drop the driver and stop the
     /// node.
-    pub async fn handle(&mut self, event: BirthEvent) -> Result<Vec<Outgoing>, BirthStoreError> {
+    pub async fn handle(
+        &mut self,
+        event: BirthEvent,
+    ) -> Result<Vec<OutgoingMessage>, BirthStoreError> {
         let effects = self.state.step(&self.config, &*self.identity, event);
         let mut outgoing = Vec::new();
         for effect in effects {
             match effect {
                 BirthEffect::Persist(record) => self.persist(record).await?,
-                BirthEffect::Send { to, message } => outgoing.push(Outgoing { to, message }),
+                BirthEffect::Send { to, message } => outgoing.push(OutgoingMessage { to, message }),
             }
         }
         Ok(outgoing)
@@ -79,7 +82,7 @@ impl BirthDriver {
     }
 
     /// Hits the fail point before or after a message is sent.
-    pub fn hit_fail_point(&self, message: &Message, when: &str) {
+    pub fn hit_fail_point(&self, message: &FounderMessage, when: &str) {
         self.hook.hit(&format!("birth.send.{}.{when}", kind(message)));
     }
 }
@@ -87,30 +90,32 @@ impl BirthDriver {
 /// Name of a record in fail points; `free` is an uncommitted one.
 fn stage(record: &BirthRecord) -> &'static str {
     match &record.commitment {
-        Commitment::None => "free",
-        Commitment::Promised(promise) => match promise.vote.as_ref().map(|vote| &vote.decision) {
-            Some(Decision::Born(_)) => "certified",
-            Some(Decision::Abandoned) => "abandoned",
-            None if promise.ballot.round > 0 => "inquired",
-            None => "promised",
-        },
-        Commitment::Born(_) => "born",
-        Commitment::Joined(_) => "joined",
+        BirthCommitment::None => "free",
+        BirthCommitment::Promised(promise) => {
+            match promise.vote.as_ref().map(|vote| &vote.decision) {
+                Some(SettlementValue::Born(_)) => "certified",
+                Some(SettlementValue::Abandoned) => "abandoned",
+                None if promise.ballot.round > 0 => "inquired",
+                None => "promised",
+            }
+        }
+        BirthCommitment::Born(_) => "born",
+        BirthCommitment::Joined(_) => "joined",
     }
 }
 
 /// Name of a message in fail points.
-fn kind(message: &Message) -> &'static str {
+fn kind(message: &FounderMessage) -> &'static str {
     match message {
-        Message::Propose(_) => "propose",
-        Message::Promise { .. } => "promise",
-        Message::Refuse { .. } => "refuse",
-        Message::Inquire { .. } => "inquire",
-        Message::InquiryReply { .. } => "inquiry-reply",
-        Message::Settle { .. } => "settle",
-        Message::Vote { .. } => "vote",
-        Message::Born(_) => "born",
-        Message::Abandoned(_) => "abandoned",
+        FounderMessage::Propose(_) => "propose",
+        FounderMessage::Promise { .. } => "promise",
+        FounderMessage::Refuse { .. } => "refuse",
+        FounderMessage::Inquire { .. } => "inquire",
+        FounderMessage::InquiryReply { .. } => "inquiry-reply",
+        FounderMessage::Settle { .. } => "settle",
+        FounderMessage::Vote { .. } => "vote",
+        FounderMessage::Born(_) => "born",
+        FounderMessage::Abandoned(_) => "abandoned",
     }
 }
 
@@ -119,7 +124,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::birth::config::Quorums;
+    use crate::birth::config::BirthQuorums;
     use crate::birth::proposal::Proposal;
     use crate::birth::testing::{draft, founders};
 
@@ -132,7 +137,7 @@ mod tests {
             token_id: draft.token_id.clone(),
             expect: 3,
             config_digest: draft.config_digest,
-            quorums: Quorums::of,
+            quorums: BirthQuorums::of,
         };
         let store = BirthStore::create(disk, identity.node_id()).unwrap();
         let driver = BirthDriver::new(config, identity, store, hook).unwrap();

@@ -25,9 +25,9 @@ pub mod store;
 pub(crate) mod testing;
 pub mod wire;
 
-pub use certificate::{Certificate, PromiseSigner, Signature};
-pub use draft::{Draft, Founder, ProposalError};
-pub use message::Message;
+pub use certificate::{BirthCertificate, PromiseSignature, PromiseSigner};
+pub use draft::{Founder, ProposalDraft, ProposalError};
+pub use message::FounderMessage;
 pub use proposal::{Proposal, ProposalId, config_digest};
-pub use record::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
+pub use record::{Ballot, BirthCommitment, BirthRecord, Promise, SettlementValue, SettlementVote};
 pub use store::{BirthStore, BirthStoreError};

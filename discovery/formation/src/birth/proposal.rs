@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::draft::{Draft, Founder, ProposalError};
+use super::draft::{Founder, ProposalDraft, ProposalError};
 
 /// SHA-256 of a proposal as its proposer encoded it. Founders sign this value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +46,7 @@ impl fmt::Display for ProposalId {
 /// Equal parts in another encoding are another proposal.
 #[derive(Debug, Clone)]
 pub struct Proposal {
-    draft: Draft,
+    draft: ProposalDraft,
     /// The encoded `muster.hello.v1.Proposal`.
     bytes: Vec<u8>,
     id: ProposalId,
@@ -58,7 +58,7 @@ impl Proposal {
     /// # Errors
     /// Unless the draft names 1 to [`MAX_FOUNDERS`] founders, sorted by id, with distinct names and
     /// the proposer among them.
-    pub fn new(draft: Draft) -> Result<Self, ProposalError> {
+    pub fn new(draft: ProposalDraft) -> Result<Self, ProposalError> {
         let ids = check(&draft)?;
         let bytes = draft.encode();
         Ok(Self { id: ProposalId::of(&bytes), draft, bytes, ids })
@@ -73,7 +73,7 @@ impl Proposal {
         if bytes.len() > MAX_PROPOSAL {
             return Err(ProposalError::TooLong(bytes.len()));
         }
-        let draft = Draft::decode(&bytes)?;
+        let draft = ProposalDraft::decode(&bytes)?;
         let ids = check(&draft)?;
         Ok(Self { id: ProposalId::of(&bytes), draft, bytes, ids })
     }
@@ -165,7 +165,7 @@ impl Visitor<'_> for ProposalVisitor {
 }
 
 /// Checks the parts of a proposal and returns the ids of its founders.
-fn check(draft: &Draft) -> Result<Vec<NodeId>, ProposalError> {
+fn check(draft: &ProposalDraft) -> Result<Vec<NodeId>, ProposalError> {
     let ids: Vec<_> = draft.founders.iter().map(Founder::id).collect();
     if ids.is_empty() || ids.len() > MAX_FOUNDERS {
         return Err(ProposalError::Founders(ids.len()));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_types::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::certificate::Certificate;
+use super::certificate::BirthCertificate;
 use super::proposal::Proposal;
 
 /// An attempt to settle a proposal. Greater ballots supersede smaller ones; no two founders share
@@ -22,19 +22,19 @@ pub struct Ballot {
 
 /// Value that the founders vote on (Paxos: value).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Decision {
+pub enum SettlementValue {
     /// The cluster exists. Proposing this value requires the certificate.
-    Born(Arc<Certificate>),
+    Born(Arc<BirthCertificate>),
     /// The cluster will never exist.
     Abandoned,
 }
 
 /// A founder's vote on a proposal that it has signed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Vote {
+pub struct SettlementVote {
     /// The ballot that asked for it.
     pub ballot: Ballot,
-    pub decision: Decision,
+    pub decision: SettlementValue,
 }
 
 /// A signed proposal that is not settled yet, as far as this node knows.
@@ -44,18 +44,18 @@ pub struct Promise {
     /// The highest ballot answered; lower ones are ignored from then on.
     pub ballot: Ballot,
     /// The last vote.
-    pub vote: Option<Vote>,
+    pub vote: Option<SettlementVote>,
 }
 
 /// A node's commitment to a proposal or a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Commitment {
+pub enum BirthCommitment {
     /// None: the node may sign a proposal.
     None,
     /// One proposal, until it is settled.
     Promised(Promise),
     /// The cluster that it founded. Permanent.
-    Born(Arc<Certificate>),
+    Born(Arc<BirthCertificate>),
     /// The cluster that admitted it. Permanent.
     Joined(ClusterId),
 }
@@ -66,39 +66,41 @@ pub enum Commitment {
 pub struct BirthRecord {
     /// Number of times that this node was released from a promise.
     pub epoch: u64,
-    pub commitment: Commitment,
+    pub commitment: BirthCommitment,
 }
 
 impl BirthRecord {
     /// The record of a node that has never signed anything.
-    pub const NEW: Self = Self { epoch: 0, commitment: Commitment::None };
+    pub const NEW: Self = Self { epoch: 0, commitment: BirthCommitment::None };
 
     pub fn is_uncommitted(&self) -> bool {
-        matches!(self.commitment, Commitment::None)
+        matches!(self.commitment, BirthCommitment::None)
     }
 
     /// The proposal that is signed but not settled.
     pub fn promise(&self) -> Option<&Promise> {
         match &self.commitment {
-            Commitment::Promised(promise) => Some(promise),
-            Commitment::None | Commitment::Born(_) | Commitment::Joined(_) => None,
+            BirthCommitment::Promised(promise) => Some(promise),
+            BirthCommitment::None | BirthCommitment::Born(_) | BirthCommitment::Joined(_) => None,
         }
     }
 
     /// The certificate of the cluster that this node founded.
-    pub fn born(&self) -> Option<&Arc<Certificate>> {
+    pub fn born(&self) -> Option<&Arc<BirthCertificate>> {
         match &self.commitment {
-            Commitment::Born(certificate) => Some(certificate),
-            Commitment::None | Commitment::Promised(_) | Commitment::Joined(_) => None,
+            BirthCommitment::Born(certificate) => Some(certificate),
+            BirthCommitment::None | BirthCommitment::Promised(_) | BirthCommitment::Joined(_) => {
+                None
+            }
         }
     }
 
     /// The cluster that this node belongs to.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         match &self.commitment {
-            Commitment::Born(certificate) => Some(certificate.cluster_id()),
-            Commitment::Joined(cluster) => Some(*cluster),
-            Commitment::None | Commitment::Promised(_) => None,
+            BirthCommitment::Born(certificate) => Some(certificate.cluster_id()),
+            BirthCommitment::Joined(cluster) => Some(*cluster),
+            BirthCommitment::None | BirthCommitment::Promised(_) => None,
         }
     }
 }

@@ -23,11 +23,13 @@ use std::sync::Arc;
 
 use muster_types::{ClusterId, NodeId};
 
-use super::certificate::{Certificate, PromiseSigner, Signature};
-use super::config::{BirthConfig, Quorums};
-use super::message::Message;
+use super::certificate::{BirthCertificate, PromiseSignature, PromiseSigner};
+use super::config::{BirthConfig, BirthQuorums};
+use super::message::FounderMessage;
 use super::proposal::{Proposal, ProposalId};
-use super::record::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
+use super::record::{
+    Ballot, BirthCommitment, BirthRecord, Promise, SettlementValue, SettlementVote,
+};
 
 /// Inputs of the protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub enum BirthEvent {
     /// The driver wants to send this proposal to its founders.
     Propose(Arc<Proposal>),
     /// A message from a peer that has proved its key and the token.
-    Received { from: NodeId, message: Message },
+    Received { from: NodeId, message: FounderMessage },
     /// The promised proposal has not been settled for too long.
     SettleTimeout,
     /// An existing cluster has admitted this node.
@@ -49,7 +51,7 @@ pub enum BirthEffect {
     Persist(BirthRecord),
     Send {
         to: NodeId,
-        message: Message,
+        message: FounderMessage,
     },
 }
 
@@ -57,14 +59,14 @@ pub enum BirthEffect {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Progress {
     Idle,
-    Gathering(BTreeMap<NodeId, Signature>),
-    Inquiring { ballot: Ballot, replies: BTreeMap<NodeId, Option<Vote>> },
-    Settling { ballot: Ballot, decision: Decision, votes: BTreeSet<NodeId> },
+    Gathering(BTreeMap<NodeId, PromiseSignature>),
+    Inquiring { ballot: Ballot, replies: BTreeMap<NodeId, Option<SettlementVote>> },
+    Settling { ballot: Ballot, decision: SettlementValue, votes: BTreeSet<NodeId> },
 }
 
 /// Protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct State {
+pub struct BirthState {
     record: BirthRecord,
     pub(super) progress: Progress,
     /// The highest round seen, so that the next one supersedes it.
@@ -78,12 +80,12 @@ enum ProposalRelation {
     /// May still sign it.
     Open,
     Signed(Promise),
-    Born(Arc<Certificate>),
+    Born(Arc<BirthCertificate>),
     /// Did not sign it and never will, or knows that it is abandoned.
     Closed,
 }
 
-impl State {
+impl BirthState {
     /// Returns the state of a node that has just started.
     pub fn restored(record: BirthRecord) -> Self {
         Self { record, progress: Progress::Idle, highest_round: 0 }
@@ -119,25 +121,27 @@ impl State {
     fn relation(&self, me: &NodeId, proposal: &Proposal) -> ProposalRelation {
         let Some(founder) = proposal.founder(me) else { return ProposalRelation::NotFounder };
         match &self.record.commitment {
-            Commitment::Promised(promise) if promise.proposal.id() == proposal.id() => {
+            BirthCommitment::Promised(promise) if promise.proposal.id() == proposal.id() => {
                 ProposalRelation::Signed(promise.clone())
             }
-            Commitment::Born(certificate) if certificate.proposal().id() == proposal.id() => {
+            BirthCommitment::Born(certificate) if certificate.proposal().id() == proposal.id() => {
                 ProposalRelation::Born(Arc::clone(certificate))
             }
-            Commitment::Born(_) | Commitment::Joined(_) => ProposalRelation::Closed,
-            Commitment::None if founder.epoch == self.record.epoch => ProposalRelation::Open,
-            Commitment::None | Commitment::Promised(_) if founder.epoch <= self.record.epoch => {
+            BirthCommitment::Born(_) | BirthCommitment::Joined(_) => ProposalRelation::Closed,
+            BirthCommitment::None if founder.epoch == self.record.epoch => ProposalRelation::Open,
+            BirthCommitment::None | BirthCommitment::Promised(_)
+                if founder.epoch <= self.record.epoch =>
+            {
                 ProposalRelation::Closed
             }
-            Commitment::None | Commitment::Promised(_) => ProposalRelation::NotFounder,
+            BirthCommitment::None | BirthCommitment::Promised(_) => ProposalRelation::NotFounder,
         }
     }
 }
 
 /// Handling of one event: the state being changed and the effects so far.
 struct Transition<'a> {
-    state: &'a mut State,
+    state: &'a mut BirthState,
     config: &'a BirthConfig,
     signer: &'a dyn PromiseSigner,
     effects: Vec<BirthEffect>,
@@ -148,16 +152,16 @@ impl Transition<'_> {
         self.config.me
     }
 
-    fn persist(&mut self, commitment: Commitment) {
+    fn persist(&mut self, commitment: BirthCommitment) {
         self.state.record.commitment = commitment;
         self.effects.push(BirthEffect::Persist(self.state.record.clone()));
     }
 
-    fn send(&mut self, to: NodeId, message: Message) {
+    fn send(&mut self, to: NodeId, message: FounderMessage) {
         self.effects.push(BirthEffect::Send { to, message });
     }
 
-    fn send_others(&mut self, proposal: &Proposal, message: &Message) {
+    fn send_others(&mut self, proposal: &Proposal, message: &FounderMessage) {
         let me = self.me();
         for to in proposal.ids().iter().filter(|id| **id != me) {
             self.send(*to, message.clone());
@@ -173,28 +177,30 @@ impl Transition<'_> {
             return;
         }
         let signature = self.sign(proposal);
-        self.send_others(proposal, &Message::Propose(Arc::clone(proposal)));
+        self.send_others(proposal, &FounderMessage::Propose(Arc::clone(proposal)));
         self.on_signatures(BTreeMap::from([(self.me(), signature)]));
     }
 
     /// Promises a proposal. The record is durable before the signature leaves this node.
-    fn sign(&mut self, proposal: &Arc<Proposal>) -> Signature {
+    fn sign(&mut self, proposal: &Arc<Proposal>) -> PromiseSignature {
         let ballot = Ballot { round: 0, by: proposal.proposer() };
         let promise = Promise { proposal: Arc::clone(proposal), ballot, vote: None };
         self.state.progress = Progress::Idle;
         self.state.highest_round = 0;
-        self.persist(Commitment::Promised(promise));
+        self.persist(BirthCommitment::Promised(promise));
         self.signer.sign_promise(&proposal.id())
     }
 
-    fn on_message(&mut self, from: NodeId, message: Message) {
+    fn on_message(&mut self, from: NodeId, message: FounderMessage) {
         match message {
-            Message::Propose(proposal) => self.on_propose(from, &proposal),
-            Message::Inquire { proposal, ballot } => self.on_inquire(from, &proposal, ballot),
-            Message::Settle { proposal, ballot, decision } => {
+            FounderMessage::Propose(proposal) => self.on_propose(from, &proposal),
+            FounderMessage::Inquire { proposal, ballot } => {
+                self.on_inquire(from, &proposal, ballot);
+            }
+            FounderMessage::Settle { proposal, ballot, decision } => {
                 self.on_settle(from, &proposal, ballot, decision);
             }
-            Message::Promise { proposal, signature } => {
+            FounderMessage::Promise { proposal, signature } => {
                 let gathering = match &self.state.progress {
                     Progress::Gathering(signatures) => Some(signatures.clone()),
                     Progress::Idle | Progress::Inquiring { .. } | Progress::Settling { .. } => None,
@@ -206,30 +212,30 @@ impl Transition<'_> {
                     self.on_signatures(signatures);
                 }
             }
-            Message::InquiryReply { proposal, ballot, vote } => {
+            FounderMessage::InquiryReply { proposal, ballot, vote } => {
                 if self.concerns_promise(from, &proposal) {
                     self.on_inquiry_reply(from, ballot, vote);
                 }
             }
-            Message::Vote { proposal, ballot } => {
+            FounderMessage::Vote { proposal, ballot } => {
                 if self.concerns_promise(from, &proposal) {
                     self.on_vote(from, ballot);
                 }
             }
-            Message::Refuse { proposal, .. } => {
+            FounderMessage::Refuse { proposal, .. } => {
                 let gathering = matches!(self.state.progress, Progress::Gathering(_));
                 if gathering && self.concerns_promise(from, &proposal) {
                     self.inquire();
                 }
             }
-            Message::Born(certificate) => {
+            FounderMessage::Born(certificate) => {
                 let relation = self.state.relation(&self.me(), certificate.proposal());
                 let known = certificate.proposal().founder(&from).is_some();
                 if let (ProposalRelation::Signed(_), true) = (relation, known) {
                     self.become_born(certificate);
                 }
             }
-            Message::Abandoned(proposal) => {
+            FounderMessage::Abandoned(proposal) => {
                 if self.concerns_promise(from, &proposal) {
                     self.release();
                 }
@@ -252,27 +258,27 @@ impl Transition<'_> {
         match self.state.relation(&self.me(), proposal) {
             ProposalRelation::Open => {
                 if let Some(reason) = self.config.rejection_reason(proposal) {
-                    self.send(from, Message::Refuse { proposal: id, reason });
+                    self.send(from, FounderMessage::Refuse { proposal: id, reason });
                 } else {
                     let signature = self.sign(proposal);
-                    self.send(from, Message::Promise { proposal: id, signature });
+                    self.send(from, FounderMessage::Promise { proposal: id, signature });
                 }
             }
             ProposalRelation::Signed(_) => {
                 let signature = self.signer.sign_promise(&id);
-                self.send(from, Message::Promise { proposal: id, signature });
+                self.send(from, FounderMessage::Promise { proposal: id, signature });
             }
-            ProposalRelation::Born(certificate) => self.send(from, Message::Born(certificate)),
-            ProposalRelation::Closed => self.send(from, Message::Abandoned(id)),
+            ProposalRelation::Born(born) => self.send(from, FounderMessage::Born(born)),
+            ProposalRelation::Closed => self.send(from, FounderMessage::Abandoned(id)),
             ProposalRelation::NotFounder => {
                 let reason = "the proposal does not name this node at its current epoch".to_owned();
-                self.send(from, Message::Refuse { proposal: id, reason });
+                self.send(from, FounderMessage::Refuse { proposal: id, reason });
             }
         }
     }
 
     /// Handles one more signature at the proposer.
-    fn on_signatures(&mut self, signatures: BTreeMap<NodeId, Signature>) {
+    fn on_signatures(&mut self, signatures: BTreeMap<NodeId, PromiseSignature>) {
         let Some(promise) = self.state.record.promise() else { return };
         let (proposal, ballot) = (Arc::clone(&promise.proposal), promise.ballot);
         let enough = signatures.len() >= self.quorums(&proposal).signatures;
@@ -280,8 +286,8 @@ impl Transition<'_> {
             self.state.progress = Progress::Gathering(signatures);
             return;
         }
-        let certificate = Arc::new(Certificate::new(proposal, signatures));
-        self.put_to_vote(ballot, Decision::Born(certificate));
+        let certificate = Arc::new(BirthCertificate::new(proposal, signatures));
+        self.put_to_vote(ballot, SettlementValue::Born(certificate));
     }
 
     /// Opens a round higher than any seen.
@@ -292,8 +298,11 @@ impl Transition<'_> {
         let proposal = Arc::clone(&promise.proposal);
         let replies = BTreeMap::from([(self.me(), promise.vote.clone())]);
         promise.ballot = ballot;
-        self.persist(Commitment::Promised(promise));
-        self.send_others(&proposal, &Message::Inquire { proposal: Arc::clone(&proposal), ballot });
+        self.persist(BirthCommitment::Promised(promise));
+        self.send_others(
+            &proposal,
+            &FounderMessage::Inquire { proposal: Arc::clone(&proposal), ballot },
+        );
         self.on_inquiry_replies(ballot, replies);
     }
 
@@ -306,25 +315,25 @@ impl Transition<'_> {
             ProposalRelation::Signed(mut promise) => {
                 if ballot > promise.ballot {
                     promise.ballot = ballot;
-                    self.persist(Commitment::Promised(promise.clone()));
+                    self.persist(BirthCommitment::Promised(promise.clone()));
                 }
                 let Promise { ballot, vote, .. } = promise;
-                self.send(from, Message::InquiryReply { proposal: id, ballot, vote });
+                self.send(from, FounderMessage::InquiryReply { proposal: id, ballot, vote });
             }
             ProposalRelation::Open => {
                 // A founder waits for a proposal that this node has not signed. Ending the epoch
                 // means that it never will, which releases all founders.
                 self.state.record.epoch += 1;
-                self.persist(Commitment::None);
-                self.send(from, Message::Abandoned(id));
+                self.persist(BirthCommitment::None);
+                self.send(from, FounderMessage::Abandoned(id));
             }
-            ProposalRelation::Born(certificate) => self.send(from, Message::Born(certificate)),
-            ProposalRelation::Closed => self.send(from, Message::Abandoned(id)),
+            ProposalRelation::Born(born) => self.send(from, FounderMessage::Born(born)),
+            ProposalRelation::Closed => self.send(from, FounderMessage::Abandoned(id)),
             ProposalRelation::NotFounder => {}
         }
     }
 
-    fn on_inquiry_reply(&mut self, from: NodeId, ballot: Ballot, vote: Option<Vote>) {
+    fn on_inquiry_reply(&mut self, from: NodeId, ballot: Ballot, vote: Option<SettlementVote>) {
         self.state.highest_round = self.state.highest_round.max(ballot.round);
         let Progress::Inquiring { ballot: current, replies } = &self.state.progress else { return };
         if *current == ballot {
@@ -335,18 +344,22 @@ impl Transition<'_> {
     }
 
     /// Handles one more reply at the inquirer.
-    fn on_inquiry_replies(&mut self, ballot: Ballot, replies: BTreeMap<NodeId, Option<Vote>>) {
+    fn on_inquiry_replies(
+        &mut self,
+        ballot: Ballot,
+        replies: BTreeMap<NodeId, Option<SettlementVote>>,
+    ) {
         let Some(promise) = self.state.record.promise() else { return };
         if replies.len() < self.quorums(&promise.proposal).replies {
             self.state.progress = Progress::Inquiring { ballot, replies };
             return;
         }
         let highest = replies.into_values().flatten().max_by_key(|vote| vote.ballot);
-        self.put_to_vote(ballot, highest.map_or(Decision::Abandoned, |vote| vote.decision));
+        self.put_to_vote(ballot, highest.map_or(SettlementValue::Abandoned, |vote| vote.decision));
     }
 
     /// Votes first, then asks the other founders to vote.
-    fn put_to_vote(&mut self, ballot: Ballot, decision: Decision) {
+    fn put_to_vote(&mut self, ballot: Ballot, decision: SettlementValue) {
         let Some(promise) = self.state.record.promise() else { return };
         if promise.ballot != ballot {
             self.state.progress = Progress::Idle; // superseded by a higher ballot
@@ -354,15 +367,18 @@ impl Transition<'_> {
         }
         let proposal = Arc::clone(&promise.proposal);
         self.vote(&proposal, ballot, &decision);
-        let settle =
-            Message::Settle { proposal: Arc::clone(&proposal), ballot, decision: decision.clone() };
+        let settle = FounderMessage::Settle {
+            proposal: Arc::clone(&proposal),
+            ballot,
+            decision: decision.clone(),
+        };
         self.send_others(&proposal, &settle);
         self.on_votes(ballot, decision, BTreeSet::from([self.me()]));
     }
 
-    fn vote(&mut self, proposal: &Arc<Proposal>, ballot: Ballot, decision: &Decision) {
-        let vote = Some(Vote { ballot, decision: decision.clone() });
-        self.persist(Commitment::Promised(Promise {
+    fn vote(&mut self, proposal: &Arc<Proposal>, ballot: Ballot, decision: &SettlementValue) {
+        let vote = Some(SettlementVote { ballot, decision: decision.clone() });
+        self.persist(BirthCommitment::Promised(Promise {
             proposal: Arc::clone(proposal),
             ballot,
             vote,
@@ -374,7 +390,7 @@ impl Transition<'_> {
         from: NodeId,
         proposal: &Arc<Proposal>,
         ballot: Ballot,
-        decision: Decision,
+        decision: SettlementValue,
     ) {
         let id = proposal.id();
         if proposal.founder(&from).is_none() || ballot.by != from {
@@ -390,10 +406,10 @@ impl Transition<'_> {
                 } else {
                     self.vote(proposal, ballot, &decision);
                 }
-                self.send(from, Message::Vote { proposal: id, ballot });
+                self.send(from, FounderMessage::Vote { proposal: id, ballot });
             }
-            ProposalRelation::Born(certificate) => self.send(from, Message::Born(certificate)),
-            ProposalRelation::Closed => self.send(from, Message::Abandoned(id)),
+            ProposalRelation::Born(born) => self.send(from, FounderMessage::Born(born)),
+            ProposalRelation::Closed => self.send(from, FounderMessage::Abandoned(id)),
             ProposalRelation::Open | ProposalRelation::NotFounder => {}
         }
     }
@@ -410,7 +426,7 @@ impl Transition<'_> {
     }
 
     /// Handles one more vote at the node that opened the ballot.
-    fn on_votes(&mut self, ballot: Ballot, decision: Decision, votes: BTreeSet<NodeId>) {
+    fn on_votes(&mut self, ballot: Ballot, decision: SettlementValue, votes: BTreeSet<NodeId>) {
         let Some(promise) = self.state.record.promise() else { return };
         let proposal = Arc::clone(&promise.proposal);
         if !self.is_settled(&proposal, &decision, &votes) {
@@ -418,61 +434,61 @@ impl Transition<'_> {
             return;
         }
         let outcome = match &decision {
-            Decision::Born(certificate) => Message::Born(Arc::clone(certificate)),
-            Decision::Abandoned => Message::Abandoned(proposal.id()),
+            SettlementValue::Born(certificate) => FounderMessage::Born(Arc::clone(certificate)),
+            SettlementValue::Abandoned => FounderMessage::Abandoned(proposal.id()),
         };
         self.apply_decision(decision);
         self.send_others(&proposal, &outcome);
     }
 
-    fn quorums(&self, proposal: &Proposal) -> Quorums {
+    fn quorums(&self, proposal: &Proposal) -> BirthQuorums {
         (self.config.quorums)(proposal.founders().len())
     }
 
     fn is_settled(
         &self,
         proposal: &Proposal,
-        decision: &Decision,
+        decision: &SettlementValue,
         votes: &BTreeSet<NodeId>,
     ) -> bool {
         let quorums = self.quorums(proposal);
         let needed = match decision {
-            Decision::Born(_) => quorums.born,
-            Decision::Abandoned => quorums.abandoned,
+            SettlementValue::Born(_) => quorums.born,
+            SettlementValue::Abandoned => quorums.abandoned,
         };
         votes.len() >= needed
     }
 
-    fn apply_decision(&mut self, decision: Decision) {
+    fn apply_decision(&mut self, decision: SettlementValue) {
         match decision {
-            Decision::Born(certificate) => self.become_born(certificate),
-            Decision::Abandoned => self.release(),
+            SettlementValue::Born(certificate) => self.become_born(certificate),
+            SettlementValue::Abandoned => self.release(),
         }
     }
 
-    fn become_born(&mut self, certificate: Arc<Certificate>) {
+    fn become_born(&mut self, certificate: Arc<BirthCertificate>) {
         self.state.progress = Progress::Idle;
-        self.persist(Commitment::Born(certificate));
+        self.persist(BirthCommitment::Born(certificate));
     }
 
     fn release(&mut self) {
         self.state.progress = Progress::Idle;
         self.state.record.epoch += 1;
-        self.persist(Commitment::None);
+        self.persist(BirthCommitment::None);
     }
 
     /// A cluster for this token exists, so the cluster of this node's promise never will.
     fn on_admitted(&mut self, cluster: ClusterId) {
         let elsewhere = match &self.state.record.commitment {
-            Commitment::None => true,
+            BirthCommitment::None => true,
             // Its own proposal was born: it takes part as a founder, once it has inquired.
-            Commitment::Promised(promise) => promise.proposal.cluster_id() != cluster,
-            Commitment::Born(_) | Commitment::Joined(_) => false,
+            BirthCommitment::Promised(promise) => promise.proposal.cluster_id() != cluster,
+            BirthCommitment::Born(_) | BirthCommitment::Joined(_) => false,
         };
         if elsewhere {
             self.state.progress = Progress::Idle;
             self.state.record.epoch += 1;
-            self.persist(Commitment::Joined(cluster));
+            self.persist(BirthCommitment::Joined(cluster));
         }
     }
 }

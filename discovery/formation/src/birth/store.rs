@@ -16,7 +16,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::certificate::CertificateError;
-use super::record::{BirthRecord, Commitment, Decision};
+use super::record::{BirthCommitment, BirthRecord, SettlementValue};
 use muster_files::{PRIVATE_MODE, replace};
 
 /// File name in the state directory.
@@ -122,13 +122,14 @@ impl BirthStore {
             return Err(BirthStoreError::WrongNode { path: self.path.clone(), found: node });
         }
         let certificate = match &record.commitment {
-            Commitment::Born(certificate) => Some(certificate),
-            Commitment::Promised(promise) => match promise.vote.as_ref().map(|vote| &vote.decision)
-            {
-                Some(Decision::Born(certificate)) => Some(certificate),
-                Some(Decision::Abandoned) | None => None,
-            },
-            Commitment::None | Commitment::Joined(_) => None,
+            BirthCommitment::Born(certificate) => Some(certificate),
+            BirthCommitment::Promised(promise) => {
+                match promise.vote.as_ref().map(|vote| &vote.decision) {
+                    Some(SettlementValue::Born(certificate)) => Some(certificate),
+                    Some(SettlementValue::Abandoned) | None => None,
+                }
+            }
+            BirthCommitment::None | BirthCommitment::Joined(_) => None,
         };
         if let Some(certificate) = certificate {
             let path = || self.path.clone();
@@ -228,7 +229,7 @@ mod tests {
         let ballot = Ballot { round: 0, by: proposal.proposer() };
         BirthRecord {
             epoch: 4,
-            commitment: Commitment::Promised(Promise { proposal, ballot, vote: None }),
+            commitment: BirthCommitment::Promised(Promise { proposal, ballot, vote: None }),
         }
     }
 
@@ -237,8 +238,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = BirthStore::create(dir.path(), node(1)).unwrap();
         assert_eq!(store.read().unwrap(), BirthRecord::NEW);
-        let born = BirthRecord { epoch: 7, commitment: Commitment::Born(Arc::new(born(3))) };
-        for record in [promised(), born, BirthRecord { epoch: 9, commitment: Commitment::None }] {
+        let born = BirthRecord { epoch: 7, commitment: BirthCommitment::Born(Arc::new(born(3))) };
+        for record in
+            [promised(), born, BirthRecord { epoch: 9, commitment: BirthCommitment::None }]
+        {
             store.write(&record).unwrap();
             assert_eq!(BirthStore::open(dir.path(), node(1)).unwrap().1, record);
         }
@@ -321,9 +324,9 @@ mod tests {
         let whole = born(3);
         let mut signatures = whole.signatures().clone();
         signatures.pop_first();
-        let lacking = crate::birth::Certificate::new(Arc::clone(whole.proposal()), signatures);
+        let lacking = crate::birth::BirthCertificate::new(Arc::clone(whole.proposal()), signatures);
         store
-            .write(&BirthRecord { epoch: 0, commitment: Commitment::Born(Arc::new(lacking)) })
+            .write(&BirthRecord { epoch: 0, commitment: BirthCommitment::Born(Arc::new(lacking)) })
             .unwrap();
         assert!(matches!(store.read().unwrap_err(), BirthStoreError::Certificate { .. }));
     }

@@ -12,11 +12,11 @@ use muster_types::limits::{MAX_FOUNDERS, MAX_REASON};
 use muster_types::text::sanitize;
 use muster_types::{NodeId, PublicKey};
 
-use super::certificate::{Certificate, CertificateError, Signature};
+use super::certificate::{BirthCertificate, CertificateError, PromiseSignature};
 use super::draft::ProposalError;
-use super::message::Message;
+use super::message::FounderMessage;
 use super::proposal::{Proposal, ProposalId};
-use super::record::{Ballot, Decision, Vote};
+use super::record::{Ballot, SettlementValue, SettlementVote};
 
 /// Reasons why a birth message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,24 +40,24 @@ pub enum WireError {
 }
 
 /// Encodes a message for a request or a reply.
-pub fn to_wire(message: &Message) -> hello::BirthMessage {
+pub fn to_wire(message: &FounderMessage) -> hello::BirthMessage {
     let id = |id: &ProposalId| id.as_bytes().to_vec();
     let kind = match message {
-        Message::Propose(proposal) => {
+        FounderMessage::Propose(proposal) => {
             Kind::Propose(hello::Propose { proposal: proposal.bytes().to_vec() })
         }
-        Message::Promise { proposal, signature } => Kind::Promise(hello::Promise {
+        FounderMessage::Promise { proposal, signature } => Kind::Promise(hello::Promise {
             proposal_id: id(proposal),
             signature: signature.as_bytes().to_vec(),
         }),
-        Message::Refuse { proposal, reason } => {
+        FounderMessage::Refuse { proposal, reason } => {
             Kind::Refuse(hello::Refuse { proposal_id: id(proposal), reason: reason.clone() })
         }
-        Message::Inquire { proposal, ballot } => Kind::Inquire(hello::Inquire {
+        FounderMessage::Inquire { proposal, ballot } => Kind::Inquire(hello::Inquire {
             proposal: proposal.bytes().to_vec(),
             ballot: Some(ballot_out(ballot)),
         }),
-        Message::InquiryReply { proposal, ballot, vote } => {
+        FounderMessage::InquiryReply { proposal, ballot, vote } => {
             Kind::InquiryReply(hello::InquiryReply {
                 proposal_id: id(proposal),
                 ballot: Some(ballot_out(ballot)),
@@ -65,16 +65,16 @@ pub fn to_wire(message: &Message) -> hello::BirthMessage {
                 decision: vote.as_ref().map(|vote| decision_out(&vote.decision)),
             })
         }
-        Message::Settle { proposal, ballot, decision } => Kind::Settle(hello::Settle {
+        FounderMessage::Settle { proposal, ballot, decision } => Kind::Settle(hello::Settle {
             proposal: proposal.bytes().to_vec(),
             ballot: Some(ballot_out(ballot)),
             decision: Some(decision_out(decision)),
         }),
-        Message::Vote { proposal, ballot } => {
+        FounderMessage::Vote { proposal, ballot } => {
             Kind::Vote(hello::Vote { proposal_id: id(proposal), ballot: Some(ballot_out(ballot)) })
         }
-        Message::Born(certificate) => Kind::Born(certificate.as_ref().into()),
-        Message::Abandoned(proposal) => {
+        FounderMessage::Born(certificate) => Kind::Born(certificate.as_ref().into()),
+        FounderMessage::Abandoned(proposal) => {
             Kind::Abandoned(hello::Abandoned { proposal_id: id(proposal) })
         }
     };
@@ -85,56 +85,61 @@ pub fn to_wire(message: &Message) -> hello::BirthMessage {
 ///
 /// # Errors
 /// When a part is missing, too long, malformed, or a signature is wrong.
-pub fn from_wire(from: &PublicKey, message: hello::BirthMessage) -> Result<Message, WireError> {
+pub fn from_wire(
+    from: &PublicKey,
+    message: hello::BirthMessage,
+) -> Result<FounderMessage, WireError> {
     Ok(match message.kind.ok_or(WireError::Missing("a kind"))? {
-        Kind::Propose(hello::Propose { proposal }) => Message::Propose(proposal_in(proposal)?),
+        Kind::Propose(hello::Propose { proposal }) => {
+            FounderMessage::Propose(proposal_in(proposal)?)
+        }
         Kind::Promise(hello::Promise { proposal_id, signature }) => {
             let proposal = id_in(&proposal_id)?;
             let signature = signature_in(&signature)?;
             if !signature.is_by(from, &proposal) {
                 return Err(WireError::Promise);
             }
-            Message::Promise { proposal, signature }
+            FounderMessage::Promise { proposal, signature }
         }
         Kind::Refuse(hello::Refuse { proposal_id, reason }) => {
             if reason.len() > MAX_REASON {
                 let (what, found) = ("the reason of a refusal", reason.len());
                 return Err(WireError::TooLong { what, limit: MAX_REASON, found });
             }
-            Message::Refuse { proposal: id_in(&proposal_id)?, reason: sanitize(&reason) }
+            FounderMessage::Refuse { proposal: id_in(&proposal_id)?, reason: sanitize(&reason) }
         }
         Kind::Inquire(hello::Inquire { proposal, ballot }) => {
-            Message::Inquire { proposal: proposal_in(proposal)?, ballot: ballot_in(ballot)? }
+            FounderMessage::Inquire { proposal: proposal_in(proposal)?, ballot: ballot_in(ballot)? }
         }
         Kind::InquiryReply(hello::InquiryReply { proposal_id, ballot, voted_ballot, decision }) => {
             let proposal = id_in(&proposal_id)?;
             let vote = match (voted_ballot, decision) {
                 (None, None) => None,
-                (ballot, decision) => Some(Vote {
+                (ballot, decision) => Some(SettlementVote {
                     ballot: ballot_in(ballot)?,
                     decision: decision_in(decision, &proposal)?,
                 }),
             };
-            Message::InquiryReply { proposal, ballot: ballot_in(ballot)?, vote }
+            FounderMessage::InquiryReply { proposal, ballot: ballot_in(ballot)?, vote }
         }
         Kind::Settle(hello::Settle { proposal, ballot, decision }) => {
             let proposal = proposal_in(proposal)?;
             let decision = decision_in(decision, &proposal.id())?;
-            Message::Settle { proposal, ballot: ballot_in(ballot)?, decision }
+            FounderMessage::Settle { proposal, ballot: ballot_in(ballot)?, decision }
         }
         Kind::Vote(hello::Vote { proposal_id, ballot }) => {
-            Message::Vote { proposal: id_in(&proposal_id)?, ballot: ballot_in(ballot)? }
+            FounderMessage::Vote { proposal: id_in(&proposal_id)?, ballot: ballot_in(ballot)? }
         }
-        Kind::Born(certificate) => Message::Born(Arc::new(certificate.try_into()?)),
+        Kind::Born(certificate) => FounderMessage::Born(Arc::new(certificate.try_into()?)),
         Kind::Abandoned(hello::Abandoned { proposal_id }) => {
-            Message::Abandoned(id_in(&proposal_id)?)
+            FounderMessage::Abandoned(id_in(&proposal_id)?)
         }
     })
 }
 
-impl From<&Certificate> for hello::BirthCertificate {
-    fn from(certificate: &Certificate) -> Self {
-        let signature = |(id, signature): (&NodeId, &Signature)| hello::Signature {
+impl From<&BirthCertificate> for hello::BirthCertificate {
+    fn from(certificate: &BirthCertificate) -> Self {
+        let signature = |(id, signature): (&NodeId, &PromiseSignature)| hello::Signature {
             node_id: id.to_vec(),
             signature: signature.as_bytes().to_vec(),
         };
@@ -145,7 +150,7 @@ impl From<&Certificate> for hello::BirthCertificate {
     }
 }
 
-impl TryFrom<hello::BirthCertificate> for Certificate {
+impl TryFrom<hello::BirthCertificate> for BirthCertificate {
     type Error = WireError;
 
     fn try_from(wire: hello::BirthCertificate) -> Result<Self, WireError> {
@@ -185,10 +190,10 @@ fn ballot_in(ballot: Option<hello::Ballot>) -> Result<Ballot, WireError> {
     })
 }
 
-fn decision_out(decision: &Decision) -> hello::Decision {
+fn decision_out(decision: &SettlementValue) -> hello::Decision {
     let value = match decision {
-        Decision::Born(certificate) => Value::Born(certificate.as_ref().into()),
-        Decision::Abandoned => Value::Abandoned(hello::Abandonment {}),
+        SettlementValue::Born(certificate) => Value::Born(certificate.as_ref().into()),
+        SettlementValue::Abandoned => Value::Abandoned(hello::Abandonment {}),
     };
     hello::Decision { value: Some(value) }
 }
@@ -196,24 +201,24 @@ fn decision_out(decision: &Decision) -> hello::Decision {
 fn decision_in(
     decision: Option<hello::Decision>,
     about: &ProposalId,
-) -> Result<Decision, WireError> {
+) -> Result<SettlementValue, WireError> {
     let value = decision.and_then(|decision| decision.value);
     let certificate = match value.ok_or(WireError::Missing("a decision"))? {
-        Value::Born(certificate) => Certificate::try_from(certificate)?,
-        Value::Abandoned(hello::Abandonment {}) => return Ok(Decision::Abandoned),
+        Value::Born(certificate) => BirthCertificate::try_from(certificate)?,
+        Value::Abandoned(hello::Abandonment {}) => return Ok(SettlementValue::Abandoned),
     };
     if certificate.proposal().id() != *about {
         return Err(WireError::ProposalMismatch);
     }
-    Ok(Decision::Born(Arc::new(certificate)))
+    Ok(SettlementValue::Born(Arc::new(certificate)))
 }
 
 fn id_in(bytes: &[u8]) -> Result<ProposalId, WireError> {
     Ok(ProposalId::from_bytes(exact("a proposal id", bytes)?))
 }
 
-fn signature_in(bytes: &[u8]) -> Result<Signature, WireError> {
-    Ok(Signature::from_bytes(exact("a signature", bytes)?))
+fn signature_in(bytes: &[u8]) -> Result<PromiseSignature, WireError> {
+    Ok(PromiseSignature::from_bytes(exact("a signature", bytes)?))
 }
 
 fn exact<const N: usize>(what: &'static str, bytes: &[u8]) -> Result<[u8; N], WireError> {
@@ -230,7 +235,7 @@ mod tests {
 
     use super::*;
     use crate::birth::certificate::PromiseSigner as _;
-    use crate::birth::draft::Draft;
+    use crate::birth::draft::ProposalDraft;
     use crate::birth::testing::{certificate, draft, founders, proposal};
 
     #[test]
@@ -241,20 +246,20 @@ mod tests {
         let id = proposal.id();
         let certificate = Arc::new(certificate(&founders));
         let ballot = Ballot { round: 3, by: founders[1].node_id() };
-        let born = Decision::Born(Arc::clone(&certificate));
-        let vote = Some(Vote { ballot, decision: born.clone() });
+        let born = SettlementValue::Born(Arc::clone(&certificate));
+        let vote = Some(SettlementVote { ballot, decision: born.clone() });
         for message in [
-            Message::Propose(Arc::clone(&proposal)),
-            Message::Promise { proposal: id, signature: founders[0].sign_promise(&id) },
-            Message::Refuse { proposal: id, reason: "later".to_owned() },
-            Message::Inquire { proposal: Arc::clone(&proposal), ballot },
-            Message::InquiryReply { proposal: id, ballot, vote },
-            Message::InquiryReply { proposal: id, ballot, vote: None },
-            Message::Settle { proposal: Arc::clone(&proposal), ballot, decision: born },
-            Message::Settle { proposal, ballot, decision: Decision::Abandoned },
-            Message::Vote { proposal: id, ballot },
-            Message::Born(certificate),
-            Message::Abandoned(id),
+            FounderMessage::Propose(Arc::clone(&proposal)),
+            FounderMessage::Promise { proposal: id, signature: founders[0].sign_promise(&id) },
+            FounderMessage::Refuse { proposal: id, reason: "later".to_owned() },
+            FounderMessage::Inquire { proposal: Arc::clone(&proposal), ballot },
+            FounderMessage::InquiryReply { proposal: id, ballot, vote },
+            FounderMessage::InquiryReply { proposal: id, ballot, vote: None },
+            FounderMessage::Settle { proposal: Arc::clone(&proposal), ballot, decision: born },
+            FounderMessage::Settle { proposal, ballot, decision: SettlementValue::Abandoned },
+            FounderMessage::Vote { proposal: id, ballot },
+            FounderMessage::Born(certificate),
+            FounderMessage::Abandoned(id),
         ] {
             assert_eq!(from_wire(&key, to_wire(&message)).as_ref(), Ok(&message));
         }
@@ -264,7 +269,8 @@ mod tests {
     fn a_promise_signed_by_another_is_rejected() {
         let founders = founders(2);
         let id = proposal(&founders).id();
-        let message = Message::Promise { proposal: id, signature: founders[1].sign_promise(&id) };
+        let message =
+            FounderMessage::Promise { proposal: id, signature: founders[1].sign_promise(&id) };
         let refused = from_wire(&founders[0].public_key(), to_wire(&message));
         assert_eq!(refused, Err(WireError::Promise));
     }
@@ -275,10 +281,10 @@ mod tests {
     fn the_reason_of_a_refusal_is_bounded_and_cannot_control_a_terminal() {
         let founders = founders(1);
         let (key, proposal) = (founders[0].public_key(), proposal(&founders).id());
-        let refuse = |reason: String| to_wire(&Message::Refuse { proposal, reason });
+        let refuse = |reason: String| to_wire(&FounderMessage::Refuse { proposal, reason });
         let decoded = from_wire(&key, refuse("no\u{1b}[2J\u{202e}\nyes".to_owned()));
         let reason = "no [2J  yes".to_owned();
-        assert_eq!(decoded, Ok(Message::Refuse { proposal, reason }));
+        assert_eq!(decoded, Ok(FounderMessage::Refuse { proposal, reason }));
         let what = "the reason of a refusal";
         let too_long = WireError::TooLong { what, limit: MAX_REASON, found: MAX_REASON + 1 };
         assert_eq!(from_wire(&key, refuse("x".repeat(MAX_REASON + 1))), Err(too_long));
@@ -291,18 +297,18 @@ mod tests {
         let mut wire = hello::BirthCertificate::from(&certificate(&founders));
         wire.signatures.pop();
         assert!(matches!(
-            Certificate::try_from(wire.clone()),
+            BirthCertificate::try_from(wire.clone()),
             Err(WireError::Certificate(CertificateError::Missing(_)))
         ));
         wire.signatures.push(wire.signatures[0].clone());
         assert_eq!(
-            Certificate::try_from(wire),
+            BirthCertificate::try_from(wire),
             Err(WireError::TooMany("signatures of one founder"))
         );
     }
 
     fn is_forged(wire: hello::BirthCertificate) -> bool {
-        let refused = Certificate::try_from(wire);
+        let refused = BirthCertificate::try_from(wire);
         matches!(refused, Err(WireError::Certificate(CertificateError::Forged(_))))
     }
 
@@ -310,7 +316,7 @@ mod tests {
     fn a_changed_field_breaks_every_signature() {
         let founders = founders(3);
         let mut wire = hello::BirthCertificate::from(&certificate(&founders));
-        let changed = Draft { nonce: [0; 32], ..draft(&founders) };
+        let changed = ProposalDraft { nonce: [0; 32], ..draft(&founders) };
         wire.proposal = Proposal::new(changed).unwrap().bytes().to_vec();
         assert!(is_forged(wire));
     }
@@ -331,10 +337,10 @@ mod tests {
         assert_ne!(moved.id(), proposal.id());
         let wire = hello::BirthCertificate::from(&whole);
         assert!(is_forged(hello::BirthCertificate { proposal: moved.bytes().to_vec(), ..wire }));
-        let message = Message::Settle {
+        let message = FounderMessage::Settle {
             proposal: Arc::new(moved),
             ballot: Ballot { round: 0, by: proposal.proposer() },
-            decision: Decision::Born(Arc::new(whole)),
+            decision: SettlementValue::Born(Arc::new(whole)),
         };
         let refused = from_wire(&founders[0].public_key(), to_wire(&message));
         assert_eq!(refused, Err(WireError::ProposalMismatch));
@@ -346,7 +352,8 @@ mod tests {
         let founders = founders(3);
         let proposal = Arc::new(proposal(&founders));
         let ballot = Ballot { round: 0, by: proposal.proposer() };
-        let settle = Message::Settle { proposal, ballot, decision: Decision::Abandoned };
+        let settle =
+            FounderMessage::Settle { proposal, ballot, decision: SettlementValue::Abandoned };
         let mut wire = to_wire(&settle);
         let Some(Kind::Settle(settle)) = &mut wire.kind else { panic!("{wire:?}") };
         settle.decision = Some(hello::Decision { value: None });
@@ -366,12 +373,12 @@ mod tests {
         let proposal = Arc::new(Proposal::decode(bytes).unwrap());
         let id = proposal.id();
         let signatures = founders.iter().map(|one| (one.node_id(), one.sign_promise(&id)));
-        let certificate = Certificate::new(Arc::clone(&proposal), signatures.collect());
+        let certificate = BirthCertificate::new(Arc::clone(&proposal), signatures.collect());
         certificate.verify().unwrap();
         assert!(hello::BirthCertificate::from(&certificate).encoded_len() < MAX_BIRTH_CERTIFICATE);
         let ballot = Ballot { round: u32::MAX, by: proposal.proposer() };
-        let decision = Decision::Born(Arc::new(certificate));
-        let settle = to_wire(&Message::Settle { proposal, ballot, decision });
+        let decision = SettlementValue::Born(Arc::new(certificate));
+        let settle = to_wire(&FounderMessage::Settle { proposal, ballot, decision });
         assert!(settle.encoded_len() < MAX_HELLO_MESSAGE - 1024, "{}", settle.encoded_len());
     }
 }

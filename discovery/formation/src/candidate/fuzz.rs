@@ -1,6 +1,6 @@
 //! Fuzz target of greetings and join requests; `muster_fuzz` defines a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::hello::{
     Candidate as WireCandidate, GreetRequest, Hint, JoinRequest, ProveRequest,
 };
@@ -10,7 +10,7 @@ use muster_types::PublicKey;
 use muster_types::wire::MAX_HELLO_MESSAGE;
 use prost::Message as _;
 
-use super::Candidate;
+use super::FormationCandidate;
 
 /// Prefixes a message with the number of its kind.
 fn kind(number: u8, message: &impl prost::Message) -> Vec<u8> {
@@ -68,7 +68,7 @@ fn hello() {
             _ => match ProveRequest::decode(body) {
                 Err(error) => refused(error),
                 Ok(request) => match request.token_id.parse::<TokenId>() {
-                    Ok(_) => Verdict::Accepted,
+                    Ok(_) => FuzzVerdict::Accepted,
                     Err(error) => refused(error),
                 },
             },
@@ -78,8 +78,8 @@ fn hello() {
 
 /// Checks that a message within the bounds is a candidate or is rejected with a reason. The same
 /// candidate, encoded by us, must pass the bounds again with the same meaning.
-fn candidate(key: PublicKey, wire: Option<WireCandidate>) -> Verdict {
-    match Candidate::from_wire(key, wire) {
+fn candidate(key: PublicKey, wire: Option<WireCandidate>) -> FuzzVerdict {
+    match FormationCandidate::from_wire(key, wire) {
         Err(error) => refused(error),
         Ok(candidate) => {
             let said = candidate.to_wire("nothing".to_owned());
@@ -87,9 +87,10 @@ fn candidate(key: PublicKey, wire: Option<WireCandidate>) -> Verdict {
             if let Err(status) = validate::join(&join) {
                 panic!("our encoding of a candidate is rejected: {}", status.message());
             }
-            let again = Candidate::from_wire(key, Some(said)).expect("it was a candidate before");
+            let again =
+                FormationCandidate::from_wire(key, Some(said)).expect("it was a candidate before");
             assert_eq!(again, candidate);
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
     }
 }

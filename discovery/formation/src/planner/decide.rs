@@ -7,22 +7,24 @@ use std::time::{Duration, Instant};
 use muster_types::{NodeId, Role};
 
 use super::{
-    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, KnownCandidate, LocalNode, PEER_TTL,
-    RANK_DELAY, STABLE_TIME,
+    ALONE_DELAY, BOUND_PEER_GRACE, FormationAction, FormationPlanner, KnownCandidate,
+    LocalCandidate, PEER_TTL, RANK_DELAY, STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Founder};
-use crate::candidate::{Candidate, CandidateCommitment};
+use crate::candidate::{CandidateCommitment, FormationCandidate};
 
 /// A node that cannot reach its former cluster would found a second one with the same token.
 const JOIN_ONLY: &str = "a cluster to join: this node was reset; to found a new one, delete `join-only` in its state directory, and restart it";
 
 impl FormationPlanner {
     /// Decides on the next step while nothing is promised.
-    pub fn decide(&mut self, record: &BirthRecord, now: Instant) -> Action {
+    pub fn decide(&mut self, record: &BirthRecord, now: Instant) -> FormationAction {
         let decision = self.decide_inner(record, now);
         self.next_decision_at = match &decision {
-            Action::Wait { until, .. } => *until,
-            Action::Propose(_) | Action::Join(_) | Action::Search => None,
+            FormationAction::Wait { until, .. } => *until,
+            FormationAction::Propose(_) | FormationAction::Join(_) | FormationAction::Search => {
+                None
+            }
         };
         decision
     }
@@ -32,13 +34,13 @@ impl FormationPlanner {
         self.next_decision_at.filter(|at| *at > now)
     }
 
-    fn decide_inner(&mut self, record: &BirthRecord, now: Instant) -> Action {
+    fn decide_inner(&mut self, record: &BirthRecord, now: Instant) -> FormationAction {
         if let Some(obstacle) = self.duplicate_identity(now).or_else(|| self.unset_clock()) {
             return wait(obstacle, None);
         }
         let members = self.members(record, now);
         if !members.is_empty() {
-            return Action::Join(members);
+            return FormationAction::Join(members);
         }
         if let Some(cluster) = record.cluster_id() {
             let reason =
@@ -51,7 +53,7 @@ impl FormationPlanner {
             return wait(again.unwrap_or_else(cluster), None);
         }
         if self.is_search_due(now) {
-            return Action::Search;
+            return FormationAction::Search;
         }
         let obstacle = self.birth_obstacle(now);
         let obstacle = obstacle.or_else(|| self.config_difference(now));
@@ -74,7 +76,7 @@ impl FormationPlanner {
 
     /// With twice as many candidates as founders, two disjoint sets of them could each found a cluster.
     fn too_many_candidates(&self, now: Instant) -> Option<String> {
-        let LocalNode { expect, founders, .. } = &self.own;
+        let LocalCandidate { expect, founders, .. } = &self.own;
         let is_candidate = |(_, peer): &(&NodeId, &KnownCandidate)| {
             let is_member = matches!(peer.candidate.state, CandidateCommitment::Member(_));
             peer.candidate.role == Role::ControlPlane && !is_member
@@ -169,8 +171,8 @@ impl FormationPlanner {
     }
 
     /// Selects the founders to propose, or returns what is missing.
-    fn select_founders(&mut self, now: Instant) -> Action {
-        let LocalNode { candidate: own, expect, founders, .. } = &self.own;
+    fn select_founders(&mut self, now: Instant) -> FormationAction {
+        let LocalCandidate { candidate: own, expect, founders, .. } = &self.own;
         if !self.own.may_found(&own.name) {
             return wait(format!("the founders {} to found the cluster", list(founders)), None);
         }
@@ -199,12 +201,12 @@ impl FormationPlanner {
         }
         candidates.sort_by_key(|candidate| candidate.id());
         candidates.truncate(*expect);
-        let founders: Vec<_> = candidates.into_iter().map(Candidate::founder).collect();
+        let founders: Vec<_> = candidates.into_iter().map(FormationCandidate::founder).collect();
         self.propose_when_stable(founders, now)
     }
 
     /// Decides if these founders are to be proposed now or later.
-    fn propose_when_stable(&mut self, founders: Vec<Founder>, now: Instant) -> Action {
+    fn propose_when_stable(&mut self, founders: Vec<Founder>, now: Instant) -> FormationAction {
         let selection: Vec<_> = founders.iter().map(|f| (f.id(), f.epoch)).collect();
         if self.selection.0 != selection {
             self.selection = (selection, now);
@@ -236,12 +238,12 @@ impl FormationPlanner {
             reason = format!("the birth that {} takes part in", peer.candidate.name);
         }
         until += RANK_DELAY * rank;
-        if now < until { wait(reason, Some(until)) } else { Action::Propose(founders) }
+        if now < until { wait(reason, Some(until)) } else { FormationAction::Propose(founders) }
     }
 }
 
 /// Names the versions of two candidates whose birth fields differ. Empty if they run the same one.
-fn version_difference(own: &Candidate, other: &Candidate) -> String {
+fn version_difference(own: &FormationCandidate, other: &FormationCandidate) -> String {
     if own.version == other.version {
         return String::new();
     }
@@ -251,8 +253,8 @@ fn version_difference(own: &Candidate, other: &Candidate) -> String {
     )
 }
 
-fn wait(reason: String, until: Option<Instant>) -> Action {
-    Action::Wait { reason, until }
+fn wait(reason: String, until: Option<Instant>) -> FormationAction {
+    FormationAction::Wait { reason, until }
 }
 
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::{FormationPlanner, PEER_TTL};
-use crate::candidate::{Candidate, CandidateCommitment};
+use crate::candidate::{CandidateCommitment, FormationCandidate};
 
 /// Time for which a duplicate counts after it was seen: longer than the redial delay.
 pub(super) const DUPLICATE_TTL: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ pub(super) struct DuplicateIdentity {
 impl FormationPlanner {
     /// Compares a peer's description with what is known of its identity. Returns true if another
     /// machine uses this node's own identity.
-    pub(super) fn check_duplicate(&mut self, candidate: &Candidate, now: Instant) -> bool {
+    pub(super) fn check_duplicate(&mut self, candidate: &FormationCandidate, now: Instant) -> bool {
         let own = &self.own.candidate;
         let is_own = candidate.id() == own.id();
         let known = if is_own {
@@ -31,10 +31,10 @@ impl FormationPlanner {
             // A peer that restarts elsewhere this quickly is accepted at its next message.
             let recent = |last_seen: Instant| now.saturating_duration_since(last_seen) < PEER_TTL;
             let known = self.peers.get(&candidate.id()).filter(|peer| recent(peer.last_seen));
-            let is_other = |known: &&Candidate| {
+            let is_other = |known: &&FormationCandidate| {
                 let both = [known, candidate];
                 let is_member =
-                    |one: &&Candidate| matches!(one.state, CandidateCommitment::Member(_));
+                    |one: &&FormationCandidate| matches!(one.state, CandidateCommitment::Member(_));
                 let shares = |address| candidate.addresses.contains(address);
                 let is_elsewhere = both.iter().all(|one| !one.addresses.is_empty())
                     && !known.addresses.iter().any(shares);
@@ -61,7 +61,7 @@ impl FormationPlanner {
     }
 }
 
-fn describe(candidate: &Candidate) -> String {
+fn describe(candidate: &FormationCandidate) -> String {
     match candidate.addresses.first() {
         Some(address) => format!("{} ({address})", candidate.name),
         None => candidate.name.to_string(),

@@ -15,7 +15,7 @@ use muster_types::ClusterId;
 
 use super::search::SEARCH_TIMEOUT;
 use super::tests::{address, candidates};
-use super::{Action, FormationPlanner, GREET_INTERVAL, LocalNode};
+use super::{FormationAction, FormationPlanner, GREET_INTERVAL, LocalCandidate};
 use crate::birth::BirthRecord;
 use crate::candidate::CandidateCommitment;
 
@@ -60,7 +60,7 @@ enum Outcome {
 /// Runs one new machine until it founds or joins.
 fn run(timing: Timing) -> Outcome {
     let (start, all) = (Instant::now(), candidates(4));
-    let own = LocalNode {
+    let own = LocalCandidate {
         candidate: all[0].clone(),
         expect: 3,
         founders: Vec::new(),
@@ -100,7 +100,7 @@ fn run(timing: Timing) -> Outcome {
             planner.on_dial_failed(address(MEMBER), "no answer".to_owned(), now);
         }
         let mut action = planner.decide(&BirthRecord::NEW, now);
-        if action == Action::Search {
+        if action == FormationAction::Search {
             (search, began) = (search + 1, at);
             planner.on_search_started(search, now);
             action = planner.decide(&BirthRecord::NEW, now);
@@ -109,10 +109,10 @@ fn run(timing: Timing) -> Outcome {
             && planner.pending_search(now).is_none()
             && planner.birth_obstacle(now).is_none();
         match action {
-            Action::Join(_) => return Outcome::Joins,
-            Action::Propose(_) => return Outcome::Founds(at),
+            FormationAction::Join(_) => return Outcome::Joins,
+            FormationAction::Propose(_) => return Outcome::Founds(at),
             _ if signs => return Outcome::Founds(at),
-            Action::Wait { .. } | Action::Search => {}
+            FormationAction::Wait { .. } | FormationAction::Search => {}
         }
     }
     unreachable!("the loop has no end");

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 
 pub use self::addresses::without_address_count;
-use super::candidate::{Candidate, CandidateCommitment};
+use super::candidate::{CandidateCommitment, FormationCandidate};
 use crate::birth::Founder;
 
 /// Delay after the start before a node founds alone, since no other node has to agree.
@@ -58,7 +58,7 @@ pub const MAX_PEERS: usize = 512;
 /// A peer that has proved the token.
 #[derive(Debug, Clone)]
 pub struct KnownCandidate {
-    pub candidate: Candidate,
+    pub candidate: FormationCandidate,
     /// Time of its last message.
     pub last_seen: Instant,
     /// Time of its last reply to this node's greeting; `None` if it never replied.
@@ -69,8 +69,8 @@ pub struct KnownCandidate {
 
 /// This node's own parameters for a birth.
 #[derive(Debug, Clone)]
-pub struct LocalNode {
-    pub candidate: Candidate,
+pub struct LocalCandidate {
+    pub candidate: FormationCandidate,
     /// Number of founders.
     pub expect: usize,
     /// The names of the founders if the config lists them, otherwise empty.
@@ -79,7 +79,7 @@ pub struct LocalNode {
     pub is_join_only: bool,
 }
 
-impl LocalNode {
+impl LocalCandidate {
     /// Returns true if the config allows a machine of this name to be a founder.
     fn may_found(&self, name: &NodeName) -> bool {
         self.founders.is_empty() || self.founders.contains(name)
@@ -88,7 +88,7 @@ impl LocalNode {
 
 /// The next step of formation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum FormationAction {
     /// Begin a search of all sources; then decide again.
     Search,
     /// Propose these founders, sorted by node id.
@@ -102,7 +102,7 @@ pub enum Action {
 /// Decides the next step of formation from the known peers and addresses.
 #[derive(Debug)]
 pub struct FormationPlanner {
-    own: LocalNode,
+    own: LocalCandidate,
     /// This machine's wall clock.
     clock: Option<UnixMillis>,
     started: Instant,
@@ -128,7 +128,7 @@ pub struct FormationPlanner {
 }
 
 impl FormationPlanner {
-    pub fn new(own: LocalNode, now: Instant) -> Self {
+    pub fn new(own: LocalCandidate, now: Instant) -> Self {
         Self {
             own,
             clock: None,
@@ -147,7 +147,7 @@ impl FormationPlanner {
         }
     }
 
-    pub fn own(&self) -> &LocalNode {
+    pub fn own(&self) -> &LocalCandidate {
         &self.own
     }
 
@@ -164,7 +164,12 @@ impl FormationPlanner {
 
     /// Records an authenticated peer's description of itself. `via` is the address at which it
     /// answered this node's greeting, if it did.
-    pub fn on_peer(&mut self, candidate: Candidate, via: Option<SocketAddr>, now: Instant) {
+    pub fn on_peer(
+        &mut self,
+        candidate: FormationCandidate,
+        via: Option<SocketAddr>,
+        now: Instant,
+    ) {
         let id = candidate.id();
         if self.check_duplicate(&candidate, now) {
             if let Some(address) = via {
@@ -281,7 +286,7 @@ impl FormationPlanner {
     pub fn announced_peers(
         &self,
         now: Instant,
-    ) -> impl Iterator<Item = (&NodeId, &Candidate, bool)> {
+    ) -> impl Iterator<Item = (&NodeId, &FormationCandidate, bool)> {
         let is_announced = move |(_, peer): &(&NodeId, &KnownCandidate)| {
             let is_present = now.saturating_duration_since(peer.last_seen) < PEER_TTL;
             peer.candidate.role == Role::ControlPlane

@@ -76,14 +76,15 @@ mod tests {
     use muster_types::ClusterId;
 
     use super::*;
-    use crate::candidate::Candidate;
-    use crate::planner::LocalNode;
+    use crate::candidate::FormationCandidate;
+    use crate::planner::LocalCandidate;
     use crate::planner::tests::{address, candidates};
 
     /// Machine `me` of three, with 64 hints.
     fn planner(me: usize, role: Role, now: Instant) -> FormationPlanner {
-        let candidate = Candidate { role, ..candidates(3).remove(me) };
-        let own = LocalNode { candidate, expect: 3, founders: Vec::new(), is_join_only: false };
+        let candidate = FormationCandidate { role, ..candidates(3).remove(me) };
+        let own =
+            LocalCandidate { candidate, expect: 3, founders: Vec::new(), is_join_only: false };
         let mut planner = FormationPlanner::new(own, now);
         planner.on_hints(&(100..164).map(address).collect(), now);
         planner
@@ -117,7 +118,11 @@ mod tests {
         worker.on_peer_hints(&[address(2)], now);
         assert_eq!(worker.take_due(now), [address(2)]);
         let state = CandidateCommitment::Member(ClusterId::from_bytes([7; 32]));
-        worker.on_peer(Candidate { state, ..candidates(3).remove(2) }, Some(address(2)), now);
+        worker.on_peer(
+            FormationCandidate { state, ..candidates(3).remove(2) },
+            Some(address(2)),
+            now,
+        );
         worker.set_join_pending(true);
         assert_eq!(worker.next_due(), Some(now + JOIN_PAUSE));
         assert_eq!(worker.take_due(now + JOIN_PAUSE).len(), 1);

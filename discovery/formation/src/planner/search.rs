@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use muster_types::{ClusterId, NodeName, Role};
 
 use super::FormationPlanner;
-use crate::candidate::{Candidate, CandidateCommitment};
+use crate::candidate::{CandidateCommitment, FormationCandidate};
 
 /// Time limit of a search, for all sources and addresses together. Sources that do not answer and
 /// addresses that a neighbour makes up delay a birth by this much, however many they are.
@@ -68,7 +68,12 @@ enum Sign {
 
 impl FormationPlanner {
     /// Reacts to a peer's description: a new candidate needs a new search, and a member is remembered.
-    pub(super) fn search_after_news(&mut self, peer: &Candidate, is_new: bool, now: Instant) {
+    pub(super) fn search_after_news(
+        &mut self,
+        peer: &FormationCandidate,
+        is_new: bool,
+        now: Instant,
+    ) {
         if let CandidateCommitment::Member(cluster) = peer.state {
             let sign = Sign::Member(cluster, peer.name.clone());
             self.living_cluster = Some(LivingCluster { sign, last_seen: now });

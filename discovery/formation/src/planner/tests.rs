@@ -9,11 +9,11 @@ use muster_types::{ClusterId, PublicKey, Role, UnixMillis};
 use super::duplicate_identity::DUPLICATE_TTL;
 use super::search::{CLUSTER_TTL, SEARCH_TIMEOUT, SEARCH_TTL};
 use super::{
-    ALONE_DELAY, Action, BOUND_PEER_GRACE, FormationPlanner, GREET_INTERVAL, LocalNode,
-    MAX_DIALLED_ADDRESSES, PEER_TTL, RANK_DELAY, STABLE_TIME,
+    ALONE_DELAY, BOUND_PEER_GRACE, FormationAction, FormationPlanner, GREET_INTERVAL,
+    LocalCandidate, MAX_DIALLED_ADDRESSES, PEER_TTL, RANK_DELAY, STABLE_TIME,
 };
-use crate::birth::{BirthRecord, Commitment};
-use crate::candidate::{Candidate, CandidateCommitment};
+use crate::birth::{BirthCommitment, BirthRecord};
+use crate::candidate::{CandidateCommitment, FormationCandidate};
 
 mod wrong_machine;
 
@@ -30,8 +30,8 @@ pub(super) fn address(n: usize) -> SocketAddr {
 }
 
 /// Candidates sorted by node id.
-pub(super) fn candidates(count: usize) -> Vec<Candidate> {
-    let candidate = |n: usize| Candidate {
+pub(super) fn candidates(count: usize) -> Vec<FormationCandidate> {
+    let candidate = |n: usize| FormationCandidate {
         public_key: PublicKey::from_bytes([u8::try_from(n).unwrap() + 1; 32]),
         name: "x".parse().unwrap(),
         role: Role::ControlPlane,
@@ -43,7 +43,7 @@ pub(super) fn candidates(count: usize) -> Vec<Candidate> {
         clock: None,
     };
     let mut candidates: Vec<_> = (0..count).map(candidate).collect();
-    candidates.sort_by_key(Candidate::id);
+    candidates.sort_by_key(FormationCandidate::id);
     for (n, candidate) in candidates.iter_mut().enumerate() {
         candidate.name = format!("m{n}").parse().unwrap();
         candidate.addresses.push(address(n));
@@ -54,7 +54,7 @@ pub(super) fn candidates(count: usize) -> Vec<Candidate> {
 struct Scenario {
     planner: FormationPlanner,
     start: Instant,
-    all: Vec<Candidate>,
+    all: Vec<FormationCandidate>,
     searches: u64,
 }
 
@@ -63,7 +63,7 @@ impl Scenario {
     /// once.
     fn of(me: usize, count: usize) -> Self {
         let (start, all) = (Instant::now(), candidates(count));
-        let own = LocalNode {
+        let own = LocalCandidate {
             candidate: all[me].clone(),
             expect: 3,
             founders: Vec::new(),
@@ -91,10 +91,10 @@ impl Scenario {
         self.reaches(others, to);
     }
 
-    fn decide(&mut self, after: Duration) -> Action {
+    fn decide(&mut self, after: Duration) -> FormationAction {
         let now = self.start + after;
         let action = self.planner.decide(&BirthRecord::NEW, now);
-        if action != Action::Search {
+        if action != FormationAction::Search {
             return action;
         }
         self.searches += 1;
@@ -104,7 +104,7 @@ impl Scenario {
 
     fn waits(&mut self, after: Duration) -> String {
         match self.decide(after) {
-            Action::Wait { reason, .. } => reason,
+            FormationAction::Wait { reason, .. } => reason,
             other => panic!("does not wait: {other:?}"),
         }
     }
@@ -112,7 +112,9 @@ impl Scenario {
     /// The names of the founders that it proposes.
     fn proposes(&mut self, after: Duration) -> Vec<String> {
         match self.decide(after) {
-            Action::Propose(founders) => founders.iter().map(|f| f.name.to_string()).collect(),
+            FormationAction::Propose(founders) => {
+                founders.iter().map(|f| f.name.to_string()).collect()
+            }
             other => panic!("does not propose: {other:?}"),
         }
     }
@@ -234,11 +236,13 @@ fn a_member_is_joined_by_all_but_those_of_another_cluster() {
     scenario.all[3].state = CandidateCommitment::Member(ClusterId::from_bytes([7; 32]));
     scenario.reaches(&[3], MET);
     let id = scenario.all[3].id();
-    assert_eq!(scenario.decide(MET + STABLE_TIME), Action::Join(vec![id]));
-    let elsewhere =
-        BirthRecord { epoch: 1, commitment: Commitment::Joined(ClusterId::from_bytes([8; 32])) };
+    assert_eq!(scenario.decide(MET + STABLE_TIME), FormationAction::Join(vec![id]));
+    let elsewhere = BirthRecord {
+        epoch: 1,
+        commitment: BirthCommitment::Joined(ClusterId::from_bytes([8; 32])),
+    };
     let decision = scenario.planner.decide(&elsewhere, scenario.start + MET + STABLE_TIME);
-    assert!(matches!(decision, Action::Wait { .. }), "{decision:?}");
+    assert!(matches!(decision, FormationAction::Wait { .. }), "{decision:?}");
 }
 
 /// The bug: three seconds after the last message of the only member, such as during its restart, the
@@ -390,7 +394,7 @@ fn after_an_abandoned_birth_all_peers_are_greeted_again() {
     scenario.all[1].epoch = 4;
     scenario.reaches(&[1, 2], MET * 3 + pause);
     scenario.waits(MET * 3 + pause);
-    let Action::Propose(founders) = scenario.decide(MET * 3 + pause + STABLE_TIME) else {
+    let FormationAction::Propose(founders) = scenario.decide(MET * 3 + pause + STABLE_TIME) else {
         panic!()
     };
     assert_eq!(founders.iter().map(|founder| founder.epoch).collect::<Vec<_>>(), [1, 4, 0]);
@@ -442,7 +446,7 @@ fn this_nodes_own_address_is_dialled_once() {
 #[test]
 fn a_copy_of_this_nodes_disk_keeps_it_from_founding_and_joining() {
     let mut scenario = Scenario::of(0, 4);
-    let copy = Candidate { addresses: vec![address(9)], ..scenario.all[0].clone() };
+    let copy = FormationCandidate { addresses: vec![address(9)], ..scenario.all[0].clone() };
     scenario.planner.on_hints(&BTreeSet::from([address(9)]), scenario.start);
     assert_eq!(scenario.planner.take_due(scenario.start), [address(9)]);
     scenario.planner.on_peer(copy, Some(address(9)), scenario.start);
@@ -455,14 +459,14 @@ fn a_copy_of_this_nodes_disk_keeps_it_from_founding_and_joining() {
     // The address is dialled again, and the duplicate is dropped once the copy is gone.
     assert!(scenario.planner.take_due(scenario.start + PEER_TTL).contains(&address(9)));
     scenario.reaches(&[3], DUPLICATE_TTL);
-    assert!(matches!(scenario.decide(DUPLICATE_TTL), Action::Join(_)));
+    assert!(matches!(scenario.decide(DUPLICATE_TTL), FormationAction::Join(_)));
 }
 
 #[test]
 fn two_others_with_one_identity_keep_this_node_from_founding() {
     let mut scenario = Scenario::of(0, 4);
     scenario.reaches(&[1, 2], MET);
-    scenario.all[2] = Candidate { addresses: vec![address(9)], ..scenario.all[2].clone() };
+    scenario.all[2] = FormationCandidate { addresses: vec![address(9)], ..scenario.all[2].clone() };
     scenario.reaches(&[2], MET + STABLE_TIME);
     let waits = scenario.waits(MET + STABLE_TIME);
     assert!(waits.starts_with("m2 (192.0.2.2:50000) and m2 (192.0.2.9:50000)"), "{waits}");

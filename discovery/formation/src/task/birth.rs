@@ -11,18 +11,20 @@ use tracing::{info, warn};
 
 use super::FormationTask;
 use super::timing::{RESTART_SETTLE_TIMEOUT, clock, random_up_to, settle_timeout};
-use crate::birth::driver::Outgoing;
+use crate::birth::driver::OutgoingMessage;
 use crate::birth::step::BirthEvent;
 use crate::birth::wire::from_wire;
-use crate::birth::{BirthRecord, Commitment, Draft, Founder, Message, Proposal};
-use crate::network::Network;
+use crate::birth::{
+    BirthCommitment, BirthRecord, Founder, FounderMessage, Proposal, ProposalDraft,
+};
+use crate::network::PeerDialer;
 use crate::{FormationError, jobs};
 
 /// Maximum random pause after an abandoned birth. It doubles with each of the first five, so that
 /// another founder proposes if this one's births fail.
 const MAX_PAUSE: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_millis(12_800));
 
-impl<N: Network> FormationTask<N> {
+impl<N: PeerDialer> FormationTask<N> {
     /// Waits for the promised proposal to be settled, and inquires after a timeout.
     pub(super) async fn await_settlement(&mut self, now: Instant) -> Result<(), FormationError> {
         let record = self.birth.record();
@@ -56,7 +58,7 @@ impl<N: Network> FormationTask<N> {
 
     pub(super) fn draft(&mut self, founders: Vec<Founder>) -> Option<Proposal> {
         let config = self.birth.config();
-        let draft = Draft {
+        let draft = ProposalDraft {
             token_id: config.token_id.clone(),
             founders,
             nonce: rand::random(),
@@ -75,7 +77,7 @@ impl<N: Network> FormationTask<N> {
     pub(super) async fn handle(
         &mut self,
         event: BirthEvent,
-    ) -> Result<Vec<Message>, FormationError> {
+    ) -> Result<Vec<FounderMessage>, FormationError> {
         let asker = match &event {
             BirthEvent::Received { from, .. } => Some(*from),
             BirthEvent::Propose(_) | BirthEvent::SettleTimeout | BirthEvent::Admitted(_) => None,
@@ -84,7 +86,7 @@ impl<N: Network> FormationTask<N> {
         let outgoing = self.birth.handle(event).await?;
         self.on_record_changed(&before);
         let mut replies = Vec::new();
-        for Outgoing { to, message } in outgoing {
+        for OutgoingMessage { to, message } in outgoing {
             self.birth.hit_fail_point(&message, "before");
             if Some(to) == asker {
                 replies.push(message);
@@ -103,10 +105,10 @@ impl<N: Network> FormationTask<N> {
         }
         let now = clock();
         match &record.commitment {
-            Commitment::Promised(_) => {
+            BirthCommitment::Promised(_) => {
                 self.settle_deadline = Some(now + settle_timeout(self.abandoned_births));
             }
-            Commitment::None => {
+            BirthCommitment::None => {
                 info!(epoch = record.epoch, "birth abandoned");
                 self.settle_deadline = None;
                 let pause = random_up_to(MAX_PAUSE.delay(self.abandoned_births));
@@ -116,20 +118,20 @@ impl<N: Network> FormationTask<N> {
                 }
                 self.planner.start_epoch(record.epoch, pause, now);
             }
-            Commitment::Born(_) | Commitment::Joined(_) => self.settle_deadline = None,
+            BirthCommitment::Born(_) | BirthCommitment::Joined(_) => self.settle_deadline = None,
         }
         self.publish();
     }
 
-    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+    pub(super) fn send(&mut self, to: NodeId, message: FounderMessage) {
         let mut addresses =
             self.planner.peer(&to).map_or_else(Vec::new, |peer| peer.candidate.addresses.clone());
         let proposal = match (&self.birth.record().commitment, &message) {
-            (Commitment::Promised(promise), _) => Some(&promise.proposal),
-            (Commitment::Born(certificate), _) | (_, Message::Born(certificate)) => {
+            (BirthCommitment::Promised(promise), _) => Some(&promise.proposal),
+            (BirthCommitment::Born(certificate), _) | (_, FounderMessage::Born(certificate)) => {
                 Some(certificate.proposal())
             }
-            (Commitment::None | Commitment::Joined(_), _) => None,
+            (BirthCommitment::None | BirthCommitment::Joined(_), _) => None,
         };
         if let Some(founder) = proposal.and_then(|proposal| proposal.founder(&to)) {
             addresses.extend(&founder.addresses);
@@ -146,9 +148,9 @@ impl<N: Network> FormationTask<N> {
     ) -> Result<(), FormationError> {
         let from = identity::node_id(key);
         match from_wire(key, message) {
-            Ok(Message::Refuse { proposal, reason }) => {
+            Ok(FounderMessage::Refuse { proposal, reason }) => {
                 info!(founder = from.short(), %reason, "founder refused the proposal");
-                let message = Message::Refuse { proposal, reason };
+                let message = FounderMessage::Refuse { proposal, reason };
                 self.on_message(from, message).await
             }
             Ok(message) => self.on_message(from, message).await,
@@ -162,7 +164,7 @@ impl<N: Network> FormationTask<N> {
     pub(super) async fn on_message(
         &mut self,
         from: NodeId,
-        message: Message,
+        message: FounderMessage,
     ) -> Result<(), FormationError> {
         let answers = self.handle(BirthEvent::Received { from, message }).await?;
         for message in answers {

@@ -12,17 +12,17 @@ use tracing::info;
 
 use super::FormationTask;
 use super::join_retry::JoinResult;
-use crate::birth::Commitment;
+use crate::birth::BirthCommitment;
 use crate::birth::step::BirthEvent;
 use crate::candidate::CandidateCommitment;
-use crate::network::Network;
-use crate::{FormationError, Formed, candidate, jobs};
+use crate::network::PeerDialer;
+use crate::{FormationError, FormationOutcome, candidate, jobs};
 
-impl<N: Network> FormationTask<N> {
+impl<N: PeerDialer> FormationTask<N> {
     pub(super) fn request_admission(&mut self, members: &[NodeId], now: Instant) {
         let joining = &mut self.joining;
         let peers = members.iter().filter_map(|id| self.planner.peer(id));
-        let kind = |candidate: &candidate::Candidate| match candidate.state {
+        let kind = |candidate: &candidate::FormationCandidate| match candidate.state {
             CandidateCommitment::Member(cluster) => Some((candidate.role, cluster)),
             CandidateCommitment::Fresh | CandidateCommitment::Bound => None,
         };
@@ -90,9 +90,9 @@ impl<N: Network> FormationTask<N> {
             return Ok(());
         };
         self.handle(BirthEvent::Admitted(cluster)).await?;
-        if self.birth.record().commitment == Commitment::Joined(cluster) {
+        if self.birth.record().commitment == BirthCommitment::Joined(cluster) {
             info!(%cluster, "joined");
-            self.formed.send_replace(Some(Formed::Joined(Box::new(admitted))));
+            self.formed.send_replace(Some(FormationOutcome::Joined(Box::new(admitted))));
             self.sessions.clear();
             self.publish();
         }

@@ -25,11 +25,11 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use super::candidate::{self, Candidate, CandidateCommitment};
-use super::network::{Network, PeerSession as _, Unreachable};
-use super::planner::{Action, FormationPlanner};
-use super::{Discovery, FormationError, Formed, Request, jobs};
-use crate::birth::Commitment;
+use super::candidate::{self, CandidateCommitment, FormationCandidate};
+use super::network::{PeerDialer, PeerSession as _, PeerUnreachable};
+use super::planner::{FormationAction, FormationPlanner};
+use super::{DiscoveryInputs, FormationError, FormationOutcome, Request, jobs};
+use crate::birth::BirthCommitment;
 use crate::birth::driver::BirthDriver;
 use crate::birth::step::BirthEvent;
 use jobs::{JobOutcome, JobResult};
@@ -44,7 +44,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Inputs of the task.
 pub(super) struct Inputs {
     pub(super) inbox: mpsc::Receiver<Request>,
-    pub(super) discovery: Discovery,
+    pub(super) discovery: DiscoveryInputs,
     /// This node's own addresses.
     pub(super) addresses: watch::Receiver<Vec<SocketAddr>>,
     pub(super) feature_level: FeatureLevel,
@@ -52,7 +52,7 @@ pub(super) struct Inputs {
 }
 
 /// Task of formation; see [`FormationTask::run`].
-pub struct FormationTask<N: Network> {
+pub struct FormationTask<N: PeerDialer> {
     planner: FormationPlanner,
     birth: BirthDriver,
     network: Arc<N>,
@@ -68,16 +68,16 @@ pub struct FormationTask<N: Network> {
     peer_requests: PeerRequests,
     waiting_for: String,
     pub(super) candidate: watch::Sender<hello::Candidate>,
-    pub(super) formed: watch::Sender<Option<Formed>>,
+    pub(super) formed: watch::Sender<Option<FormationOutcome>>,
 }
 
-impl<N: Network> std::fmt::Debug for FormationTask<N> {
+impl<N: PeerDialer> std::fmt::Debug for FormationTask<N> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FormationTask").field("planner", &self.planner).finish_non_exhaustive()
     }
 }
 
-impl<N: Network> FormationTask<N> {
+impl<N: PeerDialer> FormationTask<N> {
     pub(super) fn new(
         planner: FormationPlanner,
         driver: BirthDriver,
@@ -198,15 +198,15 @@ impl<N: Network> FormationTask<N> {
             return Ok(());
         }
         let mut action = self.planner.decide(self.birth.record(), now);
-        if action == Action::Search {
+        if action == FormationAction::Search {
             self.planner.on_search_started(self.inputs.discovery.search(), now);
             action = self.planner.decide(self.birth.record(), now);
         }
         match action {
-            Action::Search => {}
-            Action::Wait { reason, .. } => self.waiting_for = reason,
-            Action::Join(members) => self.request_admission(&members, now),
-            Action::Propose(founders) => {
+            FormationAction::Search => {}
+            FormationAction::Wait { reason, .. } => self.waiting_for = reason,
+            FormationAction::Join(members) => self.request_admission(&members, now),
+            FormationAction::Propose(founders) => {
                 self.waiting_for = String::from("the founders to sign the birth certificate");
                 if let Some(proposal) = self.draft(founders) {
                     self.handle(BirthEvent::Propose(Arc::new(proposal))).await?;
@@ -220,9 +220,11 @@ impl<N: Network> FormationTask<N> {
 
     /// Publishes the cluster if it is born. Returns true then.
     fn announce_birth(&self) -> bool {
-        let Commitment::Born(certificate) = &self.birth.record().commitment else { return false };
+        let BirthCommitment::Born(certificate) = &self.birth.record().commitment else {
+            return false;
+        };
         info!(cluster = %certificate.cluster_id(), "born");
-        self.formed.send_replace(Some(Formed::Born(Arc::clone(certificate))));
+        self.formed.send_replace(Some(FormationOutcome::Born(Arc::clone(certificate))));
         true
     }
 
@@ -250,16 +252,18 @@ impl<N: Network> FormationTask<N> {
             JobOutcome::Greeted { address, reply: Err(why) } => {
                 self.planner.on_dial_failed(address, why.to_string(), now);
                 match why {
-                    Unreachable::Failed(_) => {}
-                    Unreachable::TokenRefused(why) => self.planner.on_token_refused(why, now),
-                    Unreachable::TokenUndecided(why) => self.planner.on_token_undecided(why, now),
-                    Unreachable::Redirected { why, to } => {
+                    PeerUnreachable::Failed(_) => {}
+                    PeerUnreachable::TokenRefused(why) => self.planner.on_token_refused(why, now),
+                    PeerUnreachable::TokenUndecided(why) => {
+                        self.planner.on_token_undecided(why, now);
+                    }
+                    PeerUnreachable::Redirected { why, to } => {
                         self.planner.on_redirected(why, &to, now);
                     }
                 }
             }
             JobOutcome::Greeted { address, reply: Ok((key, reply)) } => {
-                match Candidate::from_wire(key, reply.candidate) {
+                match FormationCandidate::from_wire(key, reply.candidate) {
                     Ok(candidate) => self.planner.on_peer(candidate, Some(address), now),
                     Err(error) => {
                         self.planner.on_dial_failed(address, format!("{address}: {error}"), now);
@@ -301,7 +305,7 @@ impl<N: Network> FormationTask<N> {
     }
 
     fn greeting(&self, now: Instant) -> GreetRequest {
-        let hint = |(id, candidate, reachable): (&NodeId, &Candidate, bool)| Hint {
+        let hint = |(id, candidate, reachable): (&NodeId, &FormationCandidate, bool)| Hint {
             node_id: id.to_vec(),
             addresses: candidate.addresses.iter().map(ToString::to_string).collect(),
             reachable,
@@ -316,14 +320,20 @@ impl<N: Network> FormationTask<N> {
     fn publish(&mut self) {
         let record = self.birth.record();
         let state = match &record.commitment {
-            Commitment::None => CandidateCommitment::Fresh,
-            Commitment::Promised(_) => CandidateCommitment::Bound,
-            Commitment::Born(certificate) => CandidateCommitment::Member(certificate.cluster_id()),
+            BirthCommitment::None => CandidateCommitment::Fresh,
+            BirthCommitment::Promised(_) => CandidateCommitment::Bound,
+            BirthCommitment::Born(certificate) => {
+                CandidateCommitment::Member(certificate.cluster_id())
+            }
             // Its cluster has yet to admit it again.
-            Commitment::Joined(_) if !self.is_formed() => CandidateCommitment::Bound,
-            Commitment::Joined(cluster) => CandidateCommitment::Member(*cluster),
+            BirthCommitment::Joined(_) if !self.is_formed() => CandidateCommitment::Bound,
+            BirthCommitment::Joined(cluster) => CandidateCommitment::Member(*cluster),
         };
-        let own = Candidate { state, epoch: record.epoch, ..self.planner.own().candidate.clone() };
+        let own = FormationCandidate {
+            state,
+            epoch: record.epoch,
+            ..self.planner.own().candidate.clone()
+        };
         let waiting_for = if self.is_formed() {
             String::new()
         } else {

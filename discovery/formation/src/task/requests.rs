@@ -6,7 +6,7 @@ use muster_transport::limits::RateLimiter;
 use muster_types::NodeId;
 use tokio::sync::oneshot;
 
-use crate::birth::{BirthRecord, Message};
+use crate::birth::{BirthRecord, FounderMessage};
 use crate::planner::MAX_PEERS;
 
 /// Maximum number of proposals held, one for each proposer.
@@ -23,8 +23,8 @@ const ENDED_EPOCHS: (u32, Duration) = (10, Duration::from_secs(10));
 #[derive(Debug)]
 pub(super) struct BirthRequest {
     pub(super) from: NodeId,
-    pub(super) message: Message,
-    pub(super) reply: oneshot::Sender<Vec<Message>>,
+    pub(super) message: FounderMessage,
+    pub(super) reply: oneshot::Sender<Vec<FounderMessage>>,
     /// Time of arrival.
     pub(super) since: Instant,
 }

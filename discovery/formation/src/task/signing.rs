@@ -11,8 +11,8 @@ use super::requests::{BirthRequest, PeerRequests};
 use super::timing::clock;
 use crate::FormationError;
 use crate::birth::step::BirthEvent;
-use crate::birth::{Message, Proposal};
-use crate::network::Network;
+use crate::birth::{FounderMessage, Proposal};
+use crate::network::PeerDialer;
 
 /// Time for which a proposal is held; then it is refused. The proposer waits as long for the reply.
 const HOLD_TIME: Duration = Duration::from_secs(3);
@@ -22,10 +22,10 @@ enum Verdict {
     /// The protocol answers.
     Handle,
     Hold,
-    Answer(Vec<Message>),
+    Answer(Vec<FounderMessage>),
 }
 
-impl<N: Network> FormationTask<N> {
+impl<N: PeerDialer> FormationTask<N> {
     /// Answers a birth message of a peer, now or later.
     pub(super) async fn on_birth_request(
         &mut self,
@@ -76,10 +76,10 @@ impl<N: Network> FormationTask<N> {
         let PeerRequests { promises, ended_epochs, .. } = &self.peer_requests;
         let proposal = match message {
             _ if !record.is_uncommitted() => return Verdict::Handle,
-            Message::Inquire { .. } if ended_epochs.is_limited(from, now) => {
+            FounderMessage::Inquire { .. } if ended_epochs.is_limited(from, now) => {
                 return Verdict::Answer(Vec::new());
             }
-            Message::Propose(proposal) => proposal,
+            FounderMessage::Propose(proposal) => proposal,
             _ => return Verdict::Handle,
         };
         let own = proposal.founder(&self.birth.config().me);
@@ -87,7 +87,7 @@ impl<N: Network> FormationTask<N> {
             return Verdict::Handle;
         }
         let refuse = |reason: String| {
-            Verdict::Answer(vec![Message::Refuse { proposal: proposal.id(), reason }])
+            Verdict::Answer(vec![FounderMessage::Refuse { proposal: proposal.id(), reason }])
         };
         if promises.is_limited(from, now) {
             return refuse("too many births of this proposer have failed".to_owned());

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use muster_formation::birth::wire::to_wire;
-use muster_formation::birth::{Ballot, Draft, Founder, Message, Proposal, config_digest};
+use muster_formation::birth::{
+    Ballot, Founder, FounderMessage, Proposal, ProposalDraft, config_digest,
+};
 use muster_messages::hello::{Candidate, GreetRequest, NodeRole, candidate::State};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -28,23 +30,23 @@ enum Attack {
 fn message(
     attack: Attack,
     config: &Config,
-    attacker: &Identity,
+    attacker: &IdentityKey,
     [victim, other]: [Founder; 2],
-) -> Message {
-    let own = |identity: &Identity, name: &str| Founder {
+) -> FounderMessage {
+    let own = |identity: &IdentityKey, name: &str| Founder {
         public_key: identity.public_key(),
         name: name.parse().unwrap(),
         addresses: vec![address(NOWHERE)],
         epoch: 0,
     };
     let third = match attack {
-        Attack::ProposeWithGhost => own(&Identity::generate(), "ghost"),
+        Attack::ProposeWithGhost => own(&IdentityKey::generate(), "ghost"),
         Attack::Propose | Attack::Inquire => other,
     };
     let mut founders = vec![victim, third, own(attacker, "attacker")];
     founders.sort_by_key(Founder::id);
     let by = attacker.node_id();
-    let draft = Draft {
+    let draft = ProposalDraft {
         token_id: "abcdef".to_owned(),
         founders,
         nonce: rand::random(),
@@ -53,14 +55,14 @@ fn message(
     };
     let proposal = Proposal::new(draft).unwrap().into();
     match attack {
-        Attack::Propose | Attack::ProposeWithGhost => Message::Propose(proposal),
-        Attack::Inquire => Message::Inquire { proposal, ballot: Ballot { round: 1, by } },
+        Attack::Propose | Attack::ProposeWithGhost => FounderMessage::Propose(proposal),
+        Attack::Inquire => FounderMessage::Inquire { proposal, ballot: Ballot { round: 1, by } },
     }
 }
 
 /// Attacks every machine that runs, a hundred times per second each.
 async fn attack(kind: Attack, lab: &Lab, config: &Config) {
-    let attacker = Identity::generate();
+    let attacker = IdentityKey::generate();
     let own = Candidate {
         name: "attacker".to_owned(),
         role: NodeRole::ControlPlane.into(),

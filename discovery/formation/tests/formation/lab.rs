@@ -10,7 +10,7 @@ use muster_messages::hello::{
     Admitted, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, Refusal,
     candidate::State, join_reply::Outcome,
 };
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::{ClusterId, FeatureLevel, PublicKey, Role, UnixMillis};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -20,8 +20,10 @@ use tokio_util::sync::CancellationToken;
 
 use muster_formation::birth::BirthStore;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_formation::network::{Network, PeerSession, Unreachable};
-use muster_formation::{Discovery, Formation, FormationError, FormationSettings, Formed, prepare};
+use muster_formation::network::{PeerDialer, PeerSession, PeerUnreachable};
+use muster_formation::{
+    DiscoveryInputs, Formation, FormationError, FormationOutcome, FormationSettings, prepare,
+};
 
 /// A clock of this program's time. It stands still: machines are compared within seconds.
 pub(super) const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
@@ -52,11 +54,11 @@ impl SimNetwork {
         &self,
         from: SocketAddr,
         to: SocketAddr,
-    ) -> Result<(PublicKey, Formation), Unreachable> {
+    ) -> Result<(PublicKey, Formation), PeerUnreachable> {
         let inner = self.0.lock().unwrap();
         let is_cut = inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from));
         let peer = inner.machines.get(&to).filter(|_| !is_cut).cloned();
-        peer.ok_or_else(|| Unreachable::Failed(format!("cannot dial {to}: no answer")))
+        peer.ok_or_else(|| PeerUnreachable::Failed(format!("cannot dial {to}: no answer")))
     }
 
     pub(super) fn cut(&self, a: usize, b: usize) {
@@ -106,10 +108,10 @@ struct SimSession {
     remote: SocketAddr,
 }
 
-impl Network for SimEndpoint {
+impl PeerDialer for SimEndpoint {
     type Session = SimSession;
 
-    async fn open(&self, remote: SocketAddr) -> Result<SimSession, Unreachable> {
+    async fn open(&self, remote: SocketAddr) -> Result<SimSession, PeerUnreachable> {
         self.network.0.lock().unwrap().dials += 1;
         sleep(LATENCY * 6).await;
         let (peer, _) = self.network.peer(self.address, remote)?;
@@ -123,18 +125,18 @@ impl Network for SimEndpoint {
 }
 
 impl SimSession {
-    async fn across(&self) -> Result<Formation, Unreachable> {
+    async fn across(&self) -> Result<Formation, PeerUnreachable> {
         sleep(LATENCY).await;
         let (key, handle) = self.network.peer(self.own.1, self.remote)?;
         if key == self.peer {
             Ok(handle)
         } else {
-            Err(Unreachable::Failed("another machine".to_owned()))
+            Err(PeerUnreachable::Failed("another machine".to_owned()))
         }
     }
 
-    fn unreachable(&self) -> Unreachable {
-        Unreachable::Failed(format!("{} went away", self.remote))
+    fn unreachable(&self) -> PeerUnreachable {
+        PeerUnreachable::Failed(format!("{} went away", self.remote))
     }
 }
 
@@ -147,7 +149,7 @@ impl PeerSession for SimSession {
         false
     }
 
-    async fn greet(&self, request: GreetRequest) -> Result<GreetReply, Unreachable> {
+    async fn greet(&self, request: GreetRequest) -> Result<GreetReply, PeerUnreachable> {
         self.network.0.lock().unwrap().greetings += 1;
         let handle = self.across().await?;
         let reply = handle.greet(self.own.0, self.own.1, request).await;
@@ -155,14 +157,14 @@ impl PeerSession for SimSession {
         reply.map_err(|_| self.unreachable())
     }
 
-    async fn birth(&self, message: BirthMessage) -> Result<Vec<BirthMessage>, Unreachable> {
+    async fn birth(&self, message: BirthMessage) -> Result<Vec<BirthMessage>, PeerUnreachable> {
         let handle = self.across().await?;
         let reply = handle.birth(self.own.0, message).await;
         self.across().await?;
         reply.map_err(|_| self.unreachable())
     }
 
-    async fn join(&self, _: JoinRequest) -> Result<JoinReply, Unreachable> {
+    async fn join(&self, _: JoinRequest) -> Result<JoinReply, PeerUnreachable> {
         let delay = self.network.0.lock().unwrap().join_delay;
         if let Some(delay) = delay {
             sleep(delay).await;
@@ -218,7 +220,7 @@ impl Config {
 }
 
 pub(super) struct Machine {
-    identity: Arc<Identity>,
+    identity: Arc<IdentityKey>,
     disk: TempDir,
     at: SocketAddr,
     number: usize,
@@ -236,9 +238,9 @@ pub(super) struct Lab {
 impl Lab {
     /// Creates machines, switched off and sorted by node id.
     pub(super) fn new(count: usize) -> Self {
-        let mut keys: Vec<_> = (0..count).map(|_| Identity::generate()).collect();
-        keys.sort_by_key(Identity::node_id);
-        let machine = |(number, identity): (usize, Identity)| {
+        let mut keys: Vec<_> = (0..count).map(|_| IdentityKey::generate()).collect();
+        keys.sort_by_key(IdentityKey::node_id);
+        let machine = |(number, identity): (usize, IdentityKey)| {
             let disk = tempfile::tempdir().unwrap();
             BirthStore::create(disk.path(), identity.node_id()).unwrap();
             Machine {
@@ -282,7 +284,11 @@ impl Lab {
     }
 
     /// Waits until each of these machines belongs to a cluster; returns the results.
-    pub(super) async fn formed(&self, machines: &[usize], within: Duration) -> Vec<Formed> {
+    pub(super) async fn formed(
+        &self,
+        machines: &[usize],
+        within: Duration,
+    ) -> Vec<FormationOutcome> {
         let mut formed = Vec::new();
         for machine in machines {
             let handle = self.machines[*machine].handle.clone().expect("it runs");
@@ -342,10 +348,10 @@ impl Lab {
     }
 }
 
-pub(super) fn cluster(formed: &Formed) -> ClusterId {
+pub(super) fn cluster(formed: &FormationOutcome) -> ClusterId {
     match formed {
-        Formed::Born(certificate) => certificate.cluster_id(),
-        Formed::Joined(admitted) => admitted.cluster_id.as_slice().try_into().unwrap(),
+        FormationOutcome::Born(certificate) => certificate.cluster_id(),
+        FormationOutcome::Joined(admitted) => admitted.cluster_id.as_slice().try_into().unwrap(),
     }
 }
 
@@ -387,7 +393,7 @@ impl Machine {
     }
 
     /// Starts a source that answers each search after the configured time.
-    fn discover(&mut self, config: &Config) -> Discovery {
+    fn discover(&mut self, config: &Config) -> DiscoveryInputs {
         let own = self.at;
         let addresses = |machines: &[usize]| -> BTreeSet<SocketAddr> {
             machines.iter().map(|machine| address(*machine)).filter(|at| *at != own).collect()
@@ -409,7 +415,7 @@ impl Machine {
                 }
             }
         });
-        Discovery { hints: hints_seen, searches, answered: answered_seen }
+        DiscoveryInputs { hints: hints_seen, searches, answered: answered_seen }
     }
 }
 

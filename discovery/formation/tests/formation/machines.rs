@@ -8,7 +8,7 @@ use muster_types::Role;
 use tokio::time::{sleep, timeout};
 
 use crate::lab::{Config, Lab, address, cluster, crashes_at, name, timed};
-use muster_formation::Formed;
+use muster_formation::FormationOutcome;
 use muster_formation::planner::search::SEARCH_TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ async fn three_machines_are_born_within_a_second() {
     let mut lab = Lab::new(3);
     lab.start_all(&Config::new(3, 3));
     let (formed, took) = timed(lab.formed(&[0, 1, 2], SOON)).await;
-    assert!(formed.iter().all(|formed| matches!(formed, Formed::Born(_))), "{formed:?}");
+    assert!(formed.iter().all(|formed| matches!(formed, FormationOutcome::Born(_))), "{formed:?}");
     assert!(formed.iter().all(|other| cluster(other) == cluster(&formed[0])));
     assert!(took < SECOND, "{took:?}");
 }
@@ -57,7 +57,7 @@ async fn three_of_five_candidates_found_and_two_join() {
     lab.start_all(&Config::new(3, 5));
     lab.one_cluster(&[0, 1, 2, 3, 4], SOON).await;
     let formed = lab.formed(&[0, 1, 2, 3, 4], SOON).await;
-    let born = formed.iter().filter(|formed| matches!(formed, Formed::Born(_))).count();
+    let born = formed.iter().filter(|formed| matches!(formed, FormationOutcome::Born(_))).count();
     assert_eq!(born, 3);
 }
 
@@ -145,7 +145,7 @@ async fn a_founder_is_born_at_the_address_that_it_has_by_then() {
     lab.change_address(1, address(8));
     lab.start(2, &config);
     for formed in lab.formed(&[0, 1, 2], SOON).await {
-        let Formed::Born(certificate) = formed else { panic!("{formed:?}") };
+        let FormationOutcome::Born(certificate) = formed else { panic!("{formed:?}") };
         let found = |n: usize| {
             let founders = certificate.founders().iter();
             let mut founders = founders.filter(|f| f.name.as_str() == name(n));

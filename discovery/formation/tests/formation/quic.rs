@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 
 use muster_formation::birth::BirthStore;
 use muster_formation::birth::failpoint::FailPointHook;
-use muster_formation::{self, Discovery, Formation, FormationSettings, Formed, QuicNetwork};
+use muster_formation::{
+    self, DiscoveryInputs, Formation, FormationOutcome, FormationSettings, QuicNetwork,
+};
 use muster_messages::hello::{
     AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
 };
-use muster_pki::identity::Identity;
-use muster_pki::token::{Token, TokenId, Verifier};
+use muster_pki::identity::IdentityKey;
+use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_services::node::node_server::NodeServer;
-use muster_transport::endpoint::{self, Bind, Caller, Endpoint, Trust};
-use muster_transport::hello::{self, AuthenticatedPeer, HelloHandler, Rejection};
+use muster_transport::endpoint::{self, ClusterTrust, Endpoint, EndpointOptions, RpcCaller};
+use muster_transport::hello::{self, AuthenticatedPeer, HelloHandler, PeerRejection};
 use muster_types::{FeatureLevel, Role, UnixMillis};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -32,7 +34,11 @@ struct FormationHandler {
 
 #[tonic::async_trait]
 impl HelloHandler for FormationHandler {
-    async fn verifier(&self, _: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status> {
+    async fn verifier(
+        &self,
+        _: &RpcCaller,
+        token: &TokenId,
+    ) -> Result<Option<TokenVerifier>, Status> {
         Ok((token == self.token.id()).then(|| self.token.verifier()))
     }
 
@@ -41,7 +47,7 @@ impl HelloHandler for FormationHandler {
         peer: AuthenticatedPeer,
         request: GreetRequest,
     ) -> Result<GreetReply, Status> {
-        let Caller { public_key, remote, .. } = peer.caller;
+        let RpcCaller { public_key, remote, .. } = peer.caller;
         let reply = self.formation.greet(public_key, remote, request).await;
         reply.map_err(|error| Status::failed_precondition(error.to_string()))
     }
@@ -59,7 +65,7 @@ impl HelloHandler for FormationHandler {
         Ok(JoinReply::default())
     }
 
-    async fn renew(&self, _: Caller) -> Result<RenewReply, Status> {
+    async fn renew(&self, _: RpcCaller) -> Result<RenewReply, Status> {
         Ok(RenewReply::default())
     }
 
@@ -67,7 +73,7 @@ impl HelloHandler for FormationHandler {
         Ok(AnchorReply::default())
     }
 
-    fn on_rejection(&self, _: Rejection) {}
+    fn on_rejection(&self, _: PeerRejection) {}
 }
 
 struct Node {
@@ -77,22 +83,22 @@ struct Node {
     stop: CancellationToken,
     _tasks: JoinSet<()>,
     _disk: TempDir,
-    _trust: watch::Sender<Arc<Trust>>,
+    _trust: watch::Sender<Arc<ClusterTrust>>,
 }
 
 impl Node {
     fn start(number: usize, token: &Token) -> Self {
-        let identity = Arc::new(Identity::generate());
-        let (trusting, trust) = watch::channel(Arc::new(Trust::default()));
+        let identity = Arc::new(IdentityKey::generate());
+        let (trusting, trust) = watch::channel(Arc::new(ClusterTrust::default()));
         let address = "127.0.0.1:0".parse().unwrap();
-        let bind = Bind { address, identity: Arc::clone(&identity), trust };
+        let bind = EndpointOptions { address, identity: Arc::clone(&identity), trust };
         let (endpoint, listener) = Endpoint::bind(bind).unwrap();
         let address = endpoint.local_address().unwrap();
         let disk = tempfile::tempdir().unwrap();
         let store = BirthStore::create(disk.path(), identity.node_id()).unwrap();
         let (hints, seen) = watch::channel(Arc::default());
         let (searches, answered) = (watch::Sender::new(1), watch::channel(u64::MAX).1);
-        let discovery = Discovery { hints: seen, searches, answered };
+        let discovery = DiscoveryInputs { hints: seen, searches, answered };
         let settings = FormationSettings {
             identity,
             name: format!("cp-{number}").parse().unwrap(),
@@ -111,11 +117,11 @@ impl Node {
         let (handle, task) =
             muster_formation::prepare(settings, store, network, discovery).unwrap();
         let handler = FormationHandler { token: token.clone(), formation: handle.clone() };
-        let hello = hello::Server::new(Arc::new(handler)).service();
+        let hello = hello::AuthenticatingHelloServer::new(Arc::new(handler)).service();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let (ended, running) = (stop.clone(), stop.clone());
-        let node = endpoint::service(NodeServer::new(muster_kit::Echo::default()));
+        let node = endpoint::service(NodeServer::new(muster_kit::EchoService::default()));
         tasks.spawn(async move { listener.run(hello, node, ended).await });
         tasks.spawn(async move { task.run(running).await.unwrap() });
         Self { handle, address, hints, stop, _tasks: tasks, _disk: disk, _trust: trusting }
@@ -142,7 +148,7 @@ async fn three_nodes_are_born_over_quic() {
         let waiting = || node.handle.candidate().borrow().waiting_for.clone();
         let formed = timeout(Duration::from_secs(20), node.handle.formed()).await;
         let formed = formed.unwrap_or_else(|_| panic!("not born; waiting for {}", waiting()));
-        let Some(Formed::Born(certificate)) = formed else { panic!("{formed:?}") };
+        let Some(FormationOutcome::Born(certificate)) = formed else { panic!("{formed:?}") };
         certificate.verify().unwrap();
         clusters.insert(certificate.cluster_id());
     }

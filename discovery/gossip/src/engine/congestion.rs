@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use muster_transport::endpoint::MAX_DATAGRAM_SESSIONS;
 use muster_types::NodeId;
 
-use super::Engine;
+use super::GossipEngine;
 use crate::identity::{is_announce, is_indirect_ping, is_optional};
 use crate::roster::MemberIndex;
 
@@ -122,7 +122,7 @@ pub(super) enum ProbeKind {
     Skipped,
 }
 
-impl Engine {
+impl GossipEngine {
     /// Notes the round trip time of a handshake with a member that this node has dialled.
     pub fn on_handshake(&mut self, now: Instant, peer: NodeId, round_trip: Duration) {
         self.congestion.on_handshake(peer, round_trip, now);

@@ -4,17 +4,17 @@ use std::time::Instant;
 
 use foca::Member;
 
-use super::{Effect, Engine};
+use super::{GossipEffect, GossipEngine};
 use crate::identity::MemberIdentity;
 use crate::roster::MemberIndex;
-use crate::wire::{self, ControlMessage, Preamble};
+use crate::wire::{self, ControlMessage, DatagramHeader};
 
-impl Engine {
+impl GossipEngine {
     pub(super) fn on_control(
         &mut self,
         now: Instant,
         index: MemberIndex,
-        preamble: &Preamble,
+        preamble: &DatagramHeader,
         control: ControlMessage,
     ) {
         let sender = MemberIdentity { index, run_number: preamble.run_number };
@@ -48,13 +48,13 @@ impl Engine {
 
     pub(super) fn send_control_to(&mut self, to: MemberIdentity, control: &ControlMessage) {
         let Some(receiver) = self.roster.node(to.index) else { return };
-        let preamble = Preamble {
+        let preamble = DatagramHeader {
             run_number: self.run_number(),
             incarnation: self.incarnation,
             to_run_number: to.run_number,
             meta_version: self.metadata.version(),
         };
         let datagram = wire::encode(&preamble, control);
-        self.effects.push(Effect::Send { to: receiver, datagram, is_optional: false });
+        self.effects.push(GossipEffect::Send { to: receiver, datagram, is_optional: false });
     }
 }

@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{ConfigVersion, NodeId};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use super::{Effect, Engine, EngineParams};
+use super::{GossipEffect, GossipEngine, GossipEngineParams};
 use crate::wire::compat::as_later_version;
-use crate::{GossipSettings, LivenessState, MAX_DATAGRAM, NodeMeta, Roster};
+use crate::{GossipDirectory, GossipSettings, LivenessState, MAX_DATAGRAM, NodeMeta};
 
 fn member(number: u8) -> NodeId {
     NodeId::from_bytes([number; 32])
 }
 
-fn engine(number: u8, now: Instant) -> Engine {
+fn engine(number: u8, now: Instant) -> GossipEngine {
     let members: BTreeSet<_> = (1..=4).map(member).collect();
-    let start = EngineParams {
+    let start = GossipEngineParams {
         me: member(number),
         run_number: 5,
         settings: GossipSettings::default(),
-        roster: Arc::new(Roster::default().with_members(&members)),
+        roster: Arc::new(GossipDirectory::default().with_members(&members)),
         rng: StdRng::seed_from_u64(u64::from(number)),
     };
-    Engine::new(start, now).expect("the engine is in the roster")
+    GossipEngine::new(start, now).expect("the engine is in the roster")
 }
 
 /// Encodes the datagrams of three engines in a second as input, each behind its length and as `sent`
@@ -46,7 +46,7 @@ fn conversation(sent: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
         for from in 0..3 {
             engines[from].tick(now);
             for effect in engines[from].take_effects() {
-                let Effect::Send { to, datagram, .. } = effect else { continue };
+                let GossipEffect::Send { to, datagram, .. } = effect else { continue };
                 let datagram = sent(&datagram);
                 let Some(to) = (1..=3).position(|n| member(n) == to) else { continue };
                 let sender = u8::try_from(from + 1).expect("three");
@@ -94,19 +94,19 @@ fn gossip() {
         match last {
             Some(error) => refused(error),
             None if taken == 0 => refused("no datagram"),
-            None => Verdict::Accepted,
+            None => FuzzVerdict::Accepted,
         }
     });
 }
 
 /// Checks that only members are named and sent to, in datagrams that others accept, and that timers
 /// stay bounded.
-fn bounded(engine: &mut Engine, now: Instant) {
+fn bounded(engine: &mut GossipEngine, now: Instant) {
     let view = engine.view(now);
     assert!(view.keys().copied().eq((1..=4).map(member)), "{view:?}");
     assert_eq!(view[&member(1)].state, LivenessState::Alive, "it stays alive after any input");
     for effect in engine.take_effects() {
-        if let Effect::Send { to, datagram, .. } = effect {
+        if let GossipEffect::Send { to, datagram, .. } = effect {
             assert!(datagram.len() <= MAX_DATAGRAM, "{} bytes", datagram.len());
             assert!(view.contains_key(&to) && to != member(1), "{to:?}");
         }

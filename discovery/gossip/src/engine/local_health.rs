@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Engine;
+use super::GossipEngine;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
 use crate::roster::MemberIndex;
@@ -44,7 +44,7 @@ impl LocalHealth {
     }
 }
 
-impl Engine {
+impl GossipEngine {
     /// Notifies a suspect, which foca declares down unless it refutes in time.
     pub(super) fn notify_suspect(&mut self, now: Instant, id: MemberIdentity, incarnation: u16) {
         self.health.clear_suspicion(id);

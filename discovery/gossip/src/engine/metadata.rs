@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use muster_transport::limits::RateLimiter;
 
-use super::Engine;
+use super::GossipEngine;
 use crate::identity::RunNumber;
 use crate::outbox::Task;
 use crate::roster::MemberIndex;
-use crate::wire::{self, ControlMessage, NodeMeta, Preamble};
+use crate::wire::{self, ControlMessage, DatagramHeader, NodeMeta};
 
 /// Maximum burst of changes that one member's metadata makes here, and the interval after which one
 /// more is accepted. Every member writes a changed address to its disk.
@@ -73,7 +73,7 @@ impl MetadataStore {
         &mut self,
         now: Instant,
         index: MemberIndex,
-        preamble: &Preamble,
+        preamble: &DatagramHeader,
         meta: NodeMeta,
     ) -> bool {
         let meta = Arc::new(meta);
@@ -94,7 +94,7 @@ impl MetadataStore {
     }
 }
 
-impl Engine {
+impl GossipEngine {
     /// Replaces this node's metadata.
     pub fn set_meta(&mut self, now: Instant, meta: &NodeMeta) {
         let meta = Arc::new(wire::truncated(meta));
@@ -141,7 +141,7 @@ impl Engine {
         &mut self,
         now: Instant,
         index: MemberIndex,
-        preamble: &Preamble,
+        preamble: &DatagramHeader,
     ) {
         let known = self.metadata.known.entry(index).or_default();
         let newer = preamble.meta_version > 0

@@ -13,11 +13,11 @@ use bytes::Buf;
 use foca::{Codec as _, Header, Member, Message, State, Timer, TimerToken};
 use muster_types::NodeId;
 
-use super::Engine;
+use super::GossipEngine;
 use super::congestion::ProbeKind;
-use crate::identity::{LocalCodec, MemberIdentity};
+use crate::identity::{MemberIdentity, MemberIndexCodec};
 use crate::outbox::Task;
-use crate::roster::{MemberIndex, Roster};
+use crate::roster::{GossipDirectory, MemberIndex};
 
 /// Number of rings. A member has lasting sessions with at most twice as many others: those that it
 /// probes, and those that probe it. The union of a few random rings spreads updates as quickly as
@@ -67,7 +67,9 @@ impl Prober {
     /// Notes an answer to the probe in progress, from the target or through a helper.
     pub(super) fn on_packet(&mut self, packet: impl Buf) {
         let Some(probe) = &mut self.current else { return };
-        let Ok(Header { src, message, .. }) = LocalCodec.decode_header(packet) else { return };
+        let Ok(Header { src, message, .. }) = MemberIndexCodec.decode_header(packet) else {
+            return;
+        };
         probe.is_answered |= match message {
             Message::Ack(number) => src == probe.target && number == self.number,
             Message::ForwardedAck { origin, probe_number } => {
@@ -100,7 +102,7 @@ impl Prober {
     }
 }
 
-impl Engine {
+impl GossipEngine {
     /// Ends the latest probe and starts the next one.
     pub(super) fn probe(&mut self, now: Instant, cycle: TimerToken) {
         if cycle != self.prober.cycle || self.seen() == 0 {
@@ -189,7 +191,7 @@ impl Engine {
 }
 
 /// Returns the members that `me` probes while all of the roster are alive.
-pub(super) fn first_targets(roster: &Roster, me: MemberIndex) -> Vec<MemberIndex> {
+pub(super) fn first_targets(roster: &GossipDirectory, me: MemberIndex) -> Vec<MemberIndex> {
     let Some(id) = roster.node(me) else { return Vec::new() };
     successors(&id, roster.iter().filter(|(index, _)| *index != me).collect())
 }

@@ -10,11 +10,11 @@ use muster_types::backoff::Backoff;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::Engine;
+use super::GossipEngine;
 use super::probe::first_targets;
 use crate::identity::MemberIdentity;
 use crate::outbox::Task;
-use crate::roster::{MemberIndex, Roster};
+use crate::roster::{GossipDirectory, MemberIndex};
 use crate::settings::GossipSettings;
 
 /// Number of members that search at the full rate. In a larger group each searches less often.
@@ -39,7 +39,7 @@ pub(super) struct Reconnect {
 
 impl Reconnect {
     pub(super) fn new(
-        roster: &Roster,
+        roster: &GossipDirectory,
         me: MemberIndex,
         settings: &GossipSettings,
         rng: &mut StdRng,
@@ -84,7 +84,7 @@ impl Reconnect {
     }
 }
 
-impl Engine {
+impl GossipEngine {
     /// Asks the next missing members for an answer and for the members that they see. Replaces a
     /// round that is already scheduled: two scheduled rounds would both repeat indefinitely.
     pub(super) fn reconnect(&mut self, now: Instant) {

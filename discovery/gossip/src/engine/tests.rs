@@ -12,26 +12,26 @@ fn id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 32])
 }
 
-fn roster(numbers: &[u8]) -> Arc<Roster> {
+fn roster(numbers: &[u8]) -> Arc<GossipDirectory> {
     let members: BTreeSet<_> = numbers.iter().map(|n| id(*n)).collect();
-    Arc::new(Roster::default().with_members(&members))
+    Arc::new(GossipDirectory::default().with_members(&members))
 }
 
-fn engine(n: u8, members: &[u8], now: Instant) -> Engine {
-    let start = EngineParams {
+fn engine(n: u8, members: &[u8], now: Instant) -> GossipEngine {
+    let start = GossipEngineParams {
         me: id(n),
         run_number: 1,
         settings: GossipSettings::default(),
         roster: roster(members),
         rng: StdRng::seed_from_u64(u64::from(n)),
     };
-    Engine::new(start, now).expect("in the roster")
+    GossipEngine::new(start, now).expect("in the roster")
 }
 
 /// Delivers all datagrams between the engines for `span`. Returns the ids that were sent to, and
 /// the number of members declared down.
 fn run(
-    engines: &mut [(u8, &mut Engine)],
+    engines: &mut [(u8, &mut GossipEngine)],
     from: Instant,
     span: Duration,
 ) -> (BTreeSet<NodeId>, usize) {
@@ -45,12 +45,12 @@ fn run(
             engine.tick(now);
             for effect in engine.take_effects() {
                 let (to, datagram) = match effect {
-                    Effect::Send { to, datagram, .. } => (to, datagram),
-                    Effect::Down(_) => {
+                    GossipEffect::Send { to, datagram, .. } => (to, datagram),
+                    GossipEffect::Down(_) => {
                         downs += 1;
                         continue;
                     }
-                    Effect::Up(_) => continue,
+                    GossipEffect::Up(_) => continue,
                 };
                 asked.insert(to);
                 if let Some((_, receiver)) = engines.iter_mut().find(|(n, _)| id(*n) == to) {
@@ -66,14 +66,14 @@ fn run(
 #[test]
 fn a_node_outside_the_directory_is_ignored() {
     let now = Instant::now();
-    let start = EngineParams {
+    let start = GossipEngineParams {
         me: id(9),
         run_number: 1,
         settings: GossipSettings::default(),
         roster: roster(&[1, 2]),
         rng: StdRng::seed_from_u64(0),
     };
-    assert!(Engine::new(start, now).is_none());
+    assert!(GossipEngine::new(start, now).is_none());
 
     // Node 3 has a directory in which it exists; nodes 1 and 2 do not know it (yet).
     let mut a = engine(1, &[1, 2], now);
@@ -127,7 +127,7 @@ fn a_missing_member_is_searched_for_indefinitely_at_a_bounded_rate() {
 fn directory_changes_reschedule_the_search_and_add_none() {
     let now = Instant::now();
     let (mut alone, mut busy) = (engine(1, &[1, 2], now), engine(1, &[1, 2], now));
-    let change = |engine: &mut Engine, at, members: &[u8]| {
+    let change = |engine: &mut GossipEngine, at, members: &[u8]| {
         let members: BTreeSet<_> = members.iter().map(|n| id(*n)).collect();
         assert!(engine.set_roster(at, Arc::new(engine.roster().with_members(&members))));
     };
@@ -148,7 +148,7 @@ fn directory_changes_reschedule_the_search_and_add_none() {
 }
 
 /// Returns the number of datagrams that a lone engine sends in `span` after `from`.
-fn sends(engine: &mut Engine, from: Instant, span: Duration) -> usize {
+fn sends(engine: &mut GossipEngine, from: Instant, span: Duration) -> usize {
     let mut sent = engine.take_effects().len();
     while let Some(at) = engine.next_deadline().filter(|at| *at < from + span) {
         engine.tick(at);
@@ -167,7 +167,8 @@ fn metadata_is_accepted_from_its_owner_only_once_per_version() {
     assert_eq!(b.view(now)[&id(1)].meta, Some(Arc::new(meta(1))));
     assert!(b.take_changed());
     // An old one that comes late.
-    let preamble = Preamble { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 1 };
+    let preamble =
+        DatagramHeader { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 1 };
     let late = wire::encode(&preamble, &ControlMessage::Meta(meta(9)));
     b.receive(now, id(1), &late).unwrap();
     assert_eq!(b.view(now)[&id(1)].meta, Some(Arc::new(meta(1))));
@@ -196,7 +197,8 @@ fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
 
 /// A datagram of a member with one entry about another.
 fn claim(about: u8, run_number: RunNumber, state: foca::State) -> Vec<u8> {
-    let preamble = Preamble { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 0 };
+    let preamble =
+        DatagramHeader { run_number: 1, incarnation: 0, to_run_number: 1, meta_version: 0 };
     let mut datagram = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     datagram[0] = 0x10;
     datagram.extend([8, 0, 0, 1, 23]); // updates only: one entry of 23 bytes
@@ -212,7 +214,7 @@ fn claim(about: u8, run_number: RunNumber, state: foca::State) -> Vec<u8> {
 fn no_claim_of_a_run_number_holds_a_member_down() {
     let mut now = Instant::now();
     let (mut a, mut b) = (engine(1, &[1, 2, 3], now), engine(2, &[1, 2, 3], now));
-    let settle = |a: &mut Engine, b: &mut Engine, now: &mut Instant| {
+    let settle = |a: &mut GossipEngine, b: &mut GossipEngine, now: &mut Instant| {
         run(&mut [(1, a), (2, b)], *now, Duration::from_secs(5));
         *now += Duration::from_secs(5);
         let seen = (a.view(*now)[&id(2)].state, b.view(*now)[&id(1)].state);
@@ -222,8 +224,12 @@ fn no_claim_of_a_run_number_holds_a_member_down() {
     for run_number in [RunNumber::MAX, RunNumber::MAX - 1, MAX_CLAIMED_RUN_NUMBER] {
         a.receive(now, id(3), &claim(2, run_number, foca::State::Down)).unwrap();
         b.receive(now, id(3), &claim(2, run_number, foca::State::Down)).unwrap();
-        let preamble =
-            Preamble { run_number: 1, incarnation: 0, to_run_number: run_number, meta_version: 0 };
+        let preamble = DatagramHeader {
+            run_number: 1,
+            incarnation: 0,
+            to_run_number: run_number,
+            meta_version: 0,
+        };
         b.receive(now, id(3), &wire::encode(&preamble, &ControlMessage::Refute)).unwrap();
         settle(&mut a, &mut b, &mut now);
     }
@@ -239,18 +245,19 @@ fn a_sender_with_an_earlier_run_number_is_corrected() {
     let now = Instant::now();
     let mut b = engine(2, &[1, 2], now);
     b.take_effects();
-    let earlier = Preamble { run_number: 1, incarnation: 0, to_run_number: 0, meta_version: 0 };
+    let earlier =
+        DatagramHeader { run_number: 1, incarnation: 0, to_run_number: 0, meta_version: 0 };
     b.receive(now, id(1), &wire::encode(&earlier, &ControlMessage::Refute)).unwrap();
     let roster = roster(&[1, 2]);
     let sent = b.take_effects().into_iter().filter_map(|effect| match effect {
-        Effect::Send { to, datagram, .. } if to == id(1) => {
+        GossipEffect::Send { to, datagram, .. } if to == id(1) => {
             let me = MemberIdentity { index: roster.index(&id(1)).unwrap(), run_number: 1 };
             wire::decode(&datagram, &roster, me.index, me).unwrap()
         }
         _ => None,
     });
     let answers: Vec<_> =
-        sent.filter(|(_, body)| *body == Body::Control(ControlMessage::Refute)).collect();
+        sent.filter(|(_, body)| *body == DatagramBody::Control(ControlMessage::Refute)).collect();
     assert_eq!(answers.len(), 1);
     assert_eq!((answers[0].0.run_number, answers[0].0.to_run_number), (1, 1));
 }
@@ -260,8 +267,8 @@ fn time_in_which_this_process_did_not_run_is_not_counted() {
     let now = Instant::now();
     let (mut a, mut b) = (engine(1, &[1, 2], now), engine(2, &[1, 2], now));
     run(&mut [(1, &mut a), (2, &mut b)], now, Duration::from_secs(2));
-    let state = |a: &Engine| a.view(now)[&id(2)].state;
-    let next = |a: &mut Engine| {
+    let state = |a: &GossipEngine| a.view(now)[&id(2)].state;
+    let next = |a: &mut GossipEngine| {
         let at = a.next_deadline().unwrap();
         a.tick(at);
         at
@@ -293,7 +300,7 @@ fn the_sender_of_a_datagram_is_the_peer_of_its_session() {
         let now = start + Duration::from_millis(10) * step;
         impersonated.tick(now);
         for effect in impersonated.take_effects() {
-            if let Effect::Send { to, datagram, .. } = effect
+            if let GossipEffect::Send { to, datagram, .. } = effect
                 && to == id(1)
             {
                 receiver.receive(now, id(3), &datagram).unwrap();
@@ -313,7 +320,8 @@ fn an_unknown_datagram_is_counted_apart_and_changes_nothing() {
     let mut a = engine(1, &[1, 2], now);
     a.take_effects();
     let before = a.view(now);
-    let preamble = Preamble { run_number: 9, incarnation: 0, to_run_number: 9, meta_version: 9 };
+    let preamble =
+        DatagramHeader { run_number: 9, incarnation: 0, to_run_number: 9, meta_version: 9 };
     let mut unknown = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
     unknown[0] = 0x15;
     assert_eq!(a.receive(now, id(2), &unknown), Err(DatagramError::UnknownKind(0x15)));

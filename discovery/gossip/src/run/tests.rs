@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use muster_pki::identity::{Identity, node_id};
+use muster_pki::identity::{IdentityKey, node_id};
 use muster_types::Role;
 use rand::SeedableRng;
 use tokio::task::JoinSet;
 
 use super::*;
 use crate::LivenessState;
-use muster_transport::endpoint::Peer;
+use muster_transport::endpoint::DirectoryEntry;
 
 /// Inboxes of the reachable members; a full inbox loses the datagram.
 struct Wires {
@@ -55,17 +55,17 @@ struct Node {
 }
 
 fn cluster(members: u8) -> Vec<Node> {
-    let peers: Vec<Peer> = (0..members)
-        .map(|n| Peer {
-            public_key: Identity::generate().public_key(),
+    let peers: Vec<DirectoryEntry> = (0..members)
+        .map(|n| DirectoryEntry {
+            public_key: IdentityKey::generate().public_key(),
             name: format!("m{n}").parse().unwrap(),
             role: Role::Worker,
             addresses: Vec::new(),
         })
         .collect();
-    let id = |peer: &Peer| node_id(&peer.public_key);
+    let id = |peer: &DirectoryEntry| node_id(&peer.public_key);
     let directory = peers.iter().map(|peer| (id(peer), Arc::new(peer.clone()))).collect();
-    let (_trust, trusted) = watch::channel(Arc::new(Trust { credentials: None, directory }));
+    let (_trust, trusted) = watch::channel(Arc::new(ClusterTrust { credentials: None, directory }));
     let (inboxes, mail): (HashMap<_, _>, Vec<_>) = peers
         .iter()
         .map(|peer| {
@@ -73,7 +73,7 @@ fn cluster(members: u8) -> Vec<Node> {
             ((id(peer), inbox), mail)
         })
         .unzip();
-    let node = |(peer, inbox): (&Peer, _)| {
+    let node = |(peer, inbox): (&DirectoryEntry, _)| {
         let counts: Arc<Counts> = Arc::default();
         let params = GossipParams {
             me: id(peer),

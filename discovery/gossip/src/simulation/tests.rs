@@ -4,21 +4,21 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn cluster(members: usize, seed: u64, settings: GossipSettings) -> Simulation {
-    let mut simulation = Simulation::new(members, seed, settings, Instant::now());
+fn cluster(members: usize, seed: u64, settings: GossipSettings) -> GossipSimulation {
+    let mut simulation = GossipSimulation::new(members, seed, settings, Instant::now());
     simulation.start_all();
     simulation
 }
 
-fn settled(members: usize, seed: u64) -> Simulation {
+fn settled(members: usize, seed: u64) -> GossipSimulation {
     let mut simulation = cluster(members, seed, GossipSettings::default());
-    simulation.until(10 * SECOND, Simulation::converged).expect("all see all");
+    simulation.until(10 * SECOND, GossipSimulation::converged).expect("all see all");
     simulation.run_for(2 * SECOND);
     simulation.take_tally();
     simulation
 }
 
-fn downs(simulation: &mut Simulation) -> u64 {
+fn downs(simulation: &mut GossipSimulation) -> u64 {
     let tally = simulation.take_tally();
     assert!(tally.iter().all(|member| member.rejected == 0), "every datagram is readable");
     tally.iter().map(|member| member.downs).sum()
@@ -34,7 +34,7 @@ fn meta(last: u8) -> NodeMeta {
 }
 
 /// Returns the number of running members that have this metadata of `target`.
-fn informed(simulation: &Simulation, target: usize, meta: &NodeMeta) -> usize {
+fn informed(simulation: &GossipSimulation, target: usize, meta: &NodeMeta) -> usize {
     simulation
         .running()
         .filter(|index| {
@@ -48,7 +48,7 @@ fn informed(simulation: &Simulation, target: usize, meta: &NodeMeta) -> usize {
 fn forty_members_that_start_together_all_see_each_other_within_800_ms() {
     for seed in 0..10 {
         let mut s = cluster(40, seed, GossipSettings::default());
-        let took = s.until(10 * SECOND, Simulation::converged).expect("all see all");
+        let took = s.until(10 * SECOND, GossipSimulation::converged).expect("all see all");
         assert!(took <= Duration::from_millis(800), "seed {seed}: {took:?}");
         assert_eq!(downs(&mut s), 0);
     }
@@ -60,7 +60,7 @@ fn a_killed_member_is_noticed_by_all_forty_within_4_s() {
         .map(|seed| {
             let mut s = settled(40, seed);
             s.kill(3);
-            let took = s.until(20 * SECOND, Simulation::converged).expect("noticed by all");
+            let took = s.until(20 * SECOND, GossipSimulation::converged).expect("noticed by all");
             assert_eq!(downs(&mut s), 39, "seed {seed}: once by each, no other member");
             took
         })
@@ -75,13 +75,14 @@ fn a_fifth_of_all_datagrams_lost_raises_no_false_alarm() {
     for seed in 0..2 {
         let mut s = cluster(40, seed, GossipSettings::default());
         s.network.loss = 0.2;
-        s.until(10 * SECOND, Simulation::converged).expect("all see all");
+        s.until(10 * SECOND, GossipSimulation::converged).expect("all see all");
         s.run_for(180 * SECOND);
         assert_eq!(downs(&mut s), 0, "seed {seed}");
         let bumped = s.running().filter(|index| s.engine(*index).unwrap().run_number() > 1).count();
         assert_eq!(bumped, 0, "seed {seed}: no member was declared down");
         s.kill(7);
-        let took = s.until(30 * SECOND, Simulation::converged).expect("a real death is noticed");
+        let took =
+            s.until(30 * SECOND, GossipSimulation::converged).expect("a real death is noticed");
         assert!(took <= 10 * SECOND, "seed {seed}: {took:?}");
     }
 }
@@ -101,11 +102,12 @@ fn both_halves_of_a_partition_lose_each_other_and_merge_again() {
     for seed in 0..3 {
         let mut s = settled(40, seed);
         (0..20).for_each(|index| s.set_group(index, 1));
-        let apart = |s: &Simulation| s.running().all(|index| s.engine(index).unwrap().seen() == 19);
+        let apart =
+            |s: &GossipSimulation| s.running().all(|index| s.engine(index).unwrap().seen() == 19);
         s.until(30 * SECOND, apart).expect("each half sees itself only");
         s.run_for(60 * SECOND);
         s.heal();
-        let took = s.until(30 * SECOND, Simulation::converged).expect("all see all again");
+        let took = s.until(30 * SECOND, GossipSimulation::converged).expect("all see all again");
         assert!(took <= 10 * SECOND, "seed {seed}: {took:?}");
         s.take_tally();
         s.run_for(10 * SECOND);
@@ -121,7 +123,7 @@ fn one_member_cut_off_from_all_comes_back() {
     s.until(20 * SECOND, |s| s.engine(1).unwrap().seen() == 3).expect("no member sees it");
     s.run_for(300 * SECOND);
     s.heal();
-    s.until(10 * SECOND, Simulation::converged).expect("all see all again");
+    s.until(10 * SECOND, GossipSimulation::converged).expect("all see all again");
 }
 
 #[test]
@@ -141,7 +143,7 @@ fn a_restarted_member_is_the_same_member_in_a_new_run_number() {
     s.kill(4);
     s.run_for(SECOND / 2);
     s.start(4, 2);
-    s.until(5 * SECOND, Simulation::converged).expect("all see all");
+    s.until(5 * SECOND, GossipSimulation::converged).expect("all see all");
     s.run_for(5 * SECOND);
     assert_eq!(downs(&mut s), 0, "back before its absence was noticed");
     let view = s.engine(0).unwrap().view(s.now);
@@ -156,9 +158,9 @@ fn a_clock_set_back_does_not_keep_a_restarted_member_out() {
         s.start(4, 1_000_000);
         s.run_for(10 * SECOND);
         s.kill(4);
-        s.until(20 * SECOND, Simulation::converged).expect("noticed");
+        s.until(20 * SECOND, GossipSimulation::converged).expect("noticed");
         s.start(4, run_number);
-        s.until(10 * SECOND, Simulation::converged).expect("seen again");
+        s.until(10 * SECOND, GossipSimulation::converged).expect("seen again");
         let now = s.engine(4).unwrap().run_number();
         assert!(now > 1_000_000, "above the run number that the others remember: {now}");
     }
@@ -168,7 +170,7 @@ fn a_clock_set_back_does_not_keep_a_restarted_member_out() {
 fn a_leaving_member_is_down_at_once() {
     let mut s = settled(40, 4);
     s.stop(4);
-    let took = s.until(10 * SECOND, Simulation::converged).expect("noticed");
+    let took = s.until(10 * SECOND, GossipSimulation::converged).expect("noticed");
     assert!(took <= SECOND, "{took:?}");
 }
 
@@ -180,7 +182,7 @@ fn a_resumed_member_raises_no_false_alarm() {
         s.run_for(30 * SECOND);
         assert_eq!(downs(&mut s), 9, "the others declared it down");
         s.resume(4);
-        s.until(10 * SECOND, Simulation::converged).expect("all see all again");
+        s.until(10 * SECOND, GossipSimulation::converged).expect("all see all again");
         s.run_for(10 * SECOND);
         assert_eq!(downs(&mut s), 0, "seed {seed}");
     }
@@ -235,13 +237,13 @@ fn an_idle_member_sends_little_and_sleeps_much() {
 
 #[test]
 fn a_large_group_that_has_met_before_notices_a_death() {
-    let mut s = Simulation::new(300, 9, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(300, 9, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     assert!(s.converged());
     assert_eq!(downs(&mut s), 0);
     s.kill(7);
-    let took = s.until(20 * SECOND, Simulation::converged).expect("noticed");
+    let took = s.until(20 * SECOND, GossipSimulation::converged).expect("noticed");
     assert!(took <= 6 * SECOND, "{took:?}");
     assert_eq!(downs(&mut s), 299);
 }
@@ -250,7 +252,7 @@ fn a_large_group_that_has_met_before_notices_a_death() {
 #[test]
 fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
     let members = std::env::var("MUSTER_GOSSIP_MEMBERS").map_or(1000, |text| text.parse().unwrap());
-    let mut s = Simulation::new(members, 12, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(members, 12, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(10 * SECOND);
     assert_eq!(downs(&mut s), 0);
@@ -259,7 +261,7 @@ fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
     assert_eq!(opened, 0, "sessions opened while nothing changes");
     assert!((0..members).all(|index| s.sessions(index) <= 32));
     s.kill(7);
-    let took = s.until(20 * SECOND, Simulation::converged).expect("noticed");
+    let took = s.until(20 * SECOND, GossipSimulation::converged).expect("noticed");
     assert!(took <= 6 * SECOND, "{took:?}");
     assert_eq!(downs(&mut s), members as u64 - 1, "once by each, no other member");
 }
@@ -268,7 +270,7 @@ fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
 /// had as many handshakes on its return.
 #[test]
 fn members_of_a_large_group_share_the_search_for_one_that_is_down() {
-    let mut s = Simulation::new(500, 13, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(500, 13, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     s.kill(7);
@@ -278,21 +280,22 @@ fn members_of_a_large_group_share_the_search_for_one_that_is_down() {
     let searches: u64 = s.take_tally().iter().map(|member| member.unanswered).sum();
     assert!((100..1500).contains(&searches), "{searches} in 10 s");
     s.start(7, 2);
-    let took = s.until(20 * SECOND, Simulation::converged).expect("all see all");
+    let took = s.until(20 * SECOND, GossipSimulation::converged).expect("all see all");
     assert!(took <= 4 * SECOND, "{took:?}");
 }
 
 #[test]
 fn both_halves_of_a_large_group_merge_again() {
-    let mut s = Simulation::new(150, 14, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(150, 14, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(5 * SECOND);
     (0..75).for_each(|index| s.set_group(index, 1));
-    let apart = |s: &Simulation| s.running().all(|index| s.engine(index).unwrap().seen() == 74);
+    let apart =
+        |s: &GossipSimulation| s.running().all(|index| s.engine(index).unwrap().seen() == 74);
     s.until(60 * SECOND, apart).expect("each half sees itself only");
     s.run_for(60 * SECOND);
     s.heal();
-    let took = s.until(60 * SECOND, Simulation::converged).expect("all see all again");
+    let took = s.until(60 * SECOND, GossipSimulation::converged).expect("all see all again");
     assert!(took <= 30 * SECOND, "{took:?}");
 }
 
@@ -300,19 +303,19 @@ fn both_halves_of_a_large_group_merge_again() {
 /// took 9.5 s to see the last one.
 #[test]
 fn one_that_comes_back_to_a_large_group_soon_sees_all() {
-    let mut s = Simulation::new(300, 11, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(300, 11, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(SECOND);
     s.kill(7);
     s.start(7, 2);
-    let took = s.until(20 * SECOND, Simulation::converged).expect("all see all");
+    let took = s.until(20 * SECOND, GossipSimulation::converged).expect("all see all");
     assert!(took <= 2 * SECOND, "{took:?}");
 }
 
 #[test]
 fn two_hundred_members_that_start_together_all_see_each_other_soon_and_cheaply() {
     let mut s = cluster(200, 10, GossipSettings::default());
-    let took = s.until(10 * SECOND, Simulation::converged).expect("all see all");
+    let took = s.until(10 * SECOND, GossipSimulation::converged).expect("all see all");
     assert!(took <= 3 * SECOND, "{took:?}");
     let tally = s.take_tally();
     assert!(tally.iter().all(|member| member.downs == 0));
@@ -322,7 +325,7 @@ fn two_hundred_members_that_start_together_all_see_each_other_soon_and_cheaply()
 }
 
 /// Runs for so many seconds, in which every member has slow handshakes: it may dial every 2 s.
-fn run_congested(s: &mut Simulation, seconds: u64) {
+fn run_congested(s: &mut GossipSimulation, seconds: u64) {
     for _ in 0..seconds {
         let members = s.len();
         for index in 0..members {
@@ -351,7 +354,7 @@ fn members_with_slow_handshakes_see_each_other_with_few_sessions() {
 /// suspected again and again, and had few rounds of updates to refute.
 #[test]
 fn a_broken_link_raises_no_suspicion_while_handshakes_are_slow() {
-    let mut s = Simulation::new(100, 18, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(100, 18, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.run_for(7 * SECOND);
     // No member has more than one. Probes use about a quarter of them.
@@ -384,7 +387,7 @@ fn slow_handshakes_do_not_hide_a_death() {
 
 #[test]
 fn slow_handshakes_do_not_hide_the_death_of_a_member_that_was_never_met() {
-    let mut s = Simulation::new(100, 17, GossipSettings::default(), Instant::now());
+    let mut s = GossipSimulation::new(100, 17, GossipSettings::default(), Instant::now());
     s.start_with_contacts(SECOND);
     s.kill(7);
     run_congested(&mut s, 60);

@@ -45,11 +45,11 @@ fn extend_swim(later: &mut Vec<u8>, body: &[u8]) {
     later.extend(ADDED);
 }
 
-const PREAMBLE_OF_1: Preamble =
-    Preamble { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 };
+const PREAMBLE_OF_1: DatagramHeader =
+    DatagramHeader { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 };
 
 /// Checks that 2 reads the sample, and the same from a later version, as `expected`.
-fn read_as(name: &str, encoded: &[u8], roster: &Roster, expected: &Body) {
+fn read_as(name: &str, encoded: &[u8], roster: &GossipDirectory, expected: &DatagramBody) {
     let sample = check(&format!("gossip/{name}.hex"), encoded);
     let (from, me) = (roster.index(&id(1)).unwrap(), at(roster, 2, 22));
     for datagram in [sample.clone(), as_later_version(&sample)] {
@@ -92,10 +92,11 @@ fn every_swim_message_is_read_from_its_sample_and_from_a_later_version() {
         if is_bare && !is_announce {
             received.put_u16(0);
         }
-        let body = Swim { packet: received, own_run_number: 22, is_announce, unknown_origin: None };
+        let body =
+            SwimPacket { packet: received, own_run_number: 22, is_announce, unknown_origin: None };
         let (datagram, incarnation) = encode_swim(&sent, &roster, None, 3).unwrap();
         assert_eq!(incarnation, 5);
-        read_as(name, &datagram, &roster, &Body::Swim(body));
+        read_as(name, &datagram, &roster, &DatagramBody::Swim(body));
     }
 }
 
@@ -115,7 +116,7 @@ fn every_other_datagram_is_read_from_its_sample_and_from_a_later_version() {
     ];
     for (name, control) in notes {
         let datagram = encode(&PREAMBLE_OF_1, &control);
-        read_as(name, &datagram, &roster, &Body::Control(control));
+        read_as(name, &datagram, &roster, &DatagramBody::Control(control));
     }
 }
 

@@ -2,7 +2,7 @@ use muster_types::{ConfigVersion, NodeId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::identity::{LocalCodec, MEMBER};
+use crate::identity::{MEMBER, MemberIndexCodec};
 use foca::Codec;
 use foca::{Header, Member, Message, State};
 use muster_messages::gossip::NodeMeta as MetaMessage;
@@ -13,10 +13,10 @@ pub(super) fn id(n: u8) -> NodeId {
 }
 
 /// Returns two rosters of the same members with different indices.
-pub(super) fn rosters() -> (Roster, Roster) {
+pub(super) fn rosters() -> (GossipDirectory, GossipDirectory) {
     let all = |numbers: &[u8]| numbers.iter().map(|n| id(*n)).collect();
-    let a = Roster::default().with_members(&all(&[1, 2, 3]));
-    let b = Roster::default()
+    let a = GossipDirectory::default().with_members(&all(&[1, 2, 3]));
+    let b = GossipDirectory::default()
         .with_members(&all(&[3]))
         .with_members(&all(&[2, 3]))
         .with_members(&all(&[1, 2, 3]));
@@ -24,7 +24,7 @@ pub(super) fn rosters() -> (Roster, Roster) {
     (a, b)
 }
 
-pub(super) fn at(roster: &Roster, n: u8, run_number: RunNumber) -> MemberIdentity {
+pub(super) fn at(roster: &GossipDirectory, n: u8, run_number: RunNumber) -> MemberIdentity {
     MemberIdentity { index: roster.index(&id(n)).unwrap(), run_number }
 }
 
@@ -33,11 +33,11 @@ pub(super) fn packet(
     members: &[Member<MemberIdentity>],
 ) -> Vec<u8> {
     let mut packet = Vec::new();
-    LocalCodec.encode_header(header, &mut packet).unwrap();
+    MemberIndexCodec.encode_header(header, &mut packet).unwrap();
     if !members.is_empty() {
         packet.put_u16(u16::try_from(members.len()).unwrap());
         for member in members {
-            LocalCodec.encode_member(member, &mut packet).unwrap();
+            MemberIndexCodec.encode_member(member, &mut packet).unwrap();
         }
     }
     packet
@@ -47,17 +47,17 @@ pub(super) fn packet(
 fn a_packet_means_the_same_in_another_members_indices() {
     let (a, b) = rosters();
     for message in [0, 1] {
-        let message = |roster: &Roster| match message {
+        let message = |roster: &GossipDirectory| match message {
             0 => Message::Ping(7),
             _ => Message::PingReq { target: at(roster, 3, 33), probe_number: 9 },
         };
-        let header = |roster: &Roster| Header {
+        let header = |roster: &GossipDirectory| Header {
             src: at(roster, 1, 11),
             src_incarnation: 5,
             dst: at(roster, 2, 22),
             message: message(roster),
         };
-        let members = |roster: &Roster| {
+        let members = |roster: &GossipDirectory| {
             [
                 Member::new(at(roster, 3, 33), 4, State::Suspect),
                 Member::new(at(roster, 2, 22), 6, State::Down),
@@ -73,12 +73,12 @@ fn a_packet_means_the_same_in_another_members_indices() {
             decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
         assert_eq!(
             preamble,
-            Preamble { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 }
+            DatagramHeader { run_number: 11, incarnation: 5, to_run_number: 22, meta_version: 3 }
         );
         let received = packet(&header(&b), &members(&b));
         assert_eq!(
             body,
-            Body::Swim(Swim {
+            DatagramBody::Swim(SwimPacket {
                 packet: received,
                 own_run_number: 22,
                 is_announce: false,
@@ -91,7 +91,7 @@ fn a_packet_means_the_same_in_another_members_indices() {
 #[test]
 fn nodes_outside_the_receivers_directory_are_dropped() {
     let (a, _) = rosters();
-    let b = Roster::default().with_members(&[1, 2].map(id).into());
+    let b = GossipDirectory::default().with_members(&[1, 2].map(id).into());
     let me = at(&b, 2, 22);
     let header =
         |message| Header { src: at(&a, 1, 11), src_incarnation: 0, dst: at(&a, 2, 22), message };
@@ -99,7 +99,7 @@ fn nodes_outside_the_receivers_directory_are_dropped() {
     let (datagram, _) =
         encode_swim(&packet(&header(Message::Gossip), &members), &a, None, 0).unwrap();
     let (_, body) = decode(&datagram, &b, me.index, me).unwrap().unwrap();
-    let Body::Swim(Swim { packet: kept, .. }) = body else { panic!("{body:?}") };
+    let DatagramBody::Swim(SwimPacket { packet: kept, .. }) = body else { panic!("{body:?}") };
     assert_eq!(kept[HEADER..HEADER + 2], [0, 1]);
     assert_eq!(kept.len(), HEADER + 2 + MEMBER);
 
@@ -110,7 +110,7 @@ fn nodes_outside_the_receivers_directory_are_dropped() {
     let asked = Message::IndirectPing { origin: at(&a, 3, 1), probe_number: 1 };
     let (datagram, _) = encode_swim(&packet(&header(asked), &[]), &a, None, 0).unwrap();
     let (_, body) = decode(&datagram, &b, me.index, me).unwrap().unwrap();
-    let Body::Swim(Swim { unknown_origin, .. }) = body else { panic!("{body:?}") };
+    let DatagramBody::Swim(SwimPacket { unknown_origin, .. }) = body else { panic!("{body:?}") };
     assert_eq!(unknown_origin, Some(short_id(&id(3))), "a probe on another's behalf is answered");
 }
 
@@ -128,7 +128,9 @@ fn an_update_about_an_earlier_own_run_number_is_recognised() {
         let (datagram, _) = encode_swim(&packet(&header, &news), &a, None, 0).unwrap();
         let me = at(&b, 2, 22);
         let (_, body) = decode(&datagram, &b, b.index(&id(1)).unwrap(), me).unwrap().unwrap();
-        let Body::Swim(Swim { packet, own_run_number, .. }) = body else { panic!("{body:?}") };
+        let DatagramBody::Swim(SwimPacket { packet, own_run_number, .. }) = body else {
+            panic!("{body:?}")
+        };
         assert_eq!(own_run_number, run_number.max(22));
         assert_eq!(packet[HEADER + 1], kept);
     }
@@ -138,7 +140,8 @@ fn an_update_about_an_earlier_own_run_number_is_recognised() {
 fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
     let (a, _) = rosters();
     let me = at(&a, 2, 22);
-    let preamble = Preamble { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
+    let preamble =
+        DatagramHeader { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
     let big = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 1).into(); 20],
         version: format!("1.2 {}", "x".repeat(100)),
@@ -146,7 +149,7 @@ fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
     };
     let datagram = encode(&preamble, &ControlMessage::Meta(big.clone()));
     let (seen, body) = decode(&datagram, &a, 0, me).unwrap().unwrap();
-    let Body::Control(ControlMessage::Meta(meta)) = body else { panic!("{body:?}") };
+    let DatagramBody::Control(ControlMessage::Meta(meta)) = body else { panic!("{body:?}") };
     assert_eq!(seen, preamble);
     assert_eq!((meta.addresses.len(), meta.version.len()), (8, 32));
 
@@ -176,11 +179,12 @@ fn the_largest_metadata_fits_into_a_datagram() {
         version: "x".repeat(32),
         config_version: ConfigVersion(u64::MAX),
     };
-    let preamble = Preamble { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
+    let preamble =
+        DatagramHeader { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
     let (a, _) = rosters();
     let datagram = encode(&preamble, &ControlMessage::Meta(meta.clone()));
     let decoded = decode(&datagram, &a, 0, at(&a, 2, 22)).unwrap().unwrap();
-    assert_eq!(decoded, (preamble, Body::Control(ControlMessage::Meta(meta))));
+    assert_eq!(decoded, (preamble, DatagramBody::Control(ControlMessage::Meta(meta))));
 }
 
 /// foca rejects a packet above its limit, so the largest datagram must become such a packet again.
@@ -199,7 +203,7 @@ fn the_largest_packet_fits_into_a_datagram_and_back() {
         let (datagram, _) = encode_swim(&sent, &a, None, 3).unwrap();
         assert!(datagram.len() <= MAX_DATAGRAM, "{} of {}", datagram.len(), sent.len());
         let (_, body) = decode(&datagram, &a, from, me).unwrap().unwrap();
-        let Body::Swim(swim) = body else { panic!("{body:?}") };
+        let DatagramBody::Swim(swim) = body else { panic!("{body:?}") };
         assert_eq!(swim.packet, sent);
         // No datagram has room for one more entry, so no reader gets a larger packet.
         assert!(datagram.len() + usize::from(ENTRY) > MAX_DATAGRAM);
@@ -217,13 +221,13 @@ proptest! {
         let mut datagram = vec![kind];
         datagram.extend(bytes);
         match decode(&datagram, &a, 0, me) {
-            Ok(Some((_, Body::Swim(Swim { packet, .. })))) => {
+            Ok(Some((_, DatagramBody::Swim(SwimPacket { packet, .. })))) => {
                 // foca's reader understands every accepted packet to the last byte.
                 let mut rest = packet.as_slice();
-                LocalCodec.decode_header(&mut rest).unwrap();
+                MemberIndexCodec.decode_header(&mut rest).unwrap();
                 if !rest.is_empty() {
                     for _ in 0..rest.get_u16() {
-                        LocalCodec.decode_member(&mut rest).unwrap();
+                        MemberIndexCodec.decode_member(&mut rest).unwrap();
                     }
                 }
                 prop_assert!(rest.is_empty());
@@ -255,9 +259,9 @@ proptest! {
         let place = at_byte % damaged.len();
         damaged[place] = to;
         let decoded = decode(&damaged, &a, a.index(&id(1)).unwrap(), at(&a, 2, 22));
-        if let Ok(Some((_, Body::Swim(Swim { packet, .. })))) = decoded {
+        if let Ok(Some((_, DatagramBody::Swim(SwimPacket { packet, .. })))) = decoded {
             let mut rest = packet.as_slice();
-            let header = LocalCodec.decode_header(&mut rest).unwrap();
+            let header = MemberIndexCodec.decode_header(&mut rest).unwrap();
             prop_assert_eq!(header.src.index, a.index(&id(1)).unwrap());
             prop_assert_eq!(header.dst.index, a.index(&id(2)).unwrap());
         }

@@ -4,7 +4,7 @@ use hyper_util::rt::TokioIo;
 use muster_kit::raw_client::raw_client;
 use muster_kit::{TestNode, bounded, form_cluster, message};
 use muster_messages::hello::{AnchorRequest, ProveRequest};
-use muster_pki::proof::{EXPORTER_LABEL, Side, Transcript};
+use muster_pki::proof::{EXPORTER_LABEL, HandshakeRole, ProofTranscript};
 use muster_pki::token::Token;
 use muster_services::hello::hello_client::HelloClient;
 use muster_types::wire::ALPN_HELLO;
@@ -23,13 +23,13 @@ async fn a_datagram_on_a_proven_hello_session_never_reaches_gossip() {
     let mut hello = HelloClient::new(http2(&connection).await);
     let mut exporter = [0; 32];
     connection.export_keying_material(&mut exporter, EXPORTER_LABEL, b"").unwrap();
-    let transcript = Transcript {
+    let transcript = ProofTranscript {
         exporter,
         dialer: a.identity.public_key(),
         listener: b.identity.public_key(),
         token: token.id().clone(),
     };
-    let proof = token.verifier().prove(Side::Dialer, &transcript).to_vec();
+    let proof = token.verifier().prove(HandshakeRole::Dialer, &transcript).to_vec();
     hello.prove(ProveRequest { token_id: token.id().to_string(), proof }).await.unwrap();
     for _ in 0..500 {
         connection.send_datagram(bytes::Bytes::from_static(b"gossip of a guest")).unwrap();

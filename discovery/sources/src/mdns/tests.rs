@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{Source, Sources};
+use crate::{DiscoverySource, DiscoverySources};
 
 const IN_NAMESPACE: &str = "MUSTER_TEST_INSIDE_NAMESPACE";
 /// Far longer than any of this takes, even on a busy machine.
@@ -52,7 +52,7 @@ fn on_first_link(ip: IpAddr) -> bool {
 }
 
 struct Node {
-    sources: Sources,
+    sources: DiscoverySources,
     stop: CancellationToken,
     tasks: JoinSet<()>,
     _directory: tempfile::TempDir,
@@ -61,7 +61,7 @@ struct Node {
 impl Node {
     fn start(n: u8, token_id: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = crate::SourceSettings {
+        let settings = crate::DiscoverySettings {
             port: 4000 + u16::from(n),
             own: BTreeSet::new(),
             static_peers: Vec::new(),
@@ -76,7 +76,7 @@ impl Node {
             remembered: directory.path().join("peers.json"),
         };
         let stop = CancellationToken::new();
-        let (sources, task) = Sources::new(settings, stop.clone());
+        let (sources, task) = DiscoverySources::new(settings, stop.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(task.run());
         Self { sources, stop, tasks, _directory: directory }
@@ -322,7 +322,7 @@ async fn clusters_on_one_link_leave_each_other_alone() {
     tokio::join!(a.sees(&[2]), b.sees(&[1]));
     let mut states = stranger.sources.states();
     let met = states.wait_for(|states| {
-        states.get(&Source::Mdns).is_some_and(|state| {
+        states.get(&DiscoverySource::Mdns).is_some_and(|state| {
             state.description == "only nodes with another token on this link (2)"
         })
     });

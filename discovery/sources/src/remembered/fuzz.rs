@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{NodeId, Role};
 
 use super::{RememberedPeer, encode, read, write};
@@ -31,7 +31,7 @@ fn remembered_peers() {
                 let text = encode(&peers).expect("plain data");
                 fs::write(&path, text).expect("a small file is written");
                 assert_eq!(read(&path).expect("just written"), peers);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });

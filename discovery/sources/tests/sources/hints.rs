@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use muster_kit::TIMEOUT;
-use muster_sources::{RememberedPeer, Source, SourceSettings, SourceState, Sources, remembered};
+use muster_sources::{
+    DiscoverySettings, DiscoverySource, DiscoverySourceState, DiscoverySources, RememberedPeer,
+    remembered,
+};
 use muster_types::{NodeId, Role};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -13,16 +16,16 @@ use tokio_util::sync::CancellationToken;
 use crate::dns_server::{a, serve, srv};
 
 struct Fixture {
-    sources: Sources,
+    sources: DiscoverySources,
     stop: CancellationToken,
     tasks: JoinSet<()>,
     directory: tempfile::TempDir,
 }
 
 impl Fixture {
-    fn start(change: impl FnOnce(&mut SourceSettings)) -> Self {
+    fn start(change: impl FnOnce(&mut DiscoverySettings)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut settings = SourceSettings {
+        let mut settings = DiscoverySettings {
             port: 50_000,
             own: BTreeSet::new(),
             static_peers: Vec::new(),
@@ -33,7 +36,7 @@ impl Fixture {
         };
         change(&mut settings);
         let stop = CancellationToken::new();
-        let (sources, task) = Sources::new(settings, stop.clone());
+        let (sources, task) = DiscoverySources::new(settings, stop.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(task.run());
         Self { sources, stop, tasks, directory }
@@ -47,7 +50,11 @@ impl Fixture {
         assert!(seen, "wanted hints {wanted:?}, have {:?}", self.sources.state());
     }
 
-    async fn description(&self, source: Source, wanted: impl Fn(&SourceState) -> bool) -> String {
+    async fn description(
+        &self,
+        source: DiscoverySource,
+        wanted: impl Fn(&DiscoverySourceState) -> bool,
+    ) -> String {
         let mut states = self.sources.states();
         let seen = states.wait_for(|now| now.get(&source).is_some_and(&wanted));
         let Ok(states) = tokio::time::timeout(TIMEOUT, seen).await else {
@@ -87,7 +94,7 @@ async fn dns_offers_srv_targets_with_their_ports_and_the_domains_own_addresses()
             "192.0.2.9:7",
         ])
         .await;
-    let description = fixture.description(Source::Dns, |state| !state.failing).await;
+    let description = fixture.description(DiscoverySource::Dns, |state| !state.failing).await;
     assert_eq!(description, "dns: 2 addresses by SRV record _muster._udp.muster.test");
     fixture.end().await;
     server.shutdown_gracefully().await.unwrap();
@@ -100,7 +107,7 @@ async fn a_domain_that_lists_no_node_is_named() {
         settings.servers = vec![dns];
         settings.domain = Some("none.muster.test".to_owned());
     });
-    let description = fixture.description(Source::Dns, |_| true).await;
+    let description = fixture.description(DiscoverySource::Dns, |_| true).await;
     assert_eq!(
         description,
         "dns: no SRV record for _muster._udp.none.muster.test and no address for none.muster.test"
@@ -118,7 +125,7 @@ async fn a_dead_dns_server_is_a_state_and_stops_nothing_else() {
         settings.static_peers = vec!["192.0.2.9:7".to_owned()];
     });
     fixture.hints(&["192.0.2.9:7"]).await;
-    let description = fixture.description(Source::Dns, |state| state.failing).await;
+    let description = fixture.description(DiscoverySource::Dns, |state| state.failing).await;
     assert!(description.starts_with("dns: "), "{description}");
     fixture.end().await;
 }
@@ -134,7 +141,7 @@ async fn an_answer_found_once_survives_a_dns_outage() {
     server.shutdown_gracefully().await.unwrap();
     drop(server);
     fixture.sources.searches().send_modify(|search| *search += 1);
-    fixture.description(Source::Dns, |state| state.failing).await;
+    fixture.description(DiscoverySource::Dns, |state| state.failing).await;
     fixture.hints(&["192.0.2.3:50000"]).await;
     fixture.end().await;
 }
@@ -162,7 +169,7 @@ async fn remembered_peers_are_offered_at_once_and_at_the_next_start() {
         addresses: vec!["192.0.2.1:50000".parse().unwrap()],
     };
     assert_eq!(
-        fixture.description(Source::Remembered, |_| true).await,
+        fixture.description(DiscoverySource::Remembered, |_| true).await,
         "remembered: no peers known yet"
     );
     fixture.sources.remember(vec![peer.clone()]).await;

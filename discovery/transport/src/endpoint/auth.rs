@@ -9,7 +9,7 @@ use muster_pki::token::TokenId;
 use muster_types::PublicKey;
 use tokio::sync::watch;
 
-use super::rpc::http2::Service;
+use super::rpc::http2::GrpcHandler;
 
 /// Decides which calls a session may make that no certificate authenticates. Its handle is put into
 /// the extensions of every request of the session.
@@ -56,21 +56,21 @@ impl fmt::Debug for ChannelBinding {
 /// Handler of the calls of unauthenticated peers, with the authentication state of each session.
 #[derive(Debug, Clone)]
 pub struct PreAuthService<A> {
-    pub(crate) service: Service,
+    pub(crate) service: GrpcHandler,
     /// Creates the state of a new session.
     pub(crate) begin: fn(ChannelBinding) -> A,
 }
 
 impl<A: SessionAuthorizer> PreAuthService<A> {
     /// `service` handles the calls; `begin` creates the state of a new session.
-    pub fn new(service: Service, begin: fn(ChannelBinding) -> A) -> Self {
+    pub fn new(service: GrpcHandler, begin: fn(ChannelBinding) -> A) -> Self {
         Self { service, begin }
     }
 }
 
 /// Rejected attempt, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
+pub struct PeerRejection {
     pub remote: SocketAddr,
     pub public_key: PublicKey,
     /// Token it claimed; None if it sent no well-formed token id.

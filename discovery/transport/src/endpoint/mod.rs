@@ -2,7 +2,7 @@
 //! datagrams.
 //!
 //! It owns every session: `muster-node/1` between members, `muster-hello/1` with peers that the
-//! protocol on top authenticates ([`SessionAuthorizer`]). It reads credentials and directory from a watch ([`Trust`]) and ends the sessions of a
+//! protocol on top authenticates ([`SessionAuthorizer`]). It reads credentials and directory from a watch ([`ClusterTrust`]) and ends the sessions of a
 //! member that leaves. It never decides membership, and knows nothing of what the calls mean.
 //!
 //! TLS 1.3 only, without 0-RTT and without resumption. Every session is a full handshake, so its
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_types::error::chain;
 use muster_types::{NodeId, PublicKey};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -32,26 +32,26 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use auth::{
-    AuthState, ChannelBinding, PreAuthService, RejectReason, Rejection, SessionAuthorizer,
+    AuthState, ChannelBinding, PeerRejection, PreAuthService, RejectReason, SessionAuthorizer,
 };
 pub use connections::MAX_REDIAL_PAUSE;
 pub use connections::channel::NodeChannel;
 pub use connections::dial::DialError;
 pub use connections::idle::MAX_DATAGRAM_SESSIONS;
 pub use parameters::{HELLO_CALL_TIMEOUT, HELLO_IDLE_TIMEOUT, MAX_DATAGRAM, PROOF_TIMEOUT};
-pub use rpc::caller::Caller;
-pub use rpc::http2::{Service, StreamChannel, service};
+pub use rpc::caller::RpcCaller;
+pub use rpc::http2::{GrpcHandler, StreamChannel, service};
 pub use sessions::dialled::DialledSession;
-pub use tls::trust::{Directory, Peer, Trust};
+pub use tls::trust::{ClusterTrust, DirectoryEntry, MemberDirectory};
 
 use close::CloseCode;
 use connections::dial;
-use connections::peer::Lane;
+use connections::peer::ConnectionLane;
 use connections::request::EndpointRequest;
 use sessions::manager::SessionManager;
-use sessions::serve::{DatagramSender, DatagramSink, Services};
-use tls::Tls;
-use tls::handshake::Handshake;
+use sessions::serve::{AlpnServices, DatagramSender, DatagramSink};
+use tls::TlsInputs;
+use tls::handshake::CompletedHandshake;
 
 /// Capacity of the request queue. When it is full, datagrams are dropped and calls wait.
 const REQUEST_QUEUE: usize = 1024;
@@ -67,15 +67,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Parameters of an endpoint.
 #[derive(Debug)]
-pub struct Bind {
+pub struct EndpointOptions {
     /// Local address, or the unspecified one for all. Port 0 takes any. Packets leave from the
     /// bound address.
     pub address: SocketAddr,
     /// Key that this end proves possession of in every handshake.
-    pub identity: Arc<Identity>,
+    pub identity: Arc<IdentityKey>,
     /// Credentials and directory, read at every handshake and call. The task keeps the last
     /// value when the sender is gone.
-    pub trust: watch::Receiver<Arc<Trust>>,
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
 }
 
 /// Reasons why the endpoint cannot be opened.
@@ -93,7 +93,7 @@ pub enum BindError {
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     quic: quinn::Endpoint,
-    tls: Tls,
+    tls: TlsInputs,
     me: PublicKey,
     inbox: mpsc::Sender<EndpointRequest>,
     datagram_sink: Arc<watch::Sender<Option<DatagramSender>>>,
@@ -117,19 +117,19 @@ pub struct HandshakeCounts {
 #[must_use = "members are served and called only while the endpoint task runs"]
 pub struct EndpointTask {
     quic: quinn::Endpoint,
-    tls: Tls,
+    tls: TlsInputs,
     me: PublicKey,
-    trust: watch::Receiver<Arc<Trust>>,
+    trust: watch::Receiver<Arc<ClusterTrust>>,
     inbox: mpsc::Receiver<EndpointRequest>,
     datagram_sink: DatagramSink,
     round_trips: broadcast::Sender<(NodeId, Duration)>,
-    rejections: Option<mpsc::Sender<Rejection>>,
+    rejections: Option<mpsc::Sender<PeerRejection>>,
 }
 
 impl Endpoint {
     /// Opens the socket. Must be called within a tokio runtime.
-    pub fn bind(bind: Bind) -> Result<(Self, EndpointTask), BindError> {
-        let Bind { address, identity, trust } = bind;
+    pub fn bind(bind: EndpointOptions) -> Result<(Self, EndpointTask), BindError> {
+        let EndpointOptions { address, identity, trust } = bind;
         let failed = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(address),
             _ => BindError::Socket { address, source },
@@ -141,7 +141,7 @@ impl Endpoint {
         let (inbox, requests) = mpsc::channel(REQUEST_QUEUE);
         let datagram_sink = Arc::new(watch::Sender::new(None));
         let round_trips = broadcast::Sender::new(ROUND_TRIP_QUEUE);
-        let tls = Tls::new(&identity, trust.clone());
+        let tls = TlsInputs::new(&identity, trust.clone());
         let me = identity.public_key();
         let task = EndpointTask {
             quic: quic.clone(),
@@ -164,24 +164,24 @@ impl Endpoint {
     /// Returns a channel to one member. All channels to one member share one connection and its
     /// stream for calls.
     pub fn channel(&self, peer: NodeId) -> NodeChannel {
-        NodeChannel::new(peer, Lane::Calls, self.inbox.clone())
+        NodeChannel::new(peer, ConnectionLane::Calls, self.inbox.clone())
     }
 
     /// Like [`Self::channel`], on a separate stream with lower priority. For snapshots and other
     /// bulk transfers that must not delay small calls.
     pub fn bulk_channel(&self, peer: NodeId) -> NodeChannel {
-        NodeChannel::new(peer, Lane::Bulk, self.inbox.clone())
+        NodeChannel::new(peer, ConnectionLane::Bulk, self.inbox.clone())
     }
 
     /// Like [`Self::bulk_channel`], for operators' calls. Replies that are not read delay neither the
     /// nodes' own calls nor each other.
     pub fn operator_channel(&self, peer: NodeId) -> NodeChannel {
-        NodeChannel::new(peer, Lane::Operators, self.inbox.clone())
+        NodeChannel::new(peer, ConnectionLane::Operators, self.inbox.clone())
     }
 
     /// Like [`Self::bulk_channel`], for releases: they delay neither calls nor snapshots.
     pub fn release_channel(&self, peer: NodeId) -> NodeChannel {
-        NodeChannel::new(peer, Lane::Releases, self.inbox.clone())
+        NodeChannel::new(peer, ConnectionLane::Releases, self.inbox.clone())
     }
 
     /// Opens a session with the peer at an address. Any key is accepted; nothing is proved yet.
@@ -189,7 +189,7 @@ impl Endpoint {
         let config = self.tls.hello_client_config();
         let connection = dial::race(&self.quic, &config, &[address]).await?;
         let failed = |why| DialError::Failed { address, why };
-        let handshake = Handshake::of(connection).map_err(failed)?;
+        let handshake = CompletedHandshake::of(connection).map_err(failed)?;
         DialledSession::open(handshake, self.me).await.map_err(|e| failed(chain(&*e)))
     }
 
@@ -273,7 +273,7 @@ impl Endpoint {
 
 impl EndpointTask {
     /// Reports rejected calls of members to `rejections`.
-    pub fn with_rejections(self, rejections: mpsc::Sender<Rejection>) -> Self {
+    pub fn with_rejections(self, rejections: mpsc::Sender<PeerRejection>) -> Self {
         Self { rejections: Some(rejections), ..self }
     }
 
@@ -282,12 +282,12 @@ impl EndpointTask {
     pub async fn run<A: SessionAuthorizer>(
         self,
         hello: PreAuthService<A>,
-        node: Service,
+        node: GrpcHandler,
         stop: CancellationToken,
     ) {
         let Self { quic, tls, me, trust, inbox, datagram_sink, round_trips, rejections } = self;
         quic.set_server_config(Some(tls.server()));
-        let services = Services { hello, node, trust, datagram_sink, round_trips, rejections };
+        let services = AlpnServices { hello, node, trust, datagram_sink, round_trips, rejections };
         SessionManager::new(quic.clone(), tls, me, services).run(inbox, stop).await;
         CloseCode::Done.close_all(&quic);
         // Peers that do not acknowledge the close frame are not waited for.

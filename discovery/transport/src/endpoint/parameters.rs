@@ -3,7 +3,7 @@
 //!
 //! Other bounds on strangers:
 //! - bytes of one message: `MAX_HELLO_MESSAGE` in `muster_types::limits`;
-//! - HTTP/2 (calls at a time, window, header list): `Limits::HELLO` in `rpc/http2.rs`;
+//! - HTTP/2 (calls at a time, window, header list): `Http2Limits::HELLO` in `rpc/http2.rs`;
 //! - calls before the proof: `hello/session.rs`;
 //! - handshakes, failed proofs and sessions, per source and in total: `limits` of this crate.
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_pki::Zeroizing;
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use quinn::{EndpointConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::{hkdf, hmac};
@@ -82,7 +82,7 @@ struct EndpointKeys {
     cids: u64,
 }
 
-fn endpoint_keys(identity: &Identity) -> EndpointKeys {
+fn endpoint_keys(identity: &IdentityKey) -> EndpointKeys {
     // Ed25519 signatures are deterministic and this one is never sent, so it is as secret as the
     // key.
     let secret = Zeroizing::new(identity.sign(b"muster quic endpoint keys 1"));
@@ -100,7 +100,7 @@ fn endpoint_keys(identity: &Identity) -> EndpointKeys {
     EndpointKeys { reset, cids }
 }
 
-pub(crate) fn endpoint_config(identity: &Identity) -> EndpointConfig {
+pub(crate) fn endpoint_config(identity: &IdentityKey) -> EndpointConfig {
     let EndpointKeys { reset, cids } = endpoint_keys(identity);
     let mut config = EndpointConfig::new(Arc::new(reset));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(cids)));
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_restarted_node_keeps_its_endpoint_keys() {
-        let (one, other) = (Identity::generate(), Identity::generate());
-        let token = |identity: &Identity| {
+        let (one, other) = (IdentityKey::generate(), IdentityKey::generate());
+        let token = |identity: &IdentityKey| {
             let mut token = [0; 32];
             endpoint_keys(identity).reset.sign(b"cid", &mut token);
             token

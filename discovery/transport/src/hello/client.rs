@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_messages::hello::{ProveReply, ProveRequest};
-use muster_pki::proof::Side;
-use muster_pki::token::{Token, TokenId, Verifier};
+use muster_pki::proof::HandshakeRole;
+use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_services::hello::hello_client::HelloClient as Generated;
 use muster_types::limits::MAX_HINTS;
 use muster_types::text::sanitize;
@@ -113,11 +113,15 @@ impl HelloSession {
     }
 
     /// Like [`Self::prove`], for callers that hold only a verifier.
-    pub async fn prove_with(&self, token: &TokenId, verifier: &Verifier) -> Result<(), ProveError> {
+    pub async fn prove_with(
+        &self,
+        token: &TokenId,
+        verifier: &TokenVerifier,
+    ) -> Result<(), ProveError> {
         let remote = self.remote();
         let transcript = transcript(self.session.binding(), token.clone());
         let token = || token.clone();
-        let proof = verifier.prove(Side::Dialer, &transcript).to_vec();
+        let proof = verifier.prove(HandshakeRole::Dialer, &transcript).to_vec();
         let request = ProveRequest { token_id: token().to_string(), proof };
         let reply = self.client().prove(request).await.map_err(|status| match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => {
@@ -130,7 +134,7 @@ impl HelloSession {
             let to = redirect.iter().take(MAX_HINTS).filter_map(|text| text.parse().ok()).collect();
             return Err(ProveError::Redirected { remote, token: token(), to });
         }
-        if !redirect.is_empty() || !verifier.check(Side::Listener, &transcript, &proof) {
+        if !redirect.is_empty() || !verifier.check(HandshakeRole::Listener, &transcript, &proof) {
             self.session.deny();
             return Err(ProveError::Impostor { remote, token: token() });
         }

@@ -1,6 +1,6 @@
 //! `muster-hello/1`: the protocol between two machines that share no certificate yet.
 //!
-//! [`Server`] speaks the protocol. It checks the token proof, rejects every other call before it,
+//! [`AuthenticatingHelloServer`] speaks the protocol. It checks the token proof, rejects every other call before it,
 //! and validates the input ([`validate`]). The implementation of [`HelloHandler`] (birth or the daemon) decides the
 //! replies. [`HelloSession`] is the dialler's side.
 
@@ -13,21 +13,21 @@ use muster_messages::hello::{
     AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, ProveReply,
     RenewReply,
 };
-use muster_pki::proof::Transcript;
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::proof::ProofTranscript;
+use muster_pki::token::{TokenId, TokenVerifier};
 use tonic::Status;
 
-use crate::endpoint::Caller;
+use crate::endpoint::RpcCaller;
 
-pub use crate::endpoint::{RejectReason, Rejection};
+pub use crate::endpoint::{PeerRejection, RejectReason};
 pub use client::{HelloClient, HelloSession, ProveError};
-pub use server::{Server, service};
-pub use session::Session;
+pub use server::{AuthenticatingHelloServer, service};
+pub use session::IncomingHelloSession;
 
 /// Peer that has proved a token on this session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthenticatedPeer {
-    pub caller: Caller,
+    pub caller: RpcCaller,
     pub token: TokenId,
 }
 
@@ -40,11 +40,15 @@ pub trait HelloHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// When this node cannot decide now. The peer may try again, or another node.
-    async fn verifier(&self, caller: &Caller, token: &TokenId) -> Result<Option<Verifier>, Status>;
+    async fn verifier(
+        &self,
+        caller: &RpcCaller,
+        token: &TokenId,
+    ) -> Result<Option<TokenVerifier>, Status>;
 
     /// Returns the verifier of a token of this node's cluster that [`HelloHandler::verifier`] does not
     /// accept. A peer that proves it learns that the cluster exists, and nothing else.
-    async fn refused_verifier(&self, _token: &TokenId) -> Option<Verifier> {
+    async fn refused_verifier(&self, _token: &TokenId) -> Option<TokenVerifier> {
         None
     }
 
@@ -55,7 +59,11 @@ pub trait HelloHandler: Send + Sync + 'static {
 
     /// Passes a proof of a token that this node does not know to a node that may know it. Returns that
     /// node's reply to the dialer: a redirect, or `None` if it refuses the proof.
-    async fn forward_proof(&self, _transcript: &Transcript, _proof: &[u8]) -> Option<ProveReply> {
+    async fn forward_proof(
+        &self,
+        _transcript: &ProofTranscript,
+        _proof: &[u8],
+    ) -> Option<ProveReply> {
         None
     }
 
@@ -91,11 +99,11 @@ pub trait HelloHandler: Send + Sync + 'static {
     ) -> Result<JoinReply, Status>;
 
     /// Renews the certificate of a member, authenticated by its key alone.
-    async fn renew(&self, caller: Caller) -> Result<RenewReply, Status>;
+    async fn renew(&self, caller: RpcCaller) -> Result<RenewReply, Status>;
 
     /// Returns the anchor for an operator to pin.
     async fn anchor(&self, peer: AuthenticatedPeer) -> Result<AnchorReply, Status>;
 
     /// Reports a rejection. Must not block.
-    fn on_rejection(&self, rejection: Rejection);
+    fn on_rejection(&self, rejection: PeerRejection);
 }

@@ -7,35 +7,37 @@ use muster_messages::hello::{
     AnchorReply, AnchorRequest, BirthReply, BirthRequest, GreetReply, GreetRequest, JoinReply,
     JoinRequest, ProveReply, ProveRequest, RenewReply, RenewRequest,
 };
-use muster_pki::proof::Side;
-use muster_pki::token::{TokenId, Verifier};
+use muster_pki::proof::HandshakeRole;
+use muster_pki::token::{TokenId, TokenVerifier};
 use muster_services::hello::hello_server::{Hello, HelloServer};
 use muster_types::wire::MAX_HELLO_MESSAGE;
 use tonic::{Request, Response, Status};
 
-use super::{AuthenticatedPeer, HelloHandler, RejectReason, Rejection, Session, validate};
-use crate::endpoint::{self, Caller, PreAuthService};
+use super::{
+    AuthenticatedPeer, HelloHandler, IncomingHelloSession, PeerRejection, RejectReason, validate,
+};
+use crate::endpoint::{self, PreAuthService, RpcCaller};
 
 /// Hello service in front of a [`HelloHandler`].
 #[derive(Clone)]
-pub struct Server {
+pub struct AuthenticatingHelloServer {
     handler: Arc<dyn HelloHandler>,
 }
 
-impl fmt::Debug for Server {
+impl fmt::Debug for AuthenticatingHelloServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").finish_non_exhaustive()
+        f.debug_struct("AuthenticatingHelloServer").finish_non_exhaustive()
     }
 }
 
-impl Server {
+impl AuthenticatingHelloServer {
     pub fn new(handler: Arc<dyn HelloHandler>) -> Self {
         Self { handler }
     }
 
     /// Returns the service for [`crate::endpoint::EndpointTask::run`], with the size limit for
     /// messages of unauthenticated peers.
-    pub fn service(self) -> PreAuthService<Session> {
+    pub fn service(self) -> PreAuthService<IncomingHelloSession> {
         service(HelloServer::new(self).max_decoding_message_size(MAX_HELLO_MESSAGE))
     }
 
@@ -46,8 +48,8 @@ impl Server {
         &self,
         request: &Request<T>,
     ) -> Result<AuthenticatedPeer, Status> {
-        let session = Session::of(request)?;
-        let caller = Caller::of(request)?.clone();
+        let session = IncomingHelloSession::of(request)?;
+        let caller = RpcCaller::of(request)?.clone();
         let token = session.proven_token().ok_or_else(denied)?;
         let peer = AuthenticatedPeer { caller, token };
         if self.handler.is_still_valid(&peer).await? {
@@ -60,21 +62,21 @@ impl Server {
     /// Reports the rejection to the audit log and closes the session. Reveals nothing to the peer.
     fn reject(
         &self,
-        caller: &Caller,
-        session: &Session,
+        caller: &RpcCaller,
+        session: &IncomingHelloSession,
         token: Option<TokenId>,
         reason: RejectReason,
     ) {
         session.deny();
-        let Caller { remote, public_key, .. } = *caller;
-        self.handler.on_rejection(Rejection { remote, public_key, token, reason });
+        let RpcCaller { remote, public_key, .. } = *caller;
+        self.handler.on_rejection(PeerRejection { remote, public_key, token, reason });
     }
 }
 
 /// Wraps any generated hello server, with its message limits set. Its calls are authorised by
-/// [`Session`].
-pub fn service<T: Hello>(server: HelloServer<T>) -> PreAuthService<Session> {
-    PreAuthService::new(endpoint::service(server), Session::new)
+/// [`IncomingHelloSession`].
+pub fn service<T: Hello>(server: HelloServer<T>) -> PreAuthService<IncomingHelloSession> {
+    PreAuthService::new(endpoint::service(server), IncomingHelloSession::new)
 }
 
 /// Returns the uniform rejection: no reason is revealed.
@@ -83,10 +85,10 @@ fn denied() -> Status {
 }
 
 #[tonic::async_trait]
-impl Hello for Server {
+impl Hello for AuthenticatingHelloServer {
     async fn prove(&self, request: Request<ProveRequest>) -> Result<Response<ProveReply>, Status> {
-        let caller = Caller::of(&request)?.clone();
-        let session = Session::of(&request)?.clone();
+        let caller = RpcCaller::of(&request)?.clone();
+        let session = IncomingHelloSession::of(&request)?.clone();
         let ProveRequest { token_id, proof } = request.into_inner();
         let Ok(token) = token_id.parse::<TokenId>() else {
             self.reject(&caller, &session, None, RejectReason::NotAToken);
@@ -97,7 +99,9 @@ impl Hello for Server {
         let Ok(Some(verifier)) = accepted else {
             let verifier = self.handler.refused_verifier(&token).await;
             let has_verifier = verifier.is_some();
-            let holds = |verifier: &Verifier| verifier.check(Side::Dialer, &transcript, &proof);
+            let holds = |verifier: &TokenVerifier| {
+                verifier.check(HandshakeRole::Dialer, &transcript, &proof)
+            };
             let verifier = verifier.filter(holds);
             if verifier.is_none()
                 && let Some(redirect) = self.handler.forward_proof(&transcript, &proof).await
@@ -116,18 +120,19 @@ impl Hello for Server {
                 }
                 denied()
             });
-            let proof = verifier.ok_or(refusal)?.prove(Side::Listener, &transcript).to_vec();
+            let proof =
+                verifier.ok_or(refusal)?.prove(HandshakeRole::Listener, &transcript).to_vec();
             let reply = ProveReply { proof, refused: true, undecided, ..ProveReply::default() };
             return Ok(Response::new(reply));
         };
-        if !verifier.check(Side::Dialer, &transcript, &proof) {
+        if !verifier.check(HandshakeRole::Dialer, &transcript, &proof) {
             self.reject(&caller, &session, Some(token), RejectReason::WrongProof);
             return Err(denied());
         }
         if !session.authenticate(token) {
             return Err(denied());
         }
-        let proof = verifier.prove(Side::Listener, &transcript).to_vec();
+        let proof = verifier.prove(HandshakeRole::Listener, &transcript).to_vec();
         Ok(Response::new(ProveReply { proof, ..ProveReply::default() }))
     }
 
@@ -154,7 +159,7 @@ impl Hello for Server {
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
-        let caller = Caller::of(&request)?.clone();
+        let caller = RpcCaller::of(&request)?.clone();
         self.handler.renew(caller).await.map(Response::new)
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use muster_pki::proof::Transcript;
+use muster_pki::proof::ProofTranscript;
 use muster_pki::token::TokenId;
 use tokio::sync::watch;
 use tonic::Status;
@@ -22,7 +22,7 @@ const MAX_CALLS_BEFORE_PROOF: u32 = 8;
 /// Handle to the session that a request came over. The endpoint puts it into the request's
 /// extensions.
 #[derive(Clone)]
-pub struct Session(Arc<Shared>);
+pub struct IncomingHelloSession(Arc<Shared>);
 
 struct Shared {
     binding: ChannelBinding,
@@ -32,16 +32,16 @@ struct Shared {
     calls: AtomicU32,
 }
 
-impl fmt::Debug for Session {
+impl fmt::Debug for IncomingHelloSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session")
+        f.debug_struct("IncomingHelloSession")
             .field("dialer", &self.0.binding.dialer)
             .field("state", &*self.0.state.borrow())
             .finish_non_exhaustive()
     }
 }
 
-impl Session {
+impl IncomingHelloSession {
     pub(crate) fn new(binding: ChannelBinding) -> Self {
         let state = watch::Sender::new(AuthState::Pending);
         let (token, calls) = (Mutex::default(), AtomicU32::new(0));
@@ -60,7 +60,7 @@ impl Session {
     }
 
     /// Returns the inputs that a proof of this token must bind.
-    pub(crate) fn transcript(&self, token: TokenId) -> Transcript {
+    pub(crate) fn transcript(&self, token: TokenId) -> ProofTranscript {
         transcript(&self.0.binding, token)
     }
 
@@ -92,7 +92,7 @@ impl Session {
     }
 }
 
-impl SessionAuthorizer for Session {
+impl SessionAuthorizer for IncomingHelloSession {
     fn may_call(&self, path: &str) -> bool {
         match *self.0.state.borrow() {
             AuthState::Authenticated => true,
@@ -116,9 +116,9 @@ impl SessionAuthorizer for Session {
 }
 
 /// Returns the inputs that a proof of this token must bind on this channel.
-pub(crate) fn transcript(binding: &ChannelBinding, token: TokenId) -> Transcript {
+pub(crate) fn transcript(binding: &ChannelBinding, token: TokenId) -> ProofTranscript {
     let ChannelBinding { exporter, dialer, listener } = *binding;
-    Transcript { exporter, dialer, listener, token }
+    ProofTranscript { exporter, dialer, listener, token }
 }
 
 #[cfg(test)]
@@ -128,8 +128,8 @@ mod tests {
 
     use super::*;
 
-    fn session() -> Session {
-        Session::new(ChannelBinding {
+    fn session() -> IncomingHelloSession {
+        IncomingHelloSession::new(ChannelBinding {
             exporter: [1; 32],
             dialer: PublicKey::from_bytes([2; 32]),
             listener: PublicKey::from_bytes([3; 32]),

@@ -4,7 +4,7 @@
 //! A handshake takes a permit when it begins. It returns the permit when it ends, becomes a session
 //! of a member, or proves the token.
 
-use muster_types::concurrency::{ConcurrencyLimiter, Permit};
+use muster_types::concurrency::{ConcurrencyLimiter, ConcurrencyPermit};
 
 use super::source::SourceAddress;
 
@@ -33,8 +33,8 @@ pub(crate) enum HandshakeDecision {
 /// Taken permit, returned on drop.
 #[derive(Debug)]
 pub(crate) struct HandshakePermit {
-    _class: Permit<Class>,
-    _source: Permit<SourceAddress>,
+    _class: ConcurrencyPermit<Class>,
+    _source: ConcurrencyPermit<SourceAddress>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

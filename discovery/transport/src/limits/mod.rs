@@ -9,6 +9,6 @@ pub(crate) mod handshakes;
 mod rate;
 mod source;
 
-pub use muster_types::concurrency::{ConcurrencyLimiter, Permit};
+pub use muster_types::concurrency::{ConcurrencyLimiter, ConcurrencyPermit};
 pub use rate::RateLimiter;
 pub use source::SourceAddress;

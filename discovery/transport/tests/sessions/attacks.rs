@@ -11,9 +11,9 @@ use muster_messages::node::{ReportRequest, SnapshotChunk};
 use muster_pki::CertificateDer;
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::Identity;
-use muster_pki::leaf::{self, Profile};
-use muster_pki::tls::Credentials;
+use muster_pki::identity::IdentityKey;
+use muster_pki::leaf::{self, CertificateProfile};
+use muster_pki::tls::NodeCredentials;
 use muster_pki::token::Token;
 use muster_services::hello::hello_client::HelloClient;
 use muster_types::wire::{ALPN_HELLO, ALPN_NODE, MAX_MESSAGE};
@@ -43,7 +43,7 @@ async fn repeated_wrong_proofs_are_rate_limited() {
 }
 
 /// Returns true if the listener closes such a connection before answering on it.
-async fn is_rejected(target: SocketAddr, alpn: &[u8], identity: Option<&Identity>) -> bool {
+async fn is_rejected(target: SocketAddr, alpn: &[u8], identity: Option<&IdentityKey>) -> bool {
     let (client, config) = raw_client(alpn, identity);
     let Ok(connecting) = client.connect_with(config, target, "any") else { return true };
     let Ok(connection) = bounded("the handshake ends", connecting).await else { return true };
@@ -62,9 +62,9 @@ async fn only_members_with_their_key_get_onto_the_node_protocol() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
     form_cluster(&[&a, &b]);
     assert!(is_rejected(b.address, ALPN_NODE, None).await, "no certificate");
-    assert!(is_rejected(b.address, ALPN_NODE, Some(&Identity::generate())).await, "no member");
+    assert!(is_rejected(b.address, ALPN_NODE, Some(&IdentityKey::generate())).await, "no member");
     assert!(is_rejected(b.address, ALPN_HELLO, None).await, "no certificate");
-    assert!(is_rejected(b.address, b"h3", Some(&Identity::generate())).await, "no protocol");
+    assert!(is_rejected(b.address, b"h3", Some(&IdentityKey::generate())).await, "no protocol");
     assert!(!is_rejected(b.address, ALPN_NODE, Some(&a.identity)).await, "a member");
 }
 
@@ -88,20 +88,20 @@ async fn rejection(
 }
 
 /// Returns the reason text with which the listener rejects such a connection.
-async fn close_reason(target: SocketAddr, alpn: &[u8], identity: &Identity) -> String {
+async fn close_reason(target: SocketAddr, alpn: &[u8], identity: &IdentityKey) -> String {
     let close = rejection(target, raw_client(alpn, Some(identity))).await;
     String::from_utf8_lossy(&close.reason).into_owned()
 }
 
 /// Returns the machine authority of a new cluster.
 fn machine_authority() -> Authority {
-    let cluster = ClusterId::from_bytes(*Identity::generate().node_id().as_bytes());
+    let cluster = ClusterId::from_bytes(*IdentityKey::generate().node_id().as_bytes());
     Authority::create(AuthorityKind::Machine, "demo", &cluster, now())
 }
 
 /// Returns a certificate chain of this authority for the key.
-fn chain(authority: &Authority, identity: &Identity) -> Vec<CertificateDer<'static>> {
-    let profile = Profile::Node { id: identity.node_id(), role: Role::ControlPlane };
+fn chain(authority: &Authority, identity: &IdentityKey) -> Vec<CertificateDer<'static>> {
+    let profile = CertificateProfile::Node { id: identity.node_id(), role: Role::ControlPlane };
     leaf::issue(authority, &profile, &identity.public_key().into(), now()).unwrap().chain
 }
 
@@ -114,7 +114,7 @@ async fn a_members_key_with_a_certificate_of_a_foreign_authority_is_refused_by_t
     let (ours, foreign) = (machine_authority(), machine_authority());
     b.trust.send_modify(|trust| {
         let bundle = TrustBundle::new(vec![ours.certificate().clone()]).unwrap();
-        let own = Credentials::new(&b.identity, chain(&ours, &b.identity), bundle).unwrap();
+        let own = NodeCredentials::new(&b.identity, chain(&ours, &b.identity), bundle).unwrap();
         let mut now = (**trust).clone();
         now.credentials = Some(Arc::new(own));
         *trust = Arc::new(now);
@@ -139,7 +139,7 @@ async fn a_members_key_with_a_certificate_of_a_foreign_authority_is_refused_by_t
 async fn a_rejected_handshake_reveals_no_reason() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
     form_cluster(&[&a, &b]);
-    let unknown = Identity::generate();
+    let unknown = IdentityKey::generate();
     for alpn in [ALPN_NODE, b"h3"] {
         assert_eq!(close_reason(b.address, alpn, &unknown).await, "");
     }
@@ -244,7 +244,7 @@ async fn half_open_handshakes_do_not_keep_the_honest_out() {
     form_cluster(&[&b, &member]);
     let token = Token::generate();
     b.accept_token(&token);
-    let (_client, config) = raw_client(ALPN_HELLO, Some(&Identity::generate()));
+    let (_client, config) = raw_client(ALPN_HELLO, Some(&IdentityKey::generate()));
     let before = resident();
     let one = UdpSocket::bind("127.0.1.1:0").unwrap();
     for round in 0..1000_u16 {
@@ -272,7 +272,7 @@ async fn an_idle_unauthenticated_session_is_closed_and_returns_its_permit() {
     let mut idle = Vec::new();
     // More than one address may hold at once.
     for _ in 0..60 {
-        let (client, config) = raw_client(ALPN_HELLO, Some(&Identity::generate()));
+        let (client, config) = raw_client(ALPN_HELLO, Some(&IdentityKey::generate()));
         let connecting = client.connect_with(config, b.address, "any").unwrap();
         if let Ok(connection) = bounded("the handshake ends", connecting).await {
             idle.push((client, connection));

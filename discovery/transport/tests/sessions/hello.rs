@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_kit::cable::Cable;
+use muster_kit::cable::UdpProxy;
 use muster_kit::{TestNode, bounded, until, within};
 use muster_messages::hello::{
     AnchorRequest, Candidate, GreetRequest, JoinRequest, NodeRole, ProveRequest, RenewRequest,
@@ -110,7 +110,7 @@ async fn a_call_to_a_listener_that_falls_silent_ends() {
     let (a, b) = (TestNode::start("127.0.0.1:0"), TestNode::start("127.0.0.1:0"));
     let token = Token::generate();
     b.accept_token(&token);
-    let cable = Cable::to(b.address).await;
+    let cable = UdpProxy::to(b.address).await;
     let session = a.endpoint.dial_hello(cable.address).await.unwrap();
     session.prove(&token).await.unwrap();
     cable.cut();

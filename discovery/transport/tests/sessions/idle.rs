@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_kit::{TestNode, message, until};
-use muster_transport::endpoint::{Directory, MAX_DATAGRAM_SESSIONS, Trust};
+use muster_transport::endpoint::{ClusterTrust, MAX_DATAGRAM_SESSIONS, MemberDirectory};
 use muster_types::Role;
 use tokio::time::timeout;
 
@@ -20,11 +20,13 @@ fn members() -> (TestNode, TestNode, Vec<TestNode>) {
     let others: Vec<_> = (0..MAX_DATAGRAM_SESSIONS + 8).map(|_| TestNode::start(ANY)).collect();
     let workers =
         others.iter().chain([&worker]).map(|node| (node.id(), Arc::new(node.peer(Role::Worker))));
-    let directory: Directory =
+    let directory: MemberDirectory =
         workers.chain([(caller.id(), Arc::new(caller.peer(Role::ControlPlane)))]).collect();
     for node in others.iter().chain([&worker, &caller]) {
-        node.trust
-            .send_replace(Arc::new(Trust { credentials: None, directory: directory.clone() }));
+        node.trust.send_replace(Arc::new(ClusterTrust {
+            credentials: None,
+            directory: directory.clone(),
+        }));
     }
     (caller, worker, others)
 }

@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use muster_kit::{Echo, TestNode, bounded};
+use muster_kit::{EchoService, TestNode, bounded};
 use muster_messages::hello::{
     AnchorReply, AnchorRequest, BirthReply, BirthRequest, GreetReply, GreetRequest, JoinReply,
     JoinRequest, ProveReply, ProveRequest, RenewReply, RenewRequest,
 };
-use muster_pki::identity::Identity;
-use muster_pki::proof::{Side, Transcript};
+use muster_pki::identity::IdentityKey;
+use muster_pki::proof::{HandshakeRole, ProofTranscript};
 use muster_pki::token::Token;
 use muster_services::hello::hello_server::{Hello, HelloServer};
 use muster_services::node::node_server::NodeServer;
-use muster_transport::endpoint::{self, Bind, Endpoint, Trust};
+use muster_transport::endpoint::{self, ClusterTrust, Endpoint, EndpointOptions};
 use muster_transport::hello::{self, HelloSession, ProveError, RejectReason};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -73,26 +73,27 @@ impl Mallory {
         target: SocketAddr,
         heard: Arc<Mutex<Vec<Result<ProveReply, Status>>>>,
     ) -> Self {
-        let own = Arc::new(Identity::generate());
+        let own = Arc::new(IdentityKey::generate());
         Self::between_as([Arc::clone(&own), own], target, heard).await
     }
 
     /// Like `between`, with one key towards the dialler and one towards the target.
     async fn between_as(
-        [shown_to_dialer, shown_to_target]: [Arc<Identity>; 2],
+        [shown_to_dialer, shown_to_target]: [Arc<IdentityKey>; 2],
         target: SocketAddr,
         heard: Arc<Mutex<Vec<Result<ProveReply, Status>>>>,
     ) -> Self {
-        let (trust, seen) = watch::channel(Arc::new(Trust::default()));
+        let (trust, seen) = watch::channel(Arc::new(ClusterTrust::default()));
         let bind = |identity| {
-            let bind = Bind { address: ANY.parse().unwrap(), identity, trust: seen.clone() };
+            let bind =
+                EndpointOptions { address: ANY.parse().unwrap(), identity, trust: seen.clone() };
             Endpoint::bind(bind).unwrap()
         };
         let (endpoint, listener) = bind(shown_to_dialer);
         let address = endpoint.local_address().unwrap();
         let onward = bind(shown_to_target).0.dial_hello(target).await.unwrap();
         let hello = hello::service(HelloServer::new(Relay { onward, heard }));
-        let node = endpoint::service(NodeServer::new(Echo::default()));
+        let node = endpoint::service(NodeServer::new(EchoService::default()));
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let guard = stop.clone().drop_guard();
@@ -152,13 +153,13 @@ async fn a_proof_serves_one_session_only() {
     b.accept_token(&token);
     // The correct proof of the first session, built by hand.
     let session = a.endpoint.dial_hello(b.address).await.unwrap();
-    let transcript = Transcript {
+    let transcript = ProofTranscript {
         exporter: session.exporter(),
         dialer: a.identity.public_key(),
         listener: b.identity.public_key(),
         token: token.id().clone(),
     };
-    let proof = token.verifier().prove(Side::Dialer, &transcript).to_vec();
+    let proof = token.verifier().prove(HandshakeRole::Dialer, &transcript).to_vec();
     let request = ProveRequest { token_id: token.id().to_string(), proof };
     session.client().prove(request.clone()).await.expect("valid on its own session");
     // The same bytes from the same node on the next session are rejected.
@@ -203,14 +204,14 @@ impl Hello for Liar {
 /// Proves a new token to this liar, and returns the error.
 async fn prove_to(liar: Liar) -> ProveError {
     let a = TestNode::start(ANY);
-    let (trust, seen) = watch::channel(Arc::new(Trust::default()));
-    let identity = Arc::new(Identity::generate());
-    let bind = Bind { address: ANY.parse().unwrap(), identity, trust: seen };
+    let (trust, seen) = watch::channel(Arc::new(ClusterTrust::default()));
+    let identity = Arc::new(IdentityKey::generate());
+    let bind = EndpointOptions { address: ANY.parse().unwrap(), identity, trust: seen };
     let (endpoint, listener) = Endpoint::bind(bind).unwrap();
     let address = endpoint.local_address().unwrap();
     let (hello, node) = (
         hello::service(HelloServer::new(liar)),
-        endpoint::service(NodeServer::new(Echo::default())),
+        endpoint::service(NodeServer::new(EchoService::default())),
     );
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();

@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use muster_kit::cable::Cable;
+use muster_kit::cable::UdpProxy;
 use muster_kit::{TIMEOUT, TestNode, bounded, form_cluster, message, now, until, within};
 use muster_messages::node::{SnapshotChunk, WatchRequest};
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::bundle::TrustBundle;
-use muster_pki::identity::{Identity, node_id};
-use muster_pki::leaf::{self, Profile};
-use muster_pki::tls::Credentials;
-use muster_transport::endpoint::{Bind, BindError, Directory, Endpoint, MAX_DATAGRAM, Peer, Trust};
+use muster_pki::identity::{IdentityKey, node_id};
+use muster_pki::leaf::{self, CertificateProfile};
+use muster_pki::tls::NodeCredentials;
+use muster_transport::endpoint::{
+    BindError, ClusterTrust, DirectoryEntry, Endpoint, EndpointOptions, MAX_DATAGRAM,
+    MemberDirectory,
+};
 use muster_types::{ClusterId, Role};
 use tonic::Code;
 
@@ -48,12 +51,12 @@ async fn optional_datagrams_are_dropped_while_enough_dials_are_running() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
     let silent: Vec<_> = (0..4).map(|_| UdpSocket::bind(ANY).unwrap()).collect();
     let absent = silent.iter().map(|socket| {
-        let public_key = Identity::generate().public_key();
+        let public_key = IdentityKey::generate().public_key();
         let addresses = vec![socket.local_addr().unwrap()];
-        let peer = Peer { public_key, addresses, ..b.peer(Role::Worker) };
+        let peer = DirectoryEntry { public_key, addresses, ..b.peer(Role::Worker) };
         (node_id(&public_key), Arc::new(peer))
     });
-    let absent: Directory = absent.collect();
+    let absent: MemberDirectory = absent.collect();
     form_cluster(&[&a, &b]);
     a.trust.send_modify(|trust| {
         for (id, peer) in &absent {
@@ -175,7 +178,7 @@ async fn a_node_outside_the_directory_is_neither_called_nor_accepted() {
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     // a knows b, b does not know a.
     form_cluster(&[&a, &b]);
-    b.trust.send_replace(Arc::new(Trust::default()));
+    b.trust.send_replace(Arc::new(ClusterTrust::default()));
     let refused = until("the refusal of b", async || {
         let status = a.client(&b).append_entries(message("x")).await.unwrap_err();
         (status.code() == Code::Unauthenticated).then_some(status)
@@ -187,7 +190,7 @@ async fn a_node_outside_the_directory_is_neither_called_nor_accepted() {
 #[expect(clippy::print_stderr, reason = "the measurement is part of the purpose")]
 async fn a_call_through_a_partition_ends_with_its_deadline_and_resumes_after_healing() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
-    let cable = Cable::to(b.address).await;
+    let cable = UdpProxy::to(b.address).await;
     form_cluster(&[&a, &b]);
     a.trust.send_modify(|trust| {
         let mut now = (**trust).clone();
@@ -218,7 +221,7 @@ async fn a_call_through_a_partition_ends_with_its_deadline_and_resumes_after_hea
 #[tokio::test]
 async fn a_call_without_a_deadline_fails_soon_when_the_peer_falls_silent() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
-    let cable = Cable::to(b.address).await;
+    let cable = UdpProxy::to(b.address).await;
     form_cluster(&[&a, &b]);
     a.trust.send_modify(|trust| {
         let mut now = (**trust).clone();
@@ -284,14 +287,14 @@ async fn a_peer_that_stops_in_order_is_unavailable_at_once() {
 }
 
 fn certify(authority: &Authority, node: &TestNode) {
-    let profile = Profile::Node { id: node.id(), role: Role::ControlPlane };
+    let profile = CertificateProfile::Node { id: node.id(), role: Role::ControlPlane };
     let key = node.identity.public_key().into();
     let leaf = leaf::issue(authority, &profile, &key, now()).unwrap();
     let bundle = TrustBundle::new(vec![authority.certificate().clone()]).unwrap();
-    let credentials = Credentials::new(&node.identity, leaf.chain, bundle).unwrap();
+    let credentials = NodeCredentials::new(&node.identity, leaf.chain, bundle).unwrap();
     node.trust.send_modify(|trust| {
         let directory = trust.directory.clone();
-        *trust = Arc::new(Trust { credentials: Some(Arc::new(credentials)), directory });
+        *trust = Arc::new(ClusterTrust { credentials: Some(Arc::new(credentials)), directory });
     });
 }
 
@@ -379,7 +382,7 @@ async fn a_snapshot_does_not_hold_up_small_calls() {
 async fn a_port_in_use_is_named() {
     let a = TestNode::start(ANY);
     let trust = a.trust.subscribe();
-    let bind = Bind { address: a.address, identity: Arc::clone(&a.identity), trust };
+    let bind = EndpointOptions { address: a.address, identity: Arc::clone(&a.identity), trust };
     let error = Endpoint::bind(bind).unwrap_err();
     assert!(matches!(error, BindError::InUse(address) if address == a.address), "{error}");
 }

@@ -1,6 +1,6 @@
 //! The search for an MTU hole, over real sockets on loopback.
 
-use muster_kit::cable::Cable;
+use muster_kit::cable::UdpProxy;
 use muster_kit::{TestNode, bounded};
 use muster_transport::mtu_hole;
 use tokio::net::{TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use crate::ANY;
 #[tokio::test]
 async fn a_path_that_loses_large_packets_is_found_with_the_size_that_arrives() {
     let node = TestNode::start(ANY);
-    let cable = Cable::to(node.address).await;
+    let cable = UdpProxy::to(node.address).await;
     let search = async || bounded("the search", mtu_hole::find(cable.address, 1500)).await.unwrap();
     assert_eq!(search().await, None, "all packets arrive");
     // IP and UDP have 28 bytes.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::{FeatureLevel, UnixMillis};
 
 use crate::record_file::{encode, parse, seal, unseal};
-use crate::step::{BootAction, BootEvent, Facts, step};
+use crate::step::{BootAction, BootEvent, BootFacts, step};
 
 /// For any record there is a program to start, and the record stays consistent.
 #[test]
@@ -21,7 +21,7 @@ fn boot_record() {
         };
         assert_eq!(parse(&encode(&record)).expect("just encoded"), record);
         let now = UnixMillis::default();
-        let facts = Facts { now, data_level: FeatureLevel(2), installed: None };
+        let facts = BootFacts { now, data_level: FeatureLevel(2), installed: None };
         let mut event = BootEvent::Start;
         for _ in 0..4 {
             let BootAction::Run { slot, .. } = step(&mut record, event, &facts) else { break };
@@ -29,6 +29,6 @@ fn boot_record() {
             let (ran, reason) = (Duration::from_secs(1), "it ended".to_owned());
             event = BootEvent::Ended { slot, ran, reason, is_final: false };
         }
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     });
 }

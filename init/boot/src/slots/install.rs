@@ -23,7 +23,7 @@ const PIECE: usize = 256 << 10;
 
 /// A program of a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Program {
+pub struct ReleaseProgram {
     /// Name in the slot, such as `musterd`.
     pub name: String,
     /// File to copy.
@@ -63,7 +63,7 @@ impl BootSlots {
     pub fn install(
         &self,
         release: &InstalledRelease,
-        programs: &[Program],
+        programs: &[ReleaseProgram],
     ) -> Result<(), InstallError> {
         check(release, programs)?;
         let lock = self.directory.lock()?;
@@ -100,7 +100,7 @@ impl BootSlots {
     }
 }
 
-fn check(release: &InstalledRelease, programs: &[Program]) -> Result<(), InstallError> {
+fn check(release: &InstalledRelease, programs: &[ReleaseProgram]) -> Result<(), InstallError> {
     let is_name = |name: &str| {
         name.len() <= MAX_COMPONENT_NAME
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -131,7 +131,7 @@ fn clear(directory: &Path) -> Result<(), InstallError> {
 }
 
 /// Copies a program and reads the copy back from the disk.
-fn copy(program: &Program, to: &Path) -> Result<(), InstallError> {
+fn copy(program: &ReleaseProgram, to: &Path) -> Result<(), InstallError> {
     let failed = |source| InstallError::Read { path: program.path.clone(), source };
     let mut source = File::open(&program.path).map_err(failed)?;
     let mut copy = PendingFile::create(to, PROGRAM_MODE)?;

@@ -31,9 +31,9 @@ fn content(release: u8) -> SlotContent {
 }
 
 impl Node {
-    fn facts(&self) -> Facts {
+    fn facts(&self) -> BootFacts {
         let installed = Some(digest(100 + self.replaced));
-        Facts { now: UnixMillis::default(), data_level: FeatureLevel::FIRST, installed }
+        BootFacts { now: UnixMillis::default(), data_level: FeatureLevel::FIRST, installed }
     }
 
     fn after(&self, event: BootEvent) -> Self {

@@ -5,9 +5,9 @@ use crate::record::{InstalledRelease, SlotContent, SwitchRefusal, TrialLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn facts() -> Facts {
+fn facts() -> BootFacts {
     let now = UnixMillis::from_millis(1_700_000_000_000);
-    Facts { now, data_level: FeatureLevel::FIRST, installed: Some(Digest::of(b"installed")) }
+    BootFacts { now, data_level: FeatureLevel::FIRST, installed: Some(Digest::of(b"installed")) }
 }
 
 fn release(version: &str, level: u8) -> InstalledRelease {
@@ -127,9 +127,9 @@ fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
     switch(&mut record, "2", BootSlot::Installed).unwrap();
     step(&mut record, BootEvent::Start, &facts());
     record.confirm(BootSlot::A);
-    let unreadable = Facts { installed: None, ..facts() };
+    let unreadable = BootFacts { installed: None, ..facts() };
     assert_eq!(step(&mut record, BootEvent::Start, &unreadable), run(BootSlot::A));
-    let replaced = Facts { installed: Some(Digest::of(b"another")), ..facts() };
+    let replaced = BootFacts { installed: Some(Digest::of(b"another")), ..facts() };
     assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(BootSlot::Installed));
     assert_eq!(step(&mut record, BootEvent::Start, &replaced), run(BootSlot::Installed));
     switch(&mut record, "2", BootSlot::Installed).unwrap();
@@ -163,7 +163,7 @@ fn a_node_never_returns_to_a_release_that_cannot_read_its_data() {
     let mut record = one_release();
     switch(&mut record, "2", BootSlot::Installed).unwrap();
     step(&mut record, BootEvent::Start, &facts());
-    let raised = Facts { data_level: FeatureLevel(2), ..facts() };
+    let raised = BootFacts { data_level: FeatureLevel(2), ..facts() };
     let event = BootEvent::Ended {
         slot: BootSlot::A,
         ran: SECOND,

@@ -10,8 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use muster_boot::{
-    BootSlot, BootSlots, Digest, Environment, FailedRelease, InstalledRelease, MUSTERD, Program,
-    TrialLimits,
+    BootSlot, BootSlots, Digest, FailedRelease, InitEnvironment, InstalledRelease, MUSTERD,
+    ReleaseProgram, TrialLimits,
 };
 use muster_types::FeatureLevel;
 use rustix::process::{Pid, Signal, kill_process};
@@ -27,11 +27,11 @@ pub(crate) const GOOD: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done"
 /// threads for a moment, and Linux executes no file that is open for writing.
 static WRITE_OR_START: Mutex<()> = Mutex::new(());
 
-pub(crate) struct Machine {
+pub(crate) struct TestMachine {
     directory: TempDir,
 }
 
-impl Machine {
+impl TestMachine {
     /// Makes a machine whose installed program has this body.
     pub(crate) fn with_installed(body: &str) -> Self {
         let machine = Self { directory: tempfile::tempdir().unwrap() };
@@ -61,7 +61,7 @@ impl Machine {
     /// The slots as the `musterd` in this slot uses them.
     pub(crate) fn slots(&self, slot: BootSlot) -> BootSlots {
         let (state_dir, installed) = (self.path("state"), self.path(MUSTERD));
-        let environment = Environment { state_dir: state_dir.clone(), slot, installed };
+        let environment = InitEnvironment { state_dir: state_dir.clone(), slot, installed };
         BootSlots::open(environment, &state_dir, "0.1.0", FeatureLevel::FIRST).unwrap()
     }
 
@@ -76,7 +76,7 @@ impl Machine {
         let digest = Digest::of_file(&path).unwrap();
         let (version, feature_level) = ("0.2.0".into(), FeatureLevel::FIRST);
         let release = InstalledRelease { version, digest, feature_level };
-        let program = Program { name: MUSTERD.to_owned(), path, digest };
+        let program = ReleaseProgram { name: MUSTERD.to_owned(), path, digest };
         self.slots(running).install(&release, &[program]).unwrap();
         digest
     }
@@ -89,12 +89,12 @@ impl Machine {
     }
 
     /// Starts `muster-init`.
-    pub(crate) fn start(&self) -> Init {
+    pub(crate) fn start(&self) -> InitProcess {
         let _lock = WRITE_OR_START.lock().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster-init"));
         command.arg("--state-dir").arg(self.path("state")).arg("--").arg(self.path(MUSTERD));
         command.arg("an argument");
-        Init(command.spawn().unwrap())
+        InitProcess(command.spawn().unwrap())
     }
 
     /// Slots of all starts until now.
@@ -121,9 +121,9 @@ impl Machine {
 }
 
 /// A running `muster-init`. Drop kills it, and so the program.
-pub(crate) struct Init(Child);
+pub(crate) struct InitProcess(Child);
 
-impl Init {
+impl InitProcess {
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
@@ -141,7 +141,7 @@ impl Init {
     }
 }
 
-impl Drop for Init {
+impl Drop for InitProcess {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();

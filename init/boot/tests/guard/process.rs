@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::machine::{GOOD, Machine, is_running, until};
+use crate::machine::{GOOD, TestMachine, is_running, until};
 
 #[test]
 fn the_exit_code_and_the_arguments_are_passed_on() {
@@ -14,7 +14,7 @@ fn the_exit_code_and_the_arguments_are_passed_on() {
         // As shells have it: 128 and the signal.
         ("kill -9 $$", 137),
     ] {
-        let machine = Machine::with_installed(body);
+        let machine = TestMachine::with_installed(body);
         assert_eq!(machine.start().wait().code(), Some(code), "{body}");
         assert_eq!(machine.starts(), ["installed"]);
         assert!(!machine.path("state").exists(), "the state directory is musterd's");
@@ -24,7 +24,7 @@ fn the_exit_code_and_the_arguments_are_passed_on() {
 #[test]
 fn a_request_to_stop_stops_the_program_first() {
     for signal in [Signal::TERM, Signal::INT] {
-        let machine = Machine::with_installed(
+        let machine = TestMachine::with_installed(
             "trap 'echo >\"$0.end\"; exit 3' TERM INT; echo >\"$0.ready\"; while :; do sleep 0.05; done",
         );
         let mut init = machine.start();
@@ -38,7 +38,7 @@ fn a_request_to_stop_stops_the_program_first() {
 /// A left-over `musterd` would hold the state directory, and the next one would refuse to start.
 #[test]
 fn the_program_does_not_outlive_muster_init() {
-    let machine = Machine::with_installed(&format!("echo $$ >\"$0.pid\"; {GOOD}"));
+    let machine = TestMachine::with_installed(&format!("echo $$ >\"$0.pid\"; {GOOD}"));
     let mut init = machine.start();
     let pid = || fs::read_to_string(machine.path("musterd.pid")).unwrap_or_default();
     until("the program's id", || pid().ends_with('\n'));
@@ -50,7 +50,7 @@ fn the_program_does_not_outlive_muster_init() {
 
 #[test]
 fn a_planned_restart_follows_at_once() {
-    let machine = Machine::with_installed(&format!("mkdir \"$0.first\" && exit 85; {GOOD}"));
+    let machine = TestMachine::with_installed(&format!("mkdir \"$0.first\" && exit 85; {GOOD}"));
     let init = machine.start();
     machine.until_starts(&["installed", "installed"]);
     init.stop();
@@ -58,7 +58,7 @@ fn a_planned_restart_follows_at_once() {
 
 #[test]
 fn a_missing_program_may_appear_later() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     fs::remove_file(machine.path("musterd")).unwrap();
     assert_eq!(machine.start().wait().code(), Some(75));
 }

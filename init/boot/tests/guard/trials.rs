@@ -4,18 +4,18 @@ use std::fs;
 use std::time::Duration;
 
 use muster_boot::{
-    BootPhase, BootSlot, InstallError, InstalledRelease, Program, SwitchError, TrialLimits,
+    BootPhase, BootSlot, InstallError, InstalledRelease, ReleaseProgram, SwitchError, TrialLimits,
 };
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
-use crate::machine::{GOOD, Machine, until};
+use crate::machine::{GOOD, TestMachine, until};
 
 const LONG: Duration = Duration::from_mins(5);
 
 #[test]
 fn a_release_that_is_confirmed_runs_from_then_on() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(&format!(": two; {GOOD}"), LONG);
     let status = machine.slots(BootSlot::Installed).status().unwrap();
     assert!(matches!(status.phase, BootPhase::WaitsForRestart { .. }), "{status:?}");
@@ -40,9 +40,9 @@ fn a_release_that_is_confirmed_runs_from_then_on() {
     assert_eq!((status.phase, status.fallback.unwrap().release.digest), (BootPhase::Good, third));
 }
 
-impl crate::machine::Init {
+impl crate::machine::InitProcess {
     /// Stops it once programs were started in these slots.
-    fn stop_after(self, machine: &Machine, starts: &[&str]) {
+    fn stop_after(self, machine: &TestMachine, starts: &[&str]) {
         machine.until_starts(starts);
         self.stop();
     }
@@ -50,7 +50,7 @@ impl crate::machine::Init {
 
 #[test]
 fn a_release_that_ends_by_itself_is_given_up_after_three_starts() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to("sleep 0.2; exit 70", LONG);
     let init = machine.start();
     machine.until_starts(&["a", "a", "a", "installed"]);
@@ -69,7 +69,7 @@ fn a_release_that_ends_by_itself_is_given_up_after_three_starts() {
 /// The service manager does not start `muster-init` again after code 78.
 #[test]
 fn a_release_that_refuses_to_start_is_given_up_at_once() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to("exit 78", LONG);
     let init = machine.start();
     machine.until_starts(&["a", "installed"]);
@@ -78,7 +78,7 @@ fn a_release_that_refuses_to_start_is_given_up_at_once() {
 
 #[test]
 fn a_file_that_cannot_be_executed_is_given_up_at_once() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     let file = machine.path("no-program");
     fs::write(&file, "#!/the/library/is/missing\n").unwrap();
     let release = machine.install_file(BootSlot::Installed, file);
@@ -91,7 +91,7 @@ fn a_file_that_cannot_be_executed_is_given_up_at_once() {
 
 #[test]
 fn a_release_that_hangs_is_killed_at_the_deadline() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     // It does not even react to SIGTERM.
     machine.switch_to("trap '' TERM; while :; do sleep 0.05; done", Duration::from_secs(1));
     let init = machine.start();
@@ -103,7 +103,7 @@ fn a_release_that_hangs_is_killed_at_the_deadline() {
 /// The C library passed the file to a shell, which ended with code 127 at every start.
 #[test]
 fn a_good_release_that_the_disk_has_damaged_is_replaced() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(GOOD, LONG);
     let init = machine.start();
     machine.until_starts(&["a"]);
@@ -117,7 +117,7 @@ fn a_good_release_that_the_disk_has_damaged_is_replaced() {
 /// The deadline had been taken from the clock of the start.
 #[test]
 fn a_release_that_is_confirmed_in_time_outlives_its_deadline() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(GOOD, Duration::from_secs(2));
     let init = machine.start();
     machine.until_starts(&["a"]);
@@ -130,7 +130,7 @@ fn a_release_that_is_confirmed_in_time_outlives_its_deadline() {
 
 #[test]
 fn an_attempt_that_cannot_be_recorded_is_not_made() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(": two", LONG);
     // Stands for a full disk: the new record cannot be written.
     let obstacle = machine.path("state/slots/.boot.json.new");
@@ -144,7 +144,7 @@ fn an_attempt_that_cannot_be_recorded_is_not_made() {
 
 #[test]
 fn a_damaged_record_leaves_the_installed_program() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(GOOD, LONG);
     fs::write(machine.path("state/slots/boot.json"), "{}").unwrap();
     machine.start().stop_after(&machine, &["installed"]);
@@ -154,7 +154,7 @@ fn a_damaged_record_leaves_the_installed_program() {
 
 #[test]
 fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     machine.switch_to(&format!(": two; {GOOD}"), LONG);
     let init = machine.start();
     machine.until_starts(&["a"]);
@@ -168,7 +168,7 @@ fn a_program_that_an_administrator_installs_runs_at_the_next_start() {
 
 #[test]
 fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
-    let machine = Machine::with_installed(GOOD);
+    let machine = TestMachine::with_installed(GOOD);
     let good = machine.install(BootSlot::Installed, GOOD);
     let slots = machine.slots(BootSlot::Installed);
     let release = InstalledRelease {
@@ -176,14 +176,14 @@ fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
         digest: muster_boot::Digest::of(b"three"),
         feature_level: FeatureLevel::FIRST,
     };
-    let program = Program {
+    let program = ReleaseProgram {
         name: "musterd".to_owned(),
         path: machine.path("release"),
         digest: muster_boot::Digest::of(b"another program"),
     };
     let refused = slots.install(&release, std::slice::from_ref(&program)).unwrap_err();
     assert!(matches!(refused, InstallError::Digest { .. }), "{refused}");
-    let outside = Program { name: "../musterd".to_owned(), ..program };
+    let outside = ReleaseProgram { name: "../musterd".to_owned(), ..program };
     assert!(matches!(slots.install(&release, &[outside]), Err(InstallError::Invalid(_))));
     let missing = slots.switch(&release.digest, TrialLimits::default()).unwrap_err();
     assert!(missing.to_string().contains("is not installed"), "{missing}");

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
-use crate::spec::{API_SERVER_NAME, KeyFile, Keys, LOCAL_ENDPOINT, SpecReceiver};
+use crate::spec::{API_SERVER_NAME, KeyFile, KubernetesKeyFiles, LOCAL_ENDPOINT, SpecReceiver};
 
 /// Time limit for the head of a reply, and again for its body.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -64,7 +64,7 @@ impl ApiError {
 
 /// The kind of a change.
 #[derive(Debug, Clone, Copy)]
-pub enum Verb {
+pub enum WriteVerb {
     Create,
     /// JSON merge patch (RFC 7386).
     Merge,
@@ -75,7 +75,7 @@ pub enum Verb {
 
 /// A client. It keeps one connection, and opens another when its certificate is renewed.
 #[derive(Debug)]
-pub struct Client {
+pub struct KubernetesApiClient {
     address: SocketAddr,
     /// The name of the server, and this client's certificate. `None` for plain HTTP.
     tls: Option<(&'static str, KeyFile)>,
@@ -90,7 +90,7 @@ pub(super) struct Connection {
     _driver: JoinSet<hyper::Result<()>>,
 }
 
-impl Client {
+impl KubernetesApiClient {
     /// A client of this node's API endpoint.
     pub fn local(specs: &SpecReceiver, user: KeyFile) -> Self {
         Self::new(specs, LOCAL_ENDPOINT, Some((API_SERVER_NAME, user)))
@@ -134,14 +134,19 @@ impl Client {
     }
 
     /// Makes a change. It may be sent twice, so a repetition must be harmless.
-    pub async fn change(&mut self, verb: Verb, path: &str, body: &Value) -> Result<(), ApiError> {
+    pub async fn change(
+        &mut self,
+        verb: WriteVerb,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), ApiError> {
         self.call(path, Some((verb, &body.to_string()))).await.map(drop)
     }
 
     /// Like [`Self::change`], with the body as text. Returns the object as it is stored.
     pub(crate) async fn send(
         &mut self,
-        verb: Verb,
+        verb: WriteVerb,
         path: &str,
         body: &str,
     ) -> Result<Value, ApiError> {
@@ -152,7 +157,7 @@ impl Client {
     pub(super) async fn call(
         &mut self,
         path: &str,
-        change: Option<(Verb, &str)>,
+        change: Option<(WriteVerb, &str)>,
     ) -> Result<Bytes, ApiError> {
         let (body, connection) = self.open(path, change).await?;
         let body = read(body).await?;
@@ -164,7 +169,7 @@ impl Client {
     pub(super) async fn open(
         &mut self,
         path: &str,
-        change: Option<(Verb, &str)>,
+        change: Option<(WriteVerb, &str)>,
     ) -> Result<(Incoming, Connection), ApiError> {
         let request = request(self.address, path, change).map_err(ApiError::no_answer)?;
         let exchange = async {
@@ -214,7 +219,7 @@ impl Client {
 }
 
 fn connector(
-    keys: &Keys,
+    keys: &KubernetesKeyFiles,
     user: KeyFile,
 ) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
@@ -235,14 +240,14 @@ fn connector(
 fn request(
     host: SocketAddr,
     path: &str,
-    change: Option<(Verb, &str)>,
+    change: Option<(WriteVerb, &str)>,
 ) -> hyper::http::Result<Request<Full<Bytes>>> {
     let (method, content_type, query) = match change.map(|(verb, _)| verb) {
         None => (Method::GET, "application/json", ""),
-        Some(Verb::Create) => (Method::POST, "application/json", ""),
-        Some(Verb::Delete) => (Method::DELETE, "application/json", ""),
-        Some(Verb::Merge) => (Method::PATCH, "application/merge-patch+json", ""),
-        Some(Verb::Apply) => {
+        Some(WriteVerb::Create) => (Method::POST, "application/json", ""),
+        Some(WriteVerb::Delete) => (Method::DELETE, "application/json", ""),
+        Some(WriteVerb::Merge) => (Method::PATCH, "application/merge-patch+json", ""),
+        Some(WriteVerb::Apply) => {
             (Method::PATCH, "application/apply-patch+yaml", "?fieldManager=musterd&force=true")
         }
     };

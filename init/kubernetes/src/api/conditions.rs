@@ -10,7 +10,7 @@ const REASON: &str = "MusterRollout";
 
 /// The time for which a node holds the disruption slot.
 #[derive(Debug, Clone, Copy)]
-pub struct Maintenance {
+pub struct MaintenancePeriod {
     /// The grant of the slot. It tells this maintenance from the one before.
     pub since: UnixMillis,
     pub is_drained: bool,
@@ -20,7 +20,11 @@ pub struct Maintenance {
 ///
 /// `maintenance` is `None` unless the node holds the disruption slot. It stays drained until it returns the slot,
 /// because the control-plane nodes find that out at different times.
-pub fn patch(node: &Value, maintenance: Option<Maintenance>, now: UnixMillis) -> Option<Value> {
+pub fn patch(
+    node: &Value,
+    maintenance: Option<MaintenancePeriod>,
+    now: UnixMillis,
+) -> Option<Value> {
     let found: Vec<_> = items(&node["status"]["conditions"]).cloned().collect();
     let since = maintenance.map(|maintenance| maintenance.since).unwrap_or_default();
     let message = format!("holds the disruption slot since {}", since.to_rfc3339());
@@ -50,8 +54,8 @@ pub fn patch(node: &Value, maintenance: Option<Maintenance>, now: UnixMillis) ->
 mod tests {
     use super::*;
 
-    fn held(since: i64, is_drained: bool) -> Maintenance {
-        Maintenance { since: UnixMillis::from_millis(since), is_drained }
+    fn held(since: i64, is_drained: bool) -> MaintenancePeriod {
+        MaintenancePeriod { since: UnixMillis::from_millis(since), is_drained }
     }
 
     #[test]

@@ -3,10 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{ApiError, Client};
+use super::{ApiError, KubernetesApiClient};
 
 /// Returns the APIs that this minor version no longer has, and that the server was asked for since its start.
-pub async fn removed_apis(client: &mut Client, minor: u32) -> Result<BTreeSet<String>, ApiError> {
+pub async fn removed_apis(
+    client: &mut KubernetesApiClient,
+    minor: u32,
+) -> Result<BTreeSet<String>, ApiError> {
     Ok(removed(&String::from_utf8_lossy(&client.call("/metrics", None).await?), minor))
 }
 

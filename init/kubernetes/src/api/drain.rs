@@ -3,11 +3,11 @@
 use muster_types::NodeName;
 use serde_json::{Value, json};
 
-use super::client::{ApiError, Client, Verb, items, text};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb, items, text};
 use super::{nodes, watch};
 
 /// Evicts the pods of a cordoned node, without waiting. Returns the first reason why it is not drained yet.
-pub async fn run(client: &mut Client, node: &NodeName) -> Option<String> {
+pub async fn run(client: &mut KubernetesApiClient, node: &NodeName) -> Option<String> {
     let reason = match pass(client, node).await {
         Some(left) => left.waiting.into_iter().next()?,
         None => "it is not cordoned yet".to_owned(),
@@ -25,14 +25,17 @@ pub struct PodsLeft {
 }
 
 /// Evicts the pods of a node once, without waiting. Evicts none and returns `None` if it is not cordoned.
-pub async fn pass(client: &mut Client, node: &NodeName) -> Option<PodsLeft> {
+pub async fn pass(client: &mut KubernetesApiClient, node: &NodeName) -> Option<PodsLeft> {
     evict(client, node).await.unwrap_or_else(|error| {
         let waiting = vec![format!("the API does not serve: {error}")];
         Some(PodsLeft { waiting, staying: Vec::new() })
     })
 }
 
-async fn evict(client: &mut Client, node: &NodeName) -> Result<Option<PodsLeft>, ApiError> {
+async fn evict(
+    client: &mut KubernetesApiClient,
+    node: &NodeName,
+) -> Result<Option<PodsLeft>, ApiError> {
     let object = match client.get(&format!("{}/{node}", nodes::PATH)).await {
         Err(error) if error.is_not_found() => return Ok(Some(PodsLeft::default())),
         object => object?,
@@ -65,7 +68,7 @@ async fn evict(client: &mut Client, node: &NodeName) -> Result<Option<PodsLeft>,
             "deleteOptions": {"preconditions": {"uid": uid}, "dryRun": stays.then_some(["All"])},
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-        match client.change(Verb::Create, &path, &eviction).await {
+        match client.change(WriteVerb::Create, &path, &eviction).await {
             Ok(()) if stays => staying.push(format!("pod {namespace}/{name} tolerates the cordon")),
             Ok(()) => stopping.push(format!("pod {namespace}/{name} is stopping")),
             Err(error) if error.is_not_found() => {}

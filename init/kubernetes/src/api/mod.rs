@@ -10,5 +10,5 @@ pub mod rbac;
 pub mod secrets;
 pub mod watch;
 
-pub use client::{ApiError, Client, Verb};
+pub use client::{ApiError, KubernetesApiClient, WriteVerb};
 pub(crate) use client::{items, text};

@@ -10,7 +10,7 @@ use muster_types::name::is_operator_name;
 use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
-use super::client::{ApiError, Client, items, text};
+use super::client::{ApiError, KubernetesApiClient, items, text};
 use super::watch::WatchedResource;
 
 /// Path of the collection.
@@ -90,18 +90,20 @@ fn problem(node: &Value) -> Option<String> {
 pub struct NodeSummary {
     /// Reason why it is not ready.
     pub problem: Option<String>,
-    pub cordon: Option<Cordon>,
+    pub cordon: Option<CordonOwner>,
     pub kubelet_version: String,
     pub runtime_version: String,
 }
 
 /// Returns the summary of each Node by its name.
-pub async fn summaries(client: &mut Client) -> Result<BTreeMap<String, NodeSummary>, ApiError> {
+pub async fn summaries(
+    client: &mut KubernetesApiClient,
+) -> Result<BTreeMap<String, NodeSummary>, ApiError> {
     let mut all = BTreeMap::new();
     let keep = |node: &Value| {
         let summary = NodeSummary {
             problem: problem(node),
-            cordon: Cordon::of(node),
+            cordon: CordonOwner::of(node),
             kubelet_version: version(node, "kubeletVersion"),
             runtime_version: version(node, "containerRuntimeVersion"),
         };
@@ -113,7 +115,7 @@ pub async fn summaries(client: &mut Client) -> Result<BTreeMap<String, NodeSumma
 
 /// The owner of a cordon.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cordon {
+pub enum CordonOwner {
     /// The only one that Muster undoes by itself.
     Rollout,
     /// The operator of this name.
@@ -122,7 +124,7 @@ pub enum Cordon {
     Other,
 }
 
-impl Cordon {
+impl CordonOwner {
     /// Returns `None` for a Node that takes new pods.
     pub fn of(node: &Value) -> Option<Self> {
         let annotations = &node["metadata"]["annotations"];

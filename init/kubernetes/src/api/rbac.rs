@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::client::{ApiError, Client, Verb};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb};
 
 /// Groups in the certificates of `musterctl kubeconfig`.
 pub const ADMINS: &str = "muster:admins";
@@ -16,7 +16,7 @@ const BINDINGS: [(&str, &str); 3] =
     [(API_SERVERS, "system:kubelet-api-admin"), (ADMINS, "cluster-admin"), (VIEWERS, "view")];
 
 /// Creates the bindings, or restores them.
-pub async fn apply(client: &mut Client) -> Result<(), ApiError> {
+pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
     const API: &str = "rbac.authorization.k8s.io";
     for (group, role) in BINDINGS {
         let binding = json!({
@@ -29,7 +29,7 @@ pub async fn apply(client: &mut Client) -> Result<(), ApiError> {
         let path = format!("/apis/{API}/v1/clusterrolebindings/{group}");
         // A webhook that is down refuses even a change without effect.
         if !client.get(&path).await.is_ok_and(|found| found["subjects"] == binding["subjects"]) {
-            client.change(Verb::Apply, &path, &binding).await?;
+            client.change(WriteVerb::Apply, &path, &binding).await?;
         }
     }
     Ok(())

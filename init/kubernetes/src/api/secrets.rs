@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::client::{ApiError, Client, Verb};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb};
 use super::watch::key;
 
 /// Makes the API server write every Secret that it has read with another key than its first. Changes no content.
@@ -10,13 +10,13 @@ use super::watch::key;
 ///
 /// # Errors
 /// The first Secret that may still need another key, with the reason.
-pub async fn reencrypt(client: &mut Client) -> Result<usize, String> {
+pub async fn reencrypt(client: &mut KubernetesApiClient) -> Result<usize, String> {
     let mut names = Vec::new();
     let listed = client.list("/api/v1/secrets", |secret: &Value| names.push(key(secret))).await;
     listed.map_err(|error| format!("cannot list them: {error}"))?;
     for (namespace, name) in &names {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
-        let Err(error) = client.change(Verb::Merge, &path, &json!({})).await else { continue };
+        let Err(error) = client.change(WriteVerb::Merge, &path, &json!({})).await else { continue };
         // The error of a Secret whose namespace is gone is "not found" too.
         if !client.get(&path).await.as_ref().is_err_and(ApiError::is_not_found) {
             // The message of a webhook may repeat a value.

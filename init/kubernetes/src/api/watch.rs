@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::client::{ApiError, Client, MAX_OBJECT, text, with_query};
+use super::client::{ApiError, KubernetesApiClient, MAX_OBJECT, text, with_query};
 
 /// Time after which the server ends a watch. One that is silent for twice as long is dead.
 const WATCH_TIME: Duration = Duration::from_mins(2);
@@ -20,10 +20,10 @@ const WATCH_TIME: Duration = Duration::from_mins(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Objects by namespace and name.
-pub type Objects<T> = BTreeMap<(String, String), T>;
+pub type WatchedObjects<T> = BTreeMap<(String, String), T>;
 
 /// The copy: `None` before the first list. It stays as it is while the API is away.
-pub type Cache<T> = watch::Sender<Option<Objects<T>>>;
+pub type WatchCache<T> = watch::Sender<Option<WatchedObjects<T>>>;
 
 /// The part of an object that is kept. A change of another part wakes no reader.
 pub trait WatchedResource: PartialEq + Sized {
@@ -35,7 +35,7 @@ pub trait WatchedResource: PartialEq + Sized {
 }
 
 /// Keeps the cache current. Never returns.
-pub async fn run<T: WatchedResource>(mut client: Client, cache: &Cache<T>) {
+pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &WatchCache<T>) {
     for path in T::PATHS.iter().cycle() {
         loop {
             let Err(error) = follow(&mut client, path, cache).await;
@@ -49,11 +49,11 @@ pub async fn run<T: WatchedResource>(mut client: Client, cache: &Cache<T>) {
 }
 
 async fn follow<T: WatchedResource>(
-    client: &mut Client,
+    client: &mut KubernetesApiClient,
     path: &str,
-    cache: &Cache<T>,
+    cache: &WatchCache<T>,
 ) -> Result<Infallible, ApiError> {
-    let mut all = Objects::new();
+    let mut all = WatchedObjects::new();
     let mut version =
         client.list(path, |object| drop(all.insert(key(object), T::read(object)))).await?;
     cache.send_replace(Some(all));
@@ -85,7 +85,7 @@ async fn follow<T: WatchedResource>(
 /// Applies one event and returns its resource version.
 pub(crate) fn apply<T: WatchedResource>(
     event: &[u8],
-    cache: &Cache<T>,
+    cache: &WatchCache<T>,
 ) -> Result<String, ApiError> {
     let event: Value = serde_json::from_slice(event).map_err(ApiError::no_answer)?;
     let object = &event["object"];

@@ -18,7 +18,7 @@ use tokio::time::{Instant, interval_at, sleep, sleep_until, timeout};
 use tracing::info;
 
 use self::servers::{ProbeSchedule, ServerHealth, Servers};
-use crate::api::Client;
+use crate::api::KubernetesApiClient;
 use crate::host::failed;
 use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 
@@ -50,7 +50,7 @@ const BACKLOG: u32 = 4096;
 
 /// The balancer of this node. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Balancer {
+pub struct ApiServerBalancer {
     specs: SpecReceiver,
     /// The server's name and the certificate of the probes. Tests probe with plain HTTP.
     tls: Option<(&'static str, KeyFile)>,
@@ -58,7 +58,7 @@ pub struct Balancer {
     schedule: watch::Sender<ProbeSchedule>,
 }
 
-impl Balancer {
+impl ApiServerBalancer {
     pub fn new(specs: &SpecReceiver) -> Self {
         let tls = Some((API_SERVER_NAME, KeyFile::KubeletClient));
         Self {
@@ -103,7 +103,7 @@ impl Balancer {
                 return;
             }
         }
-        let mut client = Client::new(&self.specs, address, self.tls);
+        let mut client = KubernetesApiClient::new(&self.specs, address, self.tls);
         let mut last_ready = None;
         loop {
             let begun = Instant::now();
@@ -169,7 +169,7 @@ impl Balancer {
         let mut ticks = interval_at(Instant::now() + PROBE_INTERVAL, PROBE_INTERVAL);
         loop {
             ticks.tick().await;
-            let mut client = Client::new(&self.specs, address, self.tls);
+            let mut client = KubernetesApiClient::new(&self.specs, address, self.tls);
             if !self.has_ready_server() && client.probe("/readyz", PROBE_INTERVAL).await.is_ok() {
                 return;
             }

@@ -22,7 +22,7 @@ async fn passes(client: &mut TcpStream, server: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn a_connection_waits_for_a_server_and_ends_only_with_its_own() {
     let (_sender, specs) = watch::channel(Arc::new(NodeSpec::example()));
-    let balancer = Balancer::new(&specs);
+    let balancer = ApiServerBalancer::new(&specs);
     let ((endpoint, listener), (a, one), (b, other)) =
         (listen().await, listen().await, listen().await);
     let _task = JoinSet::from_iter([balancer.clone().serve(listener)]);
@@ -86,9 +86,9 @@ async fn start_balancer(
     tasks: &mut JoinSet<()>,
     specs: &SpecReceiver,
     servers: BTreeSet<SocketAddr>,
-) -> (Balancer, SocketAddr) {
+) -> (ApiServerBalancer, SocketAddr) {
     let (balancer, (endpoint, listener)) =
-        (Balancer { tls: None, ..Balancer::new(specs) }, listen().await);
+        (ApiServerBalancer { tls: None, ..ApiServerBalancer::new(specs) }, listen().await);
     let prober = balancer.clone();
     tasks.spawn(async move { prober.probe(&servers).await });
     tasks.spawn(balancer.clone().serve(listener));
@@ -163,7 +163,11 @@ async fn without_keys_connections_go_to_a_server_that_accepts_them() {
 const MANY: usize = 100_000;
 
 /// Waits for a change of a server's health. Returns the new one.
-async fn next_health(balancer: &Balancer, address: SocketAddr, from: ServerHealth) -> ServerHealth {
+async fn next_health(
+    balancer: &ApiServerBalancer,
+    address: SocketAddr,
+    from: ServerHealth,
+) -> ServerHealth {
     let mut servers = balancer.servers.subscribe();
     let changed = servers.wait_for(|all| all.0[&address] != from);
     timeout(Duration::from_secs(10), changed).await.unwrap().unwrap().0[&address]
@@ -208,7 +212,8 @@ async fn gossip_holds_a_server_back_until_its_probe_and_without_a_ready_one_all_
 #[tokio::test(start_paused = true)]
 async fn a_failed_connect_requests_a_probe() {
     let (_sender, specs) = watch::channel(spec_with_keys());
-    let (balancer, closed) = (Balancer::new(&specs), SocketAddr::from(([127, 0, 0, 1], 1)));
+    let (balancer, closed) =
+        (ApiServerBalancer::new(&specs), SocketAddr::from(([127, 0, 0, 1], 1)));
     balancer.servers.send_replace(Servers([(closed, Ready)].into()));
     assert!(timeout(HOLD_TIME, balancer.connect()).await.is_err());
     assert!(balancer.schedule.borrow().requested.contains(&closed));

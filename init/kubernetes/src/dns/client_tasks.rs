@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use muster_types::concurrency::{ConcurrencyLimiter, Permit};
+use muster_types::concurrency::{ConcurrencyLimiter, ConcurrencyPermit};
 use tokio::task::JoinSet;
 
 /// Tasks that serve clients. One client gets at most a quarter of them.
@@ -17,14 +17,14 @@ impl ClientTasks {
         Self { limiter: ConcurrencyLimiter::new(limit, limit / 4), tasks: JoinSet::new() }
     }
 
-    pub(super) fn try_acquire(&self, client: IpAddr) -> Option<Permit<IpAddr>> {
+    pub(super) fn try_acquire(&self, client: IpAddr) -> Option<ConcurrencyPermit<IpAddr>> {
         self.limiter.try_acquire(client)
     }
 
     /// Starts a task that holds the permit until it ends.
     pub(super) fn spawn(
         &mut self,
-        permit: Permit<IpAddr>,
+        permit: ConcurrencyPermit<IpAddr>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         while self.tasks.try_join_next().is_some() {}

@@ -1,12 +1,12 @@
 //! Fuzz targets of the queries of pods, and of the objects that users of Kubernetes write.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::answer::{Protocol, Reply};
 use super::tests::{query, zone};
 use super::zone::Zone;
 use crate::api::nodes::KubernetesNode;
-use crate::api::watch::{Cache, apply};
+use crate::api::watch::{WatchCache, apply};
 use crate::spec::NodeSpec;
 
 #[test]
@@ -20,7 +20,7 @@ fn dns_query() {
         };
         assert!(reply.len() <= 1232 && reply[..2] == bytes[..2]);
         assert!(Reply::to(&reply, Protocol::Udp, &zone).is_none(), "a reply is answered");
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     });
 }
 
@@ -32,7 +32,7 @@ fn kubernetes_event() {
         "ports": [{"name": "d", "protocol": "UDP", "port": 1}]}}"#;
     target("kubernetes_event").seed(seed).memory(4 << 20, 256).run(|bytes| {
         let (services, slices, nodes) =
-            (Cache::default(), Cache::default(), Cache::<KubernetesNode>::default());
+            (WatchCache::default(), WatchCache::default(), WatchCache::<KubernetesNode>::default());
         if let Err(error) =
             apply(bytes, &services).and(apply(bytes, &slices)).and(apply(bytes, &nodes))
         {
@@ -41,6 +41,6 @@ fn kubernetes_event() {
         if let (Some(services), Some(slices)) = (&*services.borrow(), &*slices.borrow()) {
             Zone::new(&NodeSpec::example().network).with(services, slices);
         }
-        Verdict::Accepted
+        FuzzVerdict::Accepted
     });
 }

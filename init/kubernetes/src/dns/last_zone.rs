@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::{EndpointSlice, Service, is_of_headless};
 use super::zone::Zone;
-use crate::api::watch::Objects;
+use crate::api::watch::WatchedObjects;
 
 /// Largest file, in bytes: it is in memory. It is enough for about 100,000 services.
 const MAX_SIZE: usize = 16 << 20;
@@ -49,8 +49,8 @@ impl LastZone {
     /// Replaces the file. A failure deletes the old one, which would fall behind indefinitely. Blocks.
     pub(super) fn write(
         &self,
-        services: Objects<Service>,
-        mut slices: Objects<EndpointSlice>,
+        services: WatchedObjects<Service>,
+        mut slices: WatchedObjects<EndpointSlice>,
     ) -> io::Result<()> {
         slices.retain(|(namespace, _), slice| is_of_headless(namespace, slice, &services));
         let content = Content {

@@ -30,8 +30,8 @@ use self::client_tasks::ClientTasks;
 use self::last_zone::LastZone;
 use self::objects::{EndpointSlice, Service};
 use self::zone::Zone;
-use crate::api::Client;
-use crate::api::watch::{self, Cache, Objects};
+use crate::api::KubernetesApiClient;
+use crate::api::watch::{self, WatchCache, WatchedObjects};
 use crate::host::DNS_ZONE_FILE;
 use crate::network::kernel;
 use crate::spec::{KeyFile, SpecReceiver};
@@ -56,8 +56,8 @@ const WRITE_PAUSE: Duration = Duration::from_secs(2);
 /// Interval at which the machine's DNS servers are read.
 const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A reader of a [`Cache`].
-type Changes<T> = Receiver<Option<Objects<T>>>;
+/// A reader of a [`WatchCache`].
+type Changes<T> = Receiver<Option<WatchedObjects<T>>>;
 
 /// The server, with its sockets.
 #[derive(Debug)]
@@ -108,7 +108,7 @@ impl DnsServer {
         if self.specs.clone().wait_for(|spec| spec.has_keys()).await.is_err() {
             return;
         }
-        let (services, slices) = (Cache::default(), Cache::default());
+        let (services, slices) = (WatchCache::default(), WatchCache::default());
         let rebuild = async {
             let (mut services, mut slices) = (services.subscribe(), slices.subscribe());
             loop {
@@ -124,7 +124,7 @@ impl DnsServer {
             }
         };
         // kube-proxy may read exactly what DNS needs.
-        let client = || Client::local(&self.specs, KeyFile::ProxyClient);
+        let client = || KubernetesApiClient::local(&self.specs, KeyFile::ProxyClient);
         let record = self.record_zone(services.subscribe(), slices.subscribe());
         tokio::join!(
             watch::run(client(), &services),
@@ -242,7 +242,7 @@ impl DnsServer {
 async fn next_version(
     services: &mut Changes<Service>,
     slices: &mut Changes<EndpointSlice>,
-) -> (Objects<Service>, Objects<EndpointSlice>) {
+) -> (WatchedObjects<Service>, WatchedObjects<EndpointSlice>) {
     loop {
         tokio::select! {
             _ = services.changed() => {}

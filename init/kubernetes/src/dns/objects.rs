@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::watch::{Objects, WatchedResource};
+use crate::api::watch::{WatchedObjects, WatchedResource};
 use crate::api::{items, text};
 
 /// A service. A headless one has neither addresses nor an external name.
@@ -75,7 +75,7 @@ impl WatchedResource for EndpointSlice {
 pub(super) fn is_of_headless(
     namespace: &str,
     slice: &EndpointSlice,
-    services: &Objects<Service>,
+    services: &WatchedObjects<Service>,
 ) -> bool {
     let service = services.get(&(namespace.to_owned(), slice.service.clone()));
     service.is_some_and(|service| service.addresses.is_empty() && service.external_name.is_none())

@@ -9,15 +9,15 @@ use super::answer::{Protocol, Reply};
 use super::last_zone::LastZone;
 use super::objects::{EndpointSlice, Service};
 use super::zone::Zone;
-use crate::api::watch::{Objects, WatchedResource};
+use crate::api::watch::{WatchedObjects, WatchedResource};
 use crate::spec::NodeSpec;
 
-fn objects<T: WatchedResource>(by_name: &Value) -> Objects<T> {
+fn objects<T: WatchedResource>(by_name: &Value) -> WatchedObjects<T> {
     let all = by_name.as_object().unwrap().iter();
     all.map(|(name, object)| (("default".to_owned(), name.clone()), T::read(object))).collect()
 }
 
-fn example() -> (Objects<Service>, Objects<EndpointSlice>) {
+fn example() -> (WatchedObjects<Service>, WatchedObjects<EndpointSlice>) {
     let ports =
         json!([{"name": "https", "protocol": "TCP", "port": 443}, {"protocol": "TCP", "port": 80}]);
     let alias = |to| json!({"spec": {"type": "ExternalName", "externalName": to}});
@@ -154,7 +154,7 @@ fn a_zone_that_is_too_large_leaves_no_older_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = last_zone(&dir);
     let alias = json!({"spec": {"type": "ExternalName", "externalName": "a".repeat(16 << 20)}});
-    file.write(objects(&json!({"long": alias})), Objects::new()).unwrap_err();
+    file.write(objects(&json!({"long": alias})), WatchedObjects::new()).unwrap_err();
     assert!(!file.path.exists());
 }
 
@@ -200,7 +200,8 @@ fn one_namespace_cannot_fill_the_zone() {
         .map(|n| json!({"name": format!("p{n}"), "protocol": "TCP", "port": n}))
         .collect();
     let services = json!({"a": {"spec": {"clusterIP": "10.96.0.6", "ports": ports}}, "web": {"spec": {"clusterIP": "10.96.0.7"}}});
-    let zone = Zone::new(&NodeSpec::example().network).with(&objects(&services), &Objects::new());
+    let zone =
+        Zone::new(&NodeSpec::example().network).with(&objects(&services), &WatchedObjects::new());
     assert!(zone.incomplete.contains("default"));
     assert_eq!(answer(&zone, "SRV a.@"), "NXDomain, SOA");
     assert_eq!(answer(&zone, "A web.@"), "10.96.0.7, NoError");

@@ -10,7 +10,7 @@ use muster_types::Subnet;
 use muster_types::kubernetes::ClusterNetwork;
 
 use super::objects::{EndpointSlice, NamedPort, Service, is_of_headless};
-use crate::api::watch::Objects;
+use crate::api::watch::WatchedObjects;
 
 /// Time to live of records and of negative answers, in seconds.
 pub(super) const TTL: u32 = 5;
@@ -64,8 +64,8 @@ impl Zone {
     /// Adds all records.
     pub(super) fn with(
         mut self,
-        services: &Objects<Service>,
-        slices: &Objects<EndpointSlice>,
+        services: &WatchedObjects<Service>,
+        slices: &WatchedObjects<EndpointSlice>,
     ) -> Self {
         self.insert(self.origin.clone(), self.soa().data);
         self.add("dns-version", RData::TXT(TXT::new(vec!["1.1.0".to_owned()])));

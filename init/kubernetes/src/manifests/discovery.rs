@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_types::kubernetes::ObjectName;
 use serde_json::Value;
 
-use crate::api::{ApiError, Client, items, text};
+use crate::api::{ApiError, KubernetesApiClient, items, text};
 
 /// The lists that one pass has read, by the path of their group and version.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ impl Discovery {
     /// Returns the path of an object; `None` if the API does not serve its kind in this version.
     pub(super) async fn path(
         &mut self,
-        client: &mut Client,
+        client: &mut KubernetesApiClient,
         object: &ObjectName,
     ) -> Result<Option<String>, ApiError> {
         let ObjectName { api_version, kind, namespace, name } = object;

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use self::discovery::Discovery;
 use self::inventory::{Inventory, Record};
 use self::store::StoredInventory;
-use crate::api::{ApiError, Client, Verb, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
 
 /// Kinds that other objects need.
 const FIRST_KINDS: [&str; 2] = ["Namespace", "CustomResourceDefinition"];
@@ -33,7 +33,7 @@ pub struct Manifests {
 
 /// One pass over the manifests.
 struct Pass<'a> {
-    client: &'a mut Client,
+    client: &'a mut KubernetesApiClient,
     discovery: Discovery,
     inventory: Inventory,
     problems: BTreeMap<String, String>,
@@ -44,7 +44,7 @@ struct Pass<'a> {
 /// # Errors
 /// The inventory could not be read or written. The pass can be repeated.
 pub async fn reconcile(
-    client: &mut Client,
+    client: &mut KubernetesApiClient,
     cluster: &str,
     manifests: &Manifests,
 ) -> Result<BTreeMap<String, String>, ApiError> {
@@ -142,7 +142,7 @@ impl Pass<'_> {
             Err(error) if error.is_not_found() => true,
             found => found.map(|_| false)?,
         };
-        let applied = self.client.send(Verb::Apply, &path, &object.text).await?;
+        let applied = self.client.send(WriteVerb::Apply, &path, &object.text).await?;
         // The API accepts the change, and deletes the object once its finalizers are done.
         if applied["metadata"]["deletionTimestamp"].is_string() {
             return Err(ChangeError::Terminating);
@@ -157,7 +157,7 @@ impl Pass<'_> {
         if let Some(path) = path.filter(|_| !record.is_kept()) {
             let options =
                 json!({"preconditions": {"uid": record.uid}, "propagationPolicy": "Background"});
-            match self.client.change(Verb::Delete, &path, &options).await {
+            match self.client.change(WriteVerb::Delete, &path, &options).await {
                 Ok(()) => info!(object = %record.name, "deleted an object that no manifest has"),
                 // The object is gone, or somebody has created another one of its name.
                 Err(error) if error.is_not_found() || error.is_conflict() => {}

@@ -4,7 +4,7 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use super::inventory::Inventory;
-use crate::api::{ApiError, Client, Verb, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const NAME: &str = "muster-manifests";
@@ -18,7 +18,10 @@ pub(super) struct StoredInventory {
 }
 
 impl StoredInventory {
-    pub(super) async fn read(client: &mut Client, cluster: &str) -> Result<Self, ApiError> {
+    pub(super) async fn read(
+        client: &mut KubernetesApiClient,
+        cluster: &str,
+    ) -> Result<Self, ApiError> {
         let mut secret = match client.get(&format!("{SECRETS}/{NAME}")).await {
             Err(error) if error.is_not_found() => Value::Null,
             secret => secret?,
@@ -36,7 +39,7 @@ impl StoredInventory {
     /// Writes an inventory that differs. Fails with a conflict if another node has written one meanwhile.
     pub(super) async fn write(
         &mut self,
-        client: &mut Client,
+        client: &mut KubernetesApiClient,
         new: &Inventory,
     ) -> Result<(), ApiError> {
         if self.inventory == *new {
@@ -47,8 +50,8 @@ impl StoredInventory {
             "data": {"inventory": BASE64.encode(json!(new).to_string().as_bytes())},
         });
         let (verb, path) = match self.version {
-            Value::Null => (Verb::Create, SECRETS.to_owned()),
-            _ => (Verb::Merge, format!("{SECRETS}/{NAME}")),
+            Value::Null => (WriteVerb::Create, SECRETS.to_owned()),
+            _ => (WriteVerb::Merge, format!("{SECRETS}/{NAME}")),
         };
         let mut stored = client.send(verb, &path, &secret.to_string()).await?;
         *self =

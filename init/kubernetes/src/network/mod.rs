@@ -16,8 +16,8 @@ use tokio::task::spawn_blocking;
 use tracing::debug;
 
 use crate::api::nodes::KubernetesNode;
-use crate::api::watch::Objects;
-use crate::host::{CNI_CONFIG, Host, failed};
+use crate::api::watch::WatchedObjects;
+use crate::host::{CNI_CONFIG, KubernetesHost, failed};
 use crate::program;
 use crate::spec::NodeSpec;
 
@@ -52,7 +52,7 @@ impl PodNetwork {
     /// The directory has no addresses of the second family, so there a member's kubelet names its own gateway.
     pub fn plan(
         spec: &NodeSpec,
-        nodes: &Objects<KubernetesNode>,
+        nodes: &WatchedObjects<KubernetesNode>,
         members: &BTreeMap<&str, IpAddr>,
     ) -> Self {
         let mut plan = Self {
@@ -113,7 +113,7 @@ impl PodNetwork {
     /// `before`: the last plan, if it was applied without an error.
     pub async fn apply(
         &self,
-        host: &Host,
+        host: &KubernetesHost,
         before: Option<&Self>,
     ) -> io::Result<Vec<(IpAddr, String)>> {
         if !Path::new(BRIDGE).exists() {
@@ -157,7 +157,7 @@ pub(crate) const fn filter_of(pods: Subnet) -> &'static str {
 }
 
 /// Lets the packets of pods pass, and masquerades those that leave the cluster.
-async fn add_filter_rules(host: &Host, pods: Subnet) -> io::Result<()> {
+async fn add_filter_rules(host: &KubernetesHost, pods: Subnet) -> io::Result<()> {
     let iptables = host.program(filter_of(pods));
     for rule in [
         format!("POSTROUTING -t nat -s {pods} ! -d {pods} -j MASQUERADE"),
@@ -171,7 +171,7 @@ async fn add_filter_rules(host: &Host, pods: Subnet) -> io::Result<()> {
 
 /// Drops the kernel's refusal of a query that arrives while `musterd` restarts. A resolver repeats a query without an
 /// answer, but fails at once after a refusal.
-async fn drop_refusals(host: &Host, dns: IpAddr) -> io::Result<()> {
+async fn drop_refusals(host: &KubernetesHost, dns: IpAddr) -> io::Result<()> {
     let (filter, icmp) = if dns.is_ipv6() { ("ip6tables", "icmpv6") } else { ("iptables", "icmp") };
     let rule = format!("OUTPUT -s {dns} -p {icmp} --{icmp}-type port-unreachable -j DROP");
     add_rule(&host.program(filter), &rule).await
@@ -288,7 +288,8 @@ mod tests {
 
     #[test]
     fn the_filter_rules_are_checked_except_right_after_a_plan_without_a_subnet() {
-        let without = PodNetwork::plan(&NodeSpec::example(), &Objects::new(), &BTreeMap::new());
+        let without =
+            PodNetwork::plan(&NodeSpec::example(), &WatchedObjects::new(), &BTreeMap::new());
         let with = PodNetwork { own: vec!["10.244.0.0/24".parse().unwrap()], ..without.clone() };
         assert!(with.adds_first_subnet(Some(&without)));
         assert!(!with.adds_first_subnet(None) && !with.adds_first_subnet(Some(&with)));

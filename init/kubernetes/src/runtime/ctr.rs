@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::host::{CONTAINERD_SOCKET, Host, failed};
+use crate::host::{CONTAINERD_SOCKET, KubernetesHost, failed};
 use crate::program;
 
 /// The namespace of containerd that kubelet uses.
@@ -34,7 +34,7 @@ pub(super) struct Ctr {
 }
 
 impl Ctr {
-    pub(super) fn new(host: &Host, namespace: &'static str) -> Self {
+    pub(super) fn new(host: &KubernetesHost, namespace: &'static str) -> Self {
         Self { program: host.program("ctr"), namespace }
     }
 

@@ -17,10 +17,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::ctr::{Ctr, KUBERNETES};
-use super::images::Images;
+use super::images::ImageStore;
 use super::reference::ImageReference;
 use super::uploads::Reserve;
-use crate::host::{Host, RUN_DIR, failed, make_directory};
+use crate::host::{KubernetesHost, RUN_DIR, failed, make_directory};
 use crate::program;
 
 /// Start of the ids of these containers. Those of kubelet are hexadecimal.
@@ -105,7 +105,7 @@ impl std::fmt::Debug for Input {
 pub struct DebugContainers {
     ctr: Ctr,
     runc: PathBuf,
-    images: Arc<Images>,
+    images: Arc<ImageStore>,
     /// By the id of the container. An id is here before its container exists, and never returns.
     sessions: Mutex<BTreeMap<String, Option<Input>>>,
     session_ended: Notify,
@@ -125,7 +125,7 @@ impl Drop for Registration {
 }
 
 impl DebugContainers {
-    pub(super) fn new(host: &Host, images: &Arc<Images>) -> Self {
+    pub(super) fn new(host: &KubernetesHost, images: &Arc<ImageStore>) -> Self {
         Self {
             ctr: Ctr::new(host, KUBERNETES),
             runc: host.program("runc"),

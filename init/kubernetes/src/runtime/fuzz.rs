@@ -1,6 +1,6 @@
 //! Fuzz target of the names of images, which operators and archives supply.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::images::parse_list;
 use super::reference::ImageReference;
@@ -15,7 +15,7 @@ fn image_name() {
             Ok(name) => {
                 assert!(name.as_str().starts_with(|c: char| c.is_ascii_alphanumeric()), "{name}");
                 assert_eq!(name.as_str().parse(), Ok(name.clone()));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }

@@ -17,7 +17,7 @@ use tracing::info;
 use super::ctr::{Ctr, KUBERNETES, finish};
 use super::reference::{ImageReference, is_digest};
 use super::uploads::{ArchiveDigest, Reserve, UploadChunk, Uploads, usable_space};
-use crate::host::{Host, REGISTRY_CONFIG_DIR, failed};
+use crate::host::{KubernetesHost, REGISTRY_CONFIG_DIR, failed};
 use crate::images::SANDBOX_IMAGE;
 use crate::program::proxy_variables;
 
@@ -41,7 +41,7 @@ const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// An image under one of its names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Image {
+pub struct ContainerImage {
     pub name: String,
     pub digest: String,
     /// Bytes, as `ctr` has rounded them; 0 if unknown.
@@ -50,7 +50,7 @@ pub struct Image {
 
 /// The treatment of an image whose name is in an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
+pub enum ImageOverwritePolicy {
     Replace,
     /// An archive with another image of that name is refused.
     Keep,
@@ -58,7 +58,7 @@ pub enum Existing {
 
 /// The images that kubelet can use.
 #[derive(Debug)]
-pub struct Images {
+pub struct ImageStore {
     ctr: Ctr,
     trial: Ctr,
     uploads: Arc<Mutex<Uploads>>,
@@ -68,8 +68,8 @@ pub struct Images {
     directory: PathBuf,
 }
 
-impl Images {
-    pub(super) fn new(host: &Host) -> Self {
+impl ImageStore {
+    pub(super) fn new(host: &KubernetesHost) -> Self {
         Self {
             ctr: Ctr::new(host, KUBERNETES),
             trial: Ctr::new(host, TRIAL),
@@ -81,7 +81,7 @@ impl Images {
     }
 
     /// Returns the images by their names. containerd also lists each under its id.
-    pub async fn list(&self) -> io::Result<Vec<Image>> {
+    pub async fn list(&self) -> io::Result<Vec<ContainerImage>> {
         let _permit = self.lists.acquire().await;
         let mut images = list(&self.ctr).await?;
         images.retain(|image| !is_digest(&image.name));
@@ -89,7 +89,7 @@ impl Images {
     }
 
     /// Pulls an image, through the mirrors and the proxy that containerd uses. It is tried first, like an archive.
-    pub async fn pull(&self, name: &ImageReference) -> io::Result<Image> {
+    pub async fn pull(&self, name: &ImageReference) -> io::Result<ContainerImage> {
         self.pull_within(name, Reserve::OfKubelet).await
     }
 
@@ -97,7 +97,7 @@ impl Images {
         &self,
         name: &ImageReference,
         reserve: Reserve,
-    ) -> io::Result<Image> {
+    ) -> io::Result<ContainerImage> {
         if name.as_str() == SANDBOX_IMAGE {
             return Err(io::Error::other(format!(
                 "{name} is a part of Muster, and in no registry"
@@ -126,10 +126,10 @@ impl Images {
     }
 
     /// Imports an uploaded archive, and returns its images and its file.
-    pub async fn import(&self, archive: ArchiveDigest) -> io::Result<(Vec<Image>, File)> {
+    pub async fn import(&self, archive: ArchiveDigest) -> io::Result<(Vec<ContainerImage>, File)> {
         let file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
         let (copy, name) = (file.try_clone()?, archive.to_string());
-        Ok((self.import_file(copy, &name, Existing::Replace).await?, file))
+        Ok((self.import_file(copy, &name, ImageOverwritePolicy::Replace).await?, file))
     }
 
     /// Imports an archive, and returns its images. The log calls it `archive`.
@@ -140,8 +140,8 @@ impl Images {
         &self,
         mut file: File,
         archive: &str,
-        existing: Existing,
-    ) -> io::Result<Vec<Image>> {
+        existing: ImageOverwritePolicy,
+    ) -> io::Result<Vec<ContainerImage>> {
         let mut has_trial = self.has_trial.lock().await;
         *has_trial = true;
         self.end_trial().await?;
@@ -153,11 +153,13 @@ impl Images {
         let tried = tried.await;
         *has_trial = self.end_trial().await.is_err();
         let images = tried.map_err(failed("use the archive, and no image was changed"))?;
-        if existing == Existing::Keep && !has_new_images(&images, &list(&self.ctr).await?)? {
+        if existing == ImageOverwritePolicy::Keep
+            && !has_new_images(&images, &list(&self.ctr).await?)?
+        {
             return Ok(images);
         }
         import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
-        for Image { name, digest, .. } in &images {
+        for ContainerImage { name, digest, .. } in &images {
             info!(archive, image = name, digest, "image imported");
         }
         Ok(images)
@@ -219,7 +221,7 @@ impl Images {
     }
 }
 
-async fn list(ctr: &Ctr) -> io::Result<Vec<Image>> {
+async fn list(ctr: &Ctr) -> io::Result<Vec<ContainerImage>> {
     Ok(parse_list(&ctr.run(&["images", "list"]).await.map_err(failed("list the images"))?))
 }
 
@@ -239,10 +241,10 @@ async fn import(ctr: &Ctr, archive: &mut File) -> io::Result<()> {
 }
 
 /// Rejects the images of an archive if no pod could name one of them, or if every pod would get one.
-fn check_names(images: &[Image]) -> Result<(), String> {
+fn check_names(images: &[ContainerImage]) -> Result<(), String> {
     let advice = "save it under a full name, such as docker.io/library/web:1";
     let is_full = |name: &str| name.parse().is_ok_and(|full: ImageReference| full.as_str() == name);
-    if let Some(Image { name, .. }) = images.iter().find(|image| !is_full(&image.name)) {
+    if let Some(ContainerImage { name, .. }) = images.iter().find(|image| !is_full(&image.name)) {
         return Err(format!("no pod could use the name {}; {advice}", quoted(name)));
     }
     if images.iter().any(|image| image.name == SANDBOX_IMAGE) {
@@ -252,10 +254,10 @@ fn check_names(images: &[Image]) -> Result<(), String> {
 }
 
 /// Returns true if `new` has a name that `present` lacks. Fails if it would change the image of a name.
-fn has_new_images(new: &[Image], present: &[Image]) -> io::Result<bool> {
-    let old = |image: &Image| present.iter().find(|old| old.name == image.name);
+fn has_new_images(new: &[ContainerImage], present: &[ContainerImage]) -> io::Result<bool> {
+    let old = |image: &ContainerImage| present.iter().find(|old| old.name == image.name);
     match new.iter().find(|image| old(image).is_some_and(|old| old.digest != image.digest)) {
-        Some(Image { name, .. }) => Err(io::Error::other(format!(
+        Some(ContainerImage { name, .. }) => Err(io::Error::other(format!(
             "it would replace {name}, so none of its images was imported; give the new one another tag"
         ))),
         None => Ok(new.iter().any(|image| old(image).is_none())),
@@ -263,13 +265,13 @@ fn has_new_images(new: &[Image], present: &[Image]) -> io::Result<bool> {
 }
 
 /// Reads the table of `ctr images list`. Its first columns are name, type, digest, and size with a unit.
-pub(super) fn parse_list(table: &str) -> Vec<Image> {
+pub(super) fn parse_list(table: &str) -> Vec<ContainerImage> {
     let image = |line: &str| {
         let mut cells = line.split_whitespace();
         let (name, digest) = (sanitize(cells.next()?), sanitize_within(cells.nth(1)?, MAX_DIGEST));
         let size =
             cells.next().zip(cells.next()).and_then(|(number, unit)| parse_size(number, unit));
-        Some(Image { name, digest, size: size.unwrap_or_default() })
+        Some(ContainerImage { name, digest, size: size.unwrap_or_default() })
     };
     table.lines().skip(1).filter_map(image).collect()
 }

@@ -11,23 +11,23 @@ mod uploads;
 use std::sync::Arc;
 
 pub use debug::{DebugContainers, DebugEvent, DebugRequest, DebugSession};
-pub use images::{Existing, Image, Images};
+pub use images::{ContainerImage, ImageOverwritePolicy, ImageStore};
 pub use reference::ImageReference;
 pub use uploads::{ArchiveDigest, UploadChunk};
 
-use crate::host::Host;
+use crate::host::KubernetesHost;
 
 /// The images and the debug containers of this node.
 #[derive(Debug)]
-pub struct Runtime {
-    pub images: Arc<Images>,
+pub struct ContainerRuntime {
+    pub images: Arc<ImageStore>,
     pub debug: Arc<DebugContainers>,
 }
 
-impl Runtime {
+impl ContainerRuntime {
     /// The caller runs [`Self::clean_up`].
-    pub fn new(host: &Host) -> Self {
-        let images = Arc::new(Images::new(host));
+    pub fn new(host: &KubernetesHost) -> Self {
+        let images = Arc::new(ImageStore::new(host));
         Self { debug: Arc::new(DebugContainers::new(host, &images)), images }
     }
 

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use muster_init::units::{UnitName, etcd};
 use muster_types::ETCD_CLIENT_PORT;
-use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, Flags};
+use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
 use serde_json::json;
 
-use super::definition::{Definition, Dependency, Renderer, UnitProbe, own_user};
+use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
     ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKeys, EtcdAuthority,
@@ -17,9 +17,9 @@ use crate::spec::KeyFile::{
 /// Directory of the audit log.
 const AUDIT_DIR: &str = "/var/log/kube-apiserver";
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(API_SERVER),
-    after: Dependency::Unit(etcd::NAME),
+    after: StartDependency::Unit(etcd::NAME),
     keys: &[
         Authority,
         EtcdAuthority,
@@ -84,7 +84,7 @@ fn render(unit: &mut Renderer<'_>) {
 /// Allows anonymous requests for its health, as an outside balancer makes them, and no others. That needs a file which
 /// is read since 1.32, and which excludes an operator's own file and the flags for OIDC.
 fn render_anonymous(unit: &mut Renderer<'_>) {
-    let mut flags = unit.spec.flags.get(API_SERVER).into_iter().flat_map(Flags::keys);
+    let mut flags = unit.spec.flags.get(API_SERVER).into_iter().flat_map(CommandLineFlags::keys);
     if unit.minor < 32
         || flags.any(|flag| flag == "authentication-config" || flag.starts_with("oidc-"))
     {

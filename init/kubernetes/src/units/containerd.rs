@@ -5,16 +5,16 @@ use muster_init::units::UnitName;
 use muster_types::kubernetes::CONTAINERD;
 use serde_json::json;
 
-use super::definition::{Definition, Dependency, Renderer, UnitProbe};
+use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};
 use crate::host::{
-    CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, Host, REGISTRY_CONFIG_DIR, RUN_DIR,
-    USUAL_CNI_CONFIG_DIR,
+    CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, KubernetesHost, REGISTRY_CONFIG_DIR,
+    RUN_DIR, USUAL_CNI_CONFIG_DIR,
 };
 use crate::images::SANDBOX_IMAGE;
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(CONTAINERD),
-    after: Dependency::Nothing,
+    after: StartDependency::Nothing,
     keys: &[],
     ports: &[],
     privileges: Privileges::ContainerHost,
@@ -25,7 +25,7 @@ pub(super) static UNIT: Definition = Definition {
 
 /// containerd 2 reads version 2 of the configuration too.
 fn render(unit: &mut Renderer<'_>) {
-    let Host { state_dir, cni_plugins, has_systemd, may_lower_oom_score, .. } = unit.host;
+    let KubernetesHost { state_dir, cni_plugins, has_systemd, may_lower_oom_score, .. } = unit.host;
     // Other pod networks install themselves in the usual directories.
     let (plugins, networks) = match cni_plugins.filter(|_| unit.spec.network.has_bridge) {
         Some(plugins) => (plugins, CNI_CONFIG_DIR),

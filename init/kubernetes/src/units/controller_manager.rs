@@ -3,14 +3,14 @@
 use muster_init::units::UnitName;
 use muster_types::kubernetes::CONTROLLER_MANAGER;
 
-use super::definition::{Definition, Dependency, Renderer, UnitProbe, own_user};
+use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::spec::KeyFile::{self, Authority, AuthorityKey, ServiceAccountKey, SigningAuthority};
 
 const KEYS: [KeyFile; 2] = KeyFile::of_controller(CONTROLLER_MANAGER);
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(CONTROLLER_MANAGER),
-    after: Dependency::Api,
+    after: StartDependency::Api,
     keys: &[Authority, SigningAuthority, AuthorityKey, ServiceAccountKey, KEYS[0], KEYS[1]],
     ports: &[10257],
     privileges: own_user(CONTROLLER_MANAGER),

@@ -6,14 +6,14 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use muster_init::supervisor::Privileges;
+use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
-use muster_init::units::Version;
-use muster_types::kubernetes::{Flags, UnitRow};
+use muster_types::kubernetes::{CommandLineFlags, UnitDescriptor};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::{validation, version};
-use crate::host::{Host, RUN_DIR};
+use crate::host::{KubernetesHost, RUN_DIR};
 use crate::program;
 use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec};
 
@@ -29,10 +29,10 @@ const UNPRIVILEGED_USER: u32 = 65_534;
 
 /// A unit. Its program has its name.
 #[derive(Debug)]
-pub struct Definition {
+pub struct UnitDefinition {
     pub name: UnitName,
     /// The condition of its first start. It keeps running if the condition no longer holds.
-    pub after: Dependency,
+    pub after: StartDependency,
     /// The only keys that it can read.
     pub keys: &'static [KeyFile],
     /// Its TCP ports. The first one serves its health.
@@ -46,7 +46,7 @@ pub struct Definition {
 
 /// The condition of a start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dependency {
+pub enum StartDependency {
     Nothing,
     /// This unit of the same node answers. It need not be healthy: kubelet may have to free the disk for that.
     Unit(UnitName),
@@ -71,11 +71,11 @@ pub(super) enum UnitProbe {
 
 /// Returns the privileges of a unit whose row has a user, for constants.
 pub(super) const fn own_user(unit: &str) -> Privileges {
-    Privileges::User(UnitRow::of(unit).user.expect("the unit's row needs a user"))
+    Privileges::User(UnitDescriptor::of(unit).user.expect("the unit's row needs a user"))
 }
 
 /// Returns the addresses that flags make a component listen on. Other flags with a port name that of a peer.
-fn listeners(flags: &Flags) -> impl Iterator<Item = (&str, SocketAddr)> {
+fn listeners(flags: &CommandLineFlags) -> impl Iterator<Item = (&str, SocketAddr)> {
     flags.iter().filter_map(|(flag, value)| {
         let address = match flag.as_str() {
             "port" | "read-only-port" | "metrics-port" | "insecure-port" => {
@@ -88,7 +88,7 @@ fn listeners(flags: &Flags) -> impl Iterator<Item = (&str, SocketAddr)> {
     })
 }
 
-impl Definition {
+impl UnitDefinition {
     /// Directory of its files.
     pub(crate) fn directory(&self) -> String {
         format!("{RUN_DIR}/{}", self.name)
@@ -100,7 +100,11 @@ impl Definition {
 
     /// Lets the installed program parse and validate an operator's flags. It runs without privileges, and exits
     /// before it acts.
-    pub async fn check_flags(&self, host: &Host, flags: &Flags) -> io::Result<()> {
+    pub async fn check_flags(
+        &self,
+        host: &KubernetesHost,
+        flags: &CommandLineFlags,
+    ) -> io::Result<()> {
         let (user, path) = (Privileges::User(UNPRIVILEGED_USER), host.program(self.name.as_str()));
         let given: Vec<_> = flags.iter().map(|(name, value)| format!("--{name}={value}")).collect();
         let arguments: Vec<_> = given.iter().map(String::as_str).chain(["--help"]).collect();
@@ -113,7 +117,11 @@ impl Definition {
 
     /// Returns each flag that would make the unit listen on a TCP port in use, with the port. The unit itself may have
     /// its usual ports, and those of the `present` flags.
-    pub fn busy_ports<'a>(&self, flags: &'a Flags, present: &[Flags]) -> Vec<(&'a str, u16)> {
+    pub fn busy_ports<'a>(
+        &self,
+        flags: &'a CommandLineFlags,
+        present: &[CommandLineFlags],
+    ) -> Vec<(&'a str, u16)> {
         let is_own = |port: u16| {
             self.ports.contains(&port)
                 || present.iter().flat_map(listeners).any(|(_, own)| own.port() == port)
@@ -128,7 +136,7 @@ impl Definition {
     }
 
     /// Asks the installed program for its version, as the unit's user.
-    pub(crate) async fn version(&self, host: &Host) -> io::Result<Version> {
+    pub(crate) async fn version(&self, host: &KubernetesHost) -> io::Result<ProgramVersion> {
         let path = host.program(self.name.as_str());
         let printed =
             program::printed_version(self.privileges, &path).await.map_err(|error| match error
@@ -146,7 +154,7 @@ impl Definition {
     /// Renders the unit for a minor version of its program.
     pub(super) fn rendered<'a>(
         &'a self,
-        host: &'a Host,
+        host: &'a KubernetesHost,
         spec: &'a NodeSpec,
         minor: u32,
     ) -> Renderer<'a> {
@@ -155,7 +163,7 @@ impl Definition {
             host,
             spec,
             minor,
-            flags: Flags::new(),
+            flags: CommandLineFlags::new(),
             files: BTreeMap::new(),
             writable: None,
         };
@@ -175,11 +183,11 @@ impl Definition {
 
 /// Inputs and outputs of rendering one unit.
 pub(super) struct Renderer<'a> {
-    unit: &'a Definition,
-    pub(super) host: &'a Host,
+    unit: &'a UnitDefinition,
+    pub(super) host: &'a KubernetesHost,
     pub(super) spec: &'a NodeSpec,
     pub(super) minor: u32,
-    pub(super) flags: Flags,
+    pub(super) flags: CommandLineFlags,
     /// Content by path.
     pub(super) files: BTreeMap<String, Zeroizing<String>>,
     /// A directory that belongs to the unit's user.

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_init::units::ProgramVersion;
 use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
-use muster_init::units::Version;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
@@ -14,8 +14,8 @@ use tokio::task::spawn_blocking;
 use super::definition::UnitProbe;
 use super::launch::Launcher;
 use crate::api::nodes::KubernetesNode;
-use crate::api::watch::Cache;
-use crate::api::{ApiError, Client, rbac, text};
+use crate::api::watch::WatchCache;
+use crate::api::{ApiError, KubernetesApiClient, rbac, text};
 use crate::host::CONTAINERD_SOCKET;
 use crate::images::{IMAGE_INTERVAL, ensure_sandbox_image};
 use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
@@ -27,8 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Prober {
     launcher: Arc<Launcher>,
-    nodes: Cache<KubernetesNode>,
-    client: Client,
+    nodes: WatchCache<KubernetesNode>,
+    client: KubernetesApiClient,
     /// Time at which the part of the check that is not repeated at every probe last passed.
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
@@ -36,14 +36,15 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &Cache<KubernetesNode>) -> Self {
+    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &WatchCache<KubernetesNode>) -> Self {
         let tls = match launcher.unit.check {
             UnitProbe::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
             UnitProbe::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
             UnitProbe::Runtime | UnitProbe::Http | UnitProbe::Node => None,
         };
         let port = launcher.unit.ports.first().copied().unwrap_or_default();
-        let client = Client::new(&launcher.specs, (Ipv4Addr::LOCALHOST, port).into(), tls);
+        let client =
+            KubernetesApiClient::new(&launcher.specs, (Ipv4Addr::LOCALHOST, port).into(), tls);
         Self {
             launcher: Arc::clone(launcher),
             nodes: nodes.clone(),
@@ -106,14 +107,15 @@ impl Prober {
             self.nodes.borrow().as_ref().map(|nodes| nodes.get(&(String::new(), name)).cloned());
         let node = node.ok_or_else(|| Waiting("no API server has answered yet".to_owned()))?;
         if self.proven_at.is_none() {
-            let renewal = match Client::local(&self.launcher.specs, KeyFile::KubeletClient)
-                .get(&path)
-                .await
-            {
-                Ok(lease) => lease["spec"]["renewTime"].clone(),
-                Err(error) if error.is_not_found() => Value::Null,
-                Err(error) => return Err(Waiting(format!("cannot read its lease: {error}"))),
-            };
+            let renewal =
+                match KubernetesApiClient::local(&self.launcher.specs, KeyFile::KubeletClient)
+                    .get(&path)
+                    .await
+                {
+                    Ok(lease) => lease["spec"]["renewTime"].clone(),
+                    Err(error) if error.is_not_found() => Value::Null,
+                    Err(error) => return Err(Waiting(format!("cannot read its lease: {error}"))),
+                };
             let is_renewed = *self.first_renewal.get_or_insert_with(|| renewal.clone()) != renewal;
             let start = *self.launcher.started_at.borrow();
             self.proven_at = (is_renewed || is_after_start(&renewal, start)).then(Instant::now);
@@ -127,7 +129,7 @@ impl Prober {
 /// Returns the reason why a Node does not show that a kubelet of this version works. Suffixes of vendors are ignored.
 fn check_evidence(
     node: Option<&KubernetesNode>,
-    expected: Version,
+    expected: ProgramVersion,
     is_renewed: bool,
 ) -> Result<(), String> {
     let node = node.ok_or("it has not registered the node")?;
@@ -138,7 +140,7 @@ fn check_evidence(
         return Err("it has not renewed its lease yet".to_owned());
     }
     let reported = &node.kubelet_version;
-    if reported.trim_start_matches('v').parse::<Version>() != Ok(expected) {
+    if reported.trim_start_matches('v').parse::<ProgramVersion>() != Ok(expected) {
         return Err(format!("its Node reports version {reported:?}, expected {expected}"));
     }
     Ok(())
@@ -174,7 +176,11 @@ mod tests {
                 "conditions": [{"type": "Ready", "status": "True"}],
                 "nodeInfo": {"kubeletVersion": reported},
             }}));
-            check_evidence(Some(&node), Version { major: 1, minor: 34, patch: 3 }, is_renewed)
+            check_evidence(
+                Some(&node),
+                ProgramVersion { major: 1, minor: 34, patch: 3 },
+                is_renewed,
+            )
         };
         for same in ["v1.34.3", "v1.34.3+k3s1", "v1.34.3-eks-113cf36", "v1.34.3-gke.1200"] {
             assert_eq!(check(same, true), Ok(()), "{same}");

@@ -6,13 +6,13 @@ use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use serde_json::json;
 
-use super::definition::{CIPHER_SUITES, Definition, Dependency, Renderer, UnitProbe};
+use super::definition::{CIPHER_SUITES, Renderer, StartDependency, UnitDefinition, UnitProbe};
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
 use crate::spec::NodeSpec;
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(KUBELET),
-    after: Dependency::Unit(UnitName::new(CONTAINERD)),
+    after: StartDependency::Unit(UnitName::new(CONTAINERD)),
     keys: &[Authority, KubeletServer, KubeletClient],
     ports: &[10248, 10250],
     privileges: Privileges::ContainerHost,

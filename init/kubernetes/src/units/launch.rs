@@ -8,14 +8,14 @@ use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
-use muster_init::units::Version;
-use muster_types::kubernetes::{API_SERVER, Flags, KUBELET, PROXY};
+use muster_init::units::ProgramVersion;
+use muster_types::kubernetes::{API_SERVER, CommandLineFlags, KUBELET, PROXY};
 use tokio::sync::watch;
 
-use super::definition::Definition;
+use super::definition::UnitDefinition;
 use super::proxy::{grant_access, has_nftables};
 use super::version::check_upgrade;
-use crate::host::{Host, RUN_DIR, make_directory};
+use crate::host::{KubernetesHost, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
 use crate::spec::{NodeSpec, SpecReceiver};
 
@@ -28,11 +28,11 @@ const DIRECTORY_MODE: u32 = 0o2750;
 /// Prepares the starts of one unit. Its methods block.
 #[derive(Debug)]
 pub(super) struct Launcher {
-    pub(super) unit: &'static Definition,
-    pub(super) host: Host,
+    pub(super) unit: &'static UnitDefinition,
+    pub(super) host: KubernetesHost,
     pub(super) specs: SpecReceiver,
     /// The inputs of the last start.
-    pub(super) started: watch::Sender<Option<(Version, Arc<NodeSpec>)>>,
+    pub(super) started: watch::Sender<Option<(ProgramVersion, Arc<NodeSpec>)>>,
     /// Time of the last start: after the exit of the former process, and before the present one ran.
     pub(super) started_at: watch::Sender<Option<SystemTime>>,
     /// Held while keys are written: a renewal may meet a start.
@@ -40,7 +40,11 @@ pub(super) struct Launcher {
 }
 
 impl Launcher {
-    pub(super) fn new(unit: &'static Definition, host: &Host, specs: &SpecReceiver) -> Self {
+    pub(super) fn new(
+        unit: &'static UnitDefinition,
+        host: &KubernetesHost,
+        specs: &SpecReceiver,
+    ) -> Self {
         Self {
             unit,
             host: host.clone(),
@@ -96,7 +100,7 @@ impl Launcher {
         }
         let is_proxy = self.unit.name.as_str() == PROXY;
         let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
-        let host = Host { has_nftables, ..host };
+        let host = KubernetesHost { has_nftables, ..host };
         let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
             replace_if_changed(Path::new(path), content.as_bytes(), self.file_mode())?;
@@ -106,7 +110,11 @@ impl Launcher {
         }
         let granted = if is_proxy { grant_access(&rendered.flags)? } else { Vec::new() };
         command.writable = (self.user() != 0).then(|| {
-            let flags = spec.flags.get(self.unit.name.as_str()).into_iter().flat_map(Flags::values);
+            let flags = spec
+                .flags
+                .get(self.unit.name.as_str())
+                .into_iter()
+                .flat_map(CommandLineFlags::values);
             let own = rendered.writable.map(PathBuf::from).into_iter().chain(granted);
             own.chain(directories(flags)).collect()
         });
@@ -167,7 +175,7 @@ fn directories<'a>(values: impl Iterator<Item = &'a String>) -> impl Iterator<It
 }
 
 /// Reads the first line. Later ones are for newer versions.
-fn parse_version_file(text: &str) -> Option<Version> {
+fn parse_version_file(text: &str) -> Option<ProgramVersion> {
     text.lines().next()?.parse().ok()
 }
 
@@ -177,7 +185,7 @@ mod tests {
 
     #[test]
     fn the_version_file_is_read_as_it_was_written() {
-        let version: Version = "1.34.3".parse().unwrap();
+        let version: ProgramVersion = "1.34.3".parse().unwrap();
         let sample =
             muster_compat::check("node/kubernetes-version.txt", format!("{version}\n").as_bytes());
         let newer = String::from_utf8(sample).unwrap() + "a new line\n";

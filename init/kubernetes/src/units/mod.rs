@@ -1,5 +1,5 @@
 //! The supervised processes of Kubernetes. A unit is a row in [`muster_types::kubernetes::UNITS`], and a
-//! module with its [`Definition`].
+//! module with its [`UnitDefinition`].
 
 mod api_server;
 mod cgroup;
@@ -20,14 +20,14 @@ mod version;
 use std::io;
 use std::path::PathBuf;
 
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_types::Role;
 use muster_types::kubernetes::{ClusterNetwork, PROXY, is_worker_unit};
 
-use crate::host::Host;
+use crate::host::KubernetesHost;
 
-pub use definition::{Definition, Dependency};
-pub use unit::Unit;
+pub use definition::{StartDependency, UnitDefinition};
+pub use unit::SupervisedUnit;
 pub(crate) use version::skew_problems;
 pub use version::{RunningUnit, check_rollout, needs_stages, skew_warnings};
 
@@ -38,13 +38,13 @@ macro_rules! definitions {
     };
 }
 
-static DEFINITIONS: &[&Definition] = muster_types::for_each_unit!(definitions);
+static DEFINITIONS: &[&UnitDefinition] = muster_types::for_each_unit!(definitions);
 
 /// Returns the units of a node, first those that workers run too.
 pub fn of_node(
     role: Role,
     network: &ClusterNetwork,
-) -> impl Iterator<Item = &'static Definition> + use<> {
+) -> impl Iterator<Item = &'static UnitDefinition> + use<> {
     let has_proxy = network.has_proxy;
     let all = DEFINITIONS.iter().copied();
     let of_workers = all.clone().filter(|unit| is_worker_unit(unit.name.as_str()));
@@ -54,14 +54,17 @@ pub fn of_node(
 }
 
 /// Returns the version of the programs in the directory of a release. Without one, that of the installed programs.
-pub async fn version_in(host: &Host, release: Option<PathBuf>) -> io::Result<Version> {
+pub async fn version_in(
+    host: &KubernetesHost,
+    release: Option<PathBuf>,
+) -> io::Result<ProgramVersion> {
     let release = release.unwrap_or_else(|| host.binaries.clone());
-    kubelet::UNIT.version(&Host { release, ..host.clone() }).await
+    kubelet::UNIT.version(&KubernetesHost { release, ..host.clone() }).await
 }
 
 /// Returns true if the installed programs are not older than those that the units would run. An administrator
 /// has installed them, so a newer minor version counts too.
-pub async fn is_installed_up_to_date(host: &Host) -> bool {
+pub async fn is_installed_up_to_date(host: &KubernetesHost) -> bool {
     match (kubelet::UNIT.version(&without_release(host)).await, kubelet::UNIT.version(host).await) {
         (Ok(installed), Ok(selected)) => installed >= selected,
         (installed, _) => installed.is_ok(),
@@ -73,7 +76,7 @@ pub async fn is_installed_up_to_date(host: &Host) -> bool {
 ///
 /// # Errors
 /// The reason, with the next step.
-pub async fn check_return_to_installed(host: &Host) -> Result<(), String> {
+pub async fn check_return_to_installed(host: &KubernetesHost) -> Result<(), String> {
     let without = without_release(host);
     let name = kubelet::UNIT.name.as_str();
     if host.program(name) == without.program(name) {
@@ -91,6 +94,6 @@ pub async fn check_return_to_installed(host: &Host) -> Result<(), String> {
 }
 
 /// Returns the host with the installed programs in place of those of a release.
-pub fn without_release(host: &Host) -> Host {
-    Host { release: host.binaries.clone(), ..host.clone() }
+pub fn without_release(host: &KubernetesHost) -> KubernetesHost {
+    KubernetesHost { release: host.binaries.clone(), ..host.clone() }
 }

@@ -6,13 +6,13 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use muster_init::supervisor::Privileges;
+use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
-use muster_init::units::Version;
 use muster_types::Subnet;
-use muster_types::kubernetes::{Flags, PROXY, UnitRow};
+use muster_types::kubernetes::{CommandLineFlags, PROXY, UnitDescriptor};
 
-use super::definition::{Definition, Dependency, Renderer, UnitProbe};
-use crate::host::{Host, failed};
+use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};
+use crate::host::{KubernetesHost, failed};
 use crate::program;
 use crate::spec::KeyFile::{Authority, ProxyClient};
 
@@ -20,10 +20,10 @@ use crate::spec::KeyFile::{Authority, ProxyClient};
 const NFTABLES_SINCE: u32 = 33;
 
 /// The oldest kernel and `nft` that the mode supports (KEP-3866).
-const OLDEST_KERNEL: Version = Version { major: 5, minor: 13, patch: 0 };
-const OLDEST_NFT: Version = Version { major: 1, minor: 0, patch: 1 };
+const OLDEST_KERNEL: ProgramVersion = ProgramVersion { major: 5, minor: 13, patch: 0 };
+const OLDEST_NFT: ProgramVersion = ProgramVersion { major: 1, minor: 0, patch: 1 };
 
-const USER: u32 = UnitRow::of(PROXY).user.expect("the unit's row has a user");
+const USER: u32 = UnitDescriptor::of(PROXY).user.expect("the unit's row has a user");
 
 /// Kernel parameters of the network. `CAP_NET_ADMIN` may write them.
 const NETWORK_PARAMETERS: &str = "/proc/sys/net";
@@ -37,9 +37,9 @@ const HASH_SIZE: &str = "/sys/module/nf_conntrack/parameters/hashsize";
 /// The flag for that limit; 0 leaves it as it is.
 const CONNECTION_LIMIT: &str = "conntrack-max-per-core";
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(PROXY),
-    after: Dependency::Api,
+    after: StartDependency::Api,
     keys: &[Authority, ProxyClient],
     ports: &[10256, 10249],
     privileges: Privileges::Network(USER),
@@ -68,7 +68,7 @@ fn render(unit: &mut Renderer<'_>) {
 }
 
 /// Gives kube-proxy's group the files of root that it needs with these flags. Returns the paths that it writes.
-pub(super) fn grant_access(flags: &Flags) -> io::Result<Vec<PathBuf>> {
+pub(super) fn grant_access(flags: &CommandLineFlags) -> io::Result<Vec<PathBuf>> {
     let lock = OpenOptions::new().append(true).create(true).open(XTABLES_LOCK);
     lock.map_err(failed(format!("create {XTABLES_LOCK}")))?;
     share(XTABLES_LOCK, 0o640)?;
@@ -79,7 +79,7 @@ pub(super) fn grant_access(flags: &Flags) -> io::Result<Vec<PathBuf>> {
     Ok(writable)
 }
 
-fn writable_paths(flags: &Flags) -> Vec<PathBuf> {
+fn writable_paths(flags: &CommandLineFlags) -> Vec<PathBuf> {
     let sets_limit = flags.get(CONNECTION_LIMIT).is_some_and(|limit| limit != "0");
     sets_limit
         .then_some(HASH_SIZE)
@@ -96,7 +96,7 @@ fn share(path: &str, mode: u32) -> io::Result<()> {
 }
 
 /// Returns true if the kernel and `nft` are new enough, and the kernel answers `nft`.
-pub(super) async fn has_nftables(host: &Host) -> bool {
+pub(super) async fn has_nftables(host: &KubernetesHost) -> bool {
     let nft = host.program("nft");
     let Ok(printed) = program::run(&nft, &["--version"]).await else { return false };
     are_new_enough(&rustix::system::uname().release().to_string_lossy(), &printed)
@@ -104,9 +104,10 @@ pub(super) async fn has_nftables(host: &Host) -> bool {
 }
 
 fn are_new_enough(kernel: &str, nft: &str) -> bool {
-    let nft =
-        nft.split_whitespace().find_map(|word| word.strip_prefix('v')?.parse::<Version>().ok());
-    kernel.parse::<Version>().is_ok_and(|kernel| kernel >= OLDEST_KERNEL)
+    let nft = nft
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix('v')?.parse::<ProgramVersion>().ok());
+    kernel.parse::<ProgramVersion>().is_ok_and(|kernel| kernel >= OLDEST_KERNEL)
         && nft.is_some_and(|nft| nft >= OLDEST_NFT)
 }
 
@@ -130,7 +131,10 @@ mod tests {
         for (has_nftables, has_bridge, mode) in
             [(true, true, "nftables"), (false, true, "iptables"), (true, false, "iptables")]
         {
-            let host = Host { has_nftables, ..Host::inspect("/opt".as_ref(), "/var".as_ref()) };
+            let host = KubernetesHost {
+                has_nftables,
+                ..KubernetesHost::inspect("/opt".as_ref(), "/var".as_ref())
+            };
             let mut spec = NodeSpec::example();
             spec.network.has_bridge = has_bridge;
             assert_eq!(UNIT.rendered(&host, &spec, 34).flags["proxy-mode"], mode);
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn the_hash_size_is_writable_only_if_a_flag_limits_connections() {
-        let host = Host::inspect("/opt".as_ref(), "/var".as_ref());
+        let host = KubernetesHost::inspect("/opt".as_ref(), "/var".as_ref());
         let mut flags = UNIT.rendered(&host, &NodeSpec::example(), 34).flags;
         assert_eq!(writable_paths(&flags), [NETWORK_PARAMETERS].map(PathBuf::from));
         flags.insert(CONNECTION_LIMIT.to_owned(), "65536".to_owned());

@@ -3,14 +3,14 @@
 use muster_init::units::UnitName;
 use muster_types::kubernetes::SCHEDULER;
 
-use super::definition::{Definition, Dependency, UnitProbe, own_user};
+use super::definition::{StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::spec::KeyFile;
 
 const KEYS: [KeyFile; 2] = KeyFile::of_controller(SCHEDULER);
 
-pub(super) static UNIT: Definition = Definition {
+pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(SCHEDULER),
-    after: Dependency::Api,
+    after: StartDependency::Api,
     keys: &[KeyFile::Authority, KEYS[0], KEYS[1]],
     ports: &[10259],
     privileges: own_user(SCHEDULER),

@@ -1,18 +1,20 @@
 use std::fmt::Write as _;
 
 use muster_types::Role;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, Flags, KUBELET, PROXY, SCHEDULER, UNITS};
+use muster_types::kubernetes::{
+    API_SERVER, CONTAINERD, CommandLineFlags, KUBELET, PROXY, SCHEDULER, UNITS,
+};
 
 use super::version::{
     MINORS, RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems,
     skew_warnings,
 };
-use crate::host::Host;
+use crate::host::KubernetesHost;
 use crate::spec::{KeyFile, NodeSpec};
 
 /// Returns every flag and every line of a file, of all units.
 fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
-    let host = Host {
+    let host = KubernetesHost {
         release: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
@@ -184,7 +186,7 @@ fn a_unit_outside_the_skew_policy_is_named_with_the_api_server_that_it_does_not_
 
 #[test]
 fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
-    let version = |minor| muster_init::units::Version { major: 1, minor, patch: 0 };
+    let version = |minor| muster_init::units::ProgramVersion { major: 1, minor, patch: 0 };
     let check = |worker, nodes: &[&'static str], target, allows_downgrade| {
         let unit = |node, name, minor| RunningUnit { node, name, version: version(minor) };
         let units = [
@@ -217,7 +219,7 @@ fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
 
 #[test]
 fn only_a_new_minor_version_for_the_control_plane_comes_in_stages() {
-    let version = |minor| muster_init::units::Version { major: 1, minor, patch: 0 };
+    let version = |minor| muster_init::units::ProgramVersion { major: 1, minor, patch: 0 };
     let needs = |server, kubelet, node| {
         let unit = |node, name, minor| RunningUnit { node, name, version: version(minor) };
         let units = [
@@ -236,8 +238,8 @@ fn only_a_new_minor_version_for_the_control_plane_comes_in_stages() {
 fn a_port_is_busy_unless_any_present_flags_give_it_to_the_unit() {
     let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let flags = Flags::from([("read-only-port".to_owned(), port.to_string())]);
+    let flags = CommandLineFlags::from([("read-only-port".to_owned(), port.to_string())]);
     let unit = &super::kubelet::UNIT;
-    assert_eq!(unit.busy_ports(&flags, &[Flags::new()]), [("read-only-port", port)]);
-    assert!(unit.busy_ports(&flags, &[Flags::new(), flags.clone()]).is_empty());
+    assert_eq!(unit.busy_ports(&flags, &[CommandLineFlags::new()]), [("read-only-port", port)]);
+    assert!(unit.busy_ports(&flags, &[CommandLineFlags::new(), flags.clone()]).is_empty());
 }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_init::logs::{Log, LogConfig};
+use muster_init::logs::{LogConfig, ProcessLog};
 use muster_init::supervisor::{
-    Policy, ProcessPhase, ProcessStatus, Supervisor, SupervisorStopped, SupervisorTask,
+    ProcessPhase, ProcessStatus, SupervisionPolicy, Supervisor, SupervisorStopped, SupervisorTask,
 };
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
-use muster_types::kubernetes::{Flags, KUBELET};
+use muster_types::kubernetes::{CommandLineFlags, KUBELET};
 use muster_types::text::sanitize;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -18,13 +18,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::definition::Definition;
+use super::definition::UnitDefinition;
 use super::health::Prober;
 use super::launch::Launcher;
 use super::{cgroup, kubelet};
 use crate::api::nodes::KubernetesNode;
-use crate::api::watch::Cache;
-use crate::host::Host;
+use crate::api::watch::WatchCache;
+use crate::host::KubernetesHost;
 use crate::spec::{KeyFile, SpecReceiver};
 
 /// Interval between the first probes of a process. It grows by a tenth each time, up to the second value.
@@ -39,25 +39,26 @@ const MAX_LAST_LINES: usize = 5;
 
 /// A unit of this node.
 #[derive(Debug)]
-pub struct Unit {
+pub struct SupervisedUnit {
     launcher: Arc<Launcher>,
     /// Stops and restarts it.
     pub supervisor: Supervisor,
-    pub log: Log,
+    pub log: ProcessLog,
     status: watch::Sender<UnitStatus>,
 }
 
-impl Unit {
+impl SupervisedUnit {
     /// Creates a stopped unit. The caller runs the task, and [`Self::monitor`].
     pub fn new(
-        definition: &'static Definition,
-        host: &Host,
+        definition: &'static UnitDefinition,
+        host: &KubernetesHost,
         specs: &SpecReceiver,
     ) -> (Self, SupervisorTask) {
         let launcher = Arc::new(Launcher::new(definition, host, specs));
-        let log =
-            Log::new(LogConfig::new(launcher.log_dir().join(format!("{}.log", definition.name))));
-        let policy = Policy {
+        let log = ProcessLog::new(LogConfig::new(
+            launcher.log_dir().join(format!("{}.log", definition.name)),
+        ));
+        let policy = SupervisionPolicy {
             // At least half of it passes. Every balancer must fail a probe before a crashed API server listens
             // again: until that is ready, it forbids requests.
             initial_backoff: Duration::from_millis(2500),
@@ -66,7 +67,7 @@ impl Unit {
             // etcd stops afterwards, within the time that `musterd` has for its own stop.
             stop_timeout: Duration::from_secs(8),
             hang_timeout: Duration::from_secs(80),
-            ..Policy::default()
+            ..SupervisionPolicy::default()
         };
         let (supervisor, task) = Supervisor::new(definition.name.as_str(), policy, log.clone());
         (Self { launcher, supervisor, log, status: watch::Sender::new(UnitStatus::STOPPED) }, task)
@@ -81,7 +82,7 @@ impl Unit {
     }
 
     /// Returns the operator's flags of its last start; `None` before the first.
-    pub fn started_flags(&self) -> Option<Flags> {
+    pub fn started_flags(&self) -> Option<CommandLineFlags> {
         let Launcher { unit, started, .. } = &*self.launcher;
         started
             .borrow()
@@ -90,7 +91,7 @@ impl Unit {
     }
 
     /// Returns the version of the program at its last start; `None` before the first.
-    pub fn started_version(&self) -> Option<Version> {
+    pub fn started_version(&self) -> Option<ProgramVersion> {
         self.launcher.started.borrow().as_ref().map(|(version, _)| *version)
     }
 
@@ -108,14 +109,14 @@ impl Unit {
     }
 
     /// Keeps the status and the keys current, until the supervisor has ended.
-    pub async fn monitor(&self, nodes: &Cache<KubernetesNode>) {
+    pub async fn monitor(&self, nodes: &WatchCache<KubernetesNode>) {
         tokio::select! {
             () = Box::pin(self.follow_process(nodes)) => {}
             () = self.follow_spec() => {}
         }
     }
 
-    async fn follow_process(&self, nodes: &Cache<KubernetesNode>) {
+    async fn follow_process(&self, nodes: &WatchCache<KubernetesNode>) {
         let mut processes = self.supervisor.status();
         loop {
             let process = processes.borrow_and_update().clone();
@@ -127,7 +128,7 @@ impl Unit {
         }
     }
 
-    async fn probe(&self, nodes: &Cache<KubernetesNode>, pid: u32) {
+    async fn probe(&self, nodes: &WatchCache<KubernetesNode>, pid: u32) {
         let unit = self.launcher.unit;
         let is_limited = unit.privileges.user().is_some();
         let entered = spawn_blocking(move || cgroup::enter(unit.name.as_str(), pid, is_limited));

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use muster_init::supervisor::Privileges;
-use muster_types::kubernetes::Flags;
+use muster_types::kubernetes::CommandLineFlags;
 use muster_types::text::sanitize;
 
 use crate::program;
@@ -17,7 +17,7 @@ use crate::program;
 pub(super) async fn check_values(
     privileges: Privileges,
     path: &Path,
-    flags: &Flags,
+    flags: &CommandLineFlags,
     invalid: &[&str],
 ) -> io::Result<()> {
     // Flags for logs would create files, or change the form of the error.
@@ -41,7 +41,7 @@ pub(super) async fn check_values(
 }
 
 /// Returns the parts of an error that the usual one lacks, if they quote a value of the flags.
-fn complaints(line: &str, usual: &str, flags: &Flags) -> Option<String> {
+fn complaints(line: &str, usual: &str, flags: &CommandLineFlags) -> Option<String> {
     let (all, usual) = (message(line), message(usual));
     let new = all.split(", ").filter(|part| !usual.contains(part)).collect::<Vec<_>>().join(", ");
     quotes_value(&new, flags).then_some(new)
@@ -56,7 +56,7 @@ fn message(line: &str) -> String {
 }
 
 /// Paths do not count: the unit may be able to read the file, or the same configuration may create it.
-fn quotes_value(text: &str, flags: &Flags) -> bool {
+fn quotes_value(text: &str, flags: &CommandLineFlags) -> bool {
     let values = flags.values().flat_map(|value| words(value));
     values
         .filter(|value| !value.starts_with('/') && !matches!(*value, "true" | "false"))
@@ -75,7 +75,7 @@ mod tests {
 
     const PORT: &str = "--secure-port 0 must be between 1 and 65535, inclusive";
 
-    fn one(name: &str, value: &str) -> Flags {
+    fn one(name: &str, value: &str) -> CommandLineFlags {
         [(name.to_owned(), value.to_owned())].into()
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use muster_init::units::Version;
+use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
 use muster_types::text::quoted;
 
@@ -12,9 +12,10 @@ use muster_types::text::quoted;
 pub(super) const MINORS: RangeInclusive<u32> = 20..=37;
 
 /// Reads the output of `--version`, and rejects a version that is not supported.
-pub(super) fn parse(unit: &str, printed: &str) -> Result<Version, String> {
+pub(super) fn parse(unit: &str, printed: &str) -> Result<ProgramVersion, String> {
     let mut words = printed.split_whitespace();
-    let version = words.find_map(|word| word.trim_start_matches('v').parse::<Version>().ok());
+    let version =
+        words.find_map(|word| word.trim_start_matches('v').parse::<ProgramVersion>().ok());
     let version = version.ok_or_else(|| format!("printed no version: {}", quoted(printed)))?;
     let (is_supported, supported) = if unit == CONTAINERD {
         ((version.major, version.minor) >= (1, 6), "1.6 or newer".to_owned())
@@ -32,7 +33,7 @@ pub(super) fn parse(unit: &str, printed: &str) -> Result<Version, String> {
 }
 
 /// Returns the reasons why the programs of one node do not work together.
-pub(crate) fn skew_problems(versions: &BTreeMap<&str, Version>) -> Vec<String> {
+pub(crate) fn skew_problems(versions: &BTreeMap<&str, ProgramVersion>) -> Vec<String> {
     let mut found = Vec::new();
     if let (Some(kubelet), Some(containerd)) = (versions.get(KUBELET), versions.get(CONTAINERD))
         && kubelet.minor < 23
@@ -56,7 +57,7 @@ pub(crate) fn skew_problems(versions: &BTreeMap<&str, Version>) -> Vec<String> {
 pub struct RunningUnit<'a> {
     pub node: &'a str,
     pub name: &'a str,
-    pub version: Version,
+    pub version: ProgramVersion,
 }
 
 /// Returns a warning for each unit that does not work with every API server. Any of them may get its requests.
@@ -97,7 +98,7 @@ pub fn skew_warnings(units: &[RunningUnit<'_>]) -> Vec<String> {
 pub fn check_rollout(
     units: &[RunningUnit<'_>],
     nodes: &BTreeSet<&str>,
-    target: Version,
+    target: ProgramVersion,
     allows_downgrade: bool,
 ) -> Result<(), String> {
     let is_planned = |unit: &RunningUnit<'_>| nodes.contains(unit.node) && unit.name != CONTAINERD;
@@ -153,7 +154,11 @@ pub fn check_rollout(
 }
 
 /// Returns true if a rollout to these nodes brings a newer minor version to a unit of the control plane.
-pub fn needs_stages(units: &[RunningUnit<'_>], nodes: &BTreeSet<&str>, target: Version) -> bool {
+pub fn needs_stages(
+    units: &[RunningUnit<'_>],
+    nodes: &BTreeSet<&str>,
+    target: ProgramVersion,
+) -> bool {
     let servers = units.iter().filter(|unit| unit.name == API_SERVER && nodes.contains(unit.node));
     let planned: BTreeSet<_> = servers.map(|unit| unit.node).collect();
     units.iter().any(|unit| {
@@ -162,7 +167,7 @@ pub fn needs_stages(units: &[RunningUnit<'_>], nodes: &BTreeSet<&str>, target: V
 }
 
 /// Rejects an API server that would skip a minor version. `last` has served on this node before.
-pub(super) fn check_upgrade(last: Version, next: Version) -> Result<(), String> {
+pub(super) fn check_upgrade(last: ProgramVersion, next: ProgramVersion) -> Result<(), String> {
     if last.minor.abs_diff(next.minor) <= 1 {
         return Ok(());
     }

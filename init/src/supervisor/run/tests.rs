@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
-use crate::logs::{LogConfig, Selection};
+use crate::logs::{LogConfig, LogFilter};
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -29,7 +29,7 @@ fn shell(script: &str, directory: &Path) -> ProcessSpec {
 
 struct Fixture {
     directory: tempfile::TempDir,
-    log: Log,
+    log: ProcessLog,
     handle: Supervisor,
     stop: CancellationToken,
     tasks: JoinSet<()>,
@@ -38,13 +38,13 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let policy = Policy {
+        let policy = SupervisionPolicy {
             initial_backoff: Duration::from_millis(20),
             stop_timeout: Duration::from_millis(300),
             hang_timeout: Duration::from_millis(100),
-            ..Policy::default()
+            ..SupervisionPolicy::default()
         };
-        let log = Log::new(LogConfig::new(directory.path().join("log")));
+        let log = ProcessLog::new(LogConfig::new(directory.path().join("log")));
         let (handle, task) = Supervisor::new("test", policy, log.clone());
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
@@ -73,7 +73,7 @@ async fn a_process_that_ends_is_started_again_and_its_last_words_are_kept() {
     let fixture = Fixture::new();
     fixture.want("echo out of luck >&2; exit 3").await;
     let status = fixture.until("two restarts", |status| status.restarts >= 2).await;
-    assert_eq!(status.last_exit, Some(Exit::Code(3)));
+    assert_eq!(status.last_exit, Some(ProcessExit::Code(3)));
     assert_eq!(status.last_lines, ["out of luck"]);
     let log = fs::read_to_string(fixture.directory.path().join("log")).unwrap();
     assert!(log.lines().count() >= 2, "{log}");
@@ -95,7 +95,10 @@ async fn stopping_is_orderly_and_ends_the_owner() {
     fixture.stop.cancel();
     timeout(TIMEOUT, fixture.tasks.join_next()).await.expect("the task ends").unwrap().unwrap();
     let status = fixture.handle.status().borrow().clone();
-    assert_eq!((status.phase, status.last_exit), (ProcessPhase::Stopped, Some(Exit::Code(0))));
+    assert_eq!(
+        (status.phase, status.last_exit),
+        (ProcessPhase::Stopped, Some(ProcessExit::Code(0)))
+    );
     assert_eq!(status.last_lines, ["up", "bye"]);
 }
 
@@ -113,7 +116,7 @@ async fn a_process_that_ignores_sigterm_is_killed() {
     .await
     .expect("the script is up");
     timeout(TIMEOUT, fixture.handle.stop()).await.expect("it stops").unwrap();
-    assert_eq!(fixture.handle.status().borrow().last_exit, Some(Exit::Signal(9)));
+    assert_eq!(fixture.handle.status().borrow().last_exit, Some(ProcessExit::Signal(9)));
 }
 
 #[tokio::test]
@@ -136,7 +139,7 @@ async fn a_stopped_process_counts_as_hung_and_is_replaced() {
     .await
     .expect("another process");
     assert!(!exists(first));
-    assert_eq!(status.borrow().last_exit, Some(Exit::Signal(9)));
+    assert_eq!(status.borrow().last_exit, Some(ProcessExit::Signal(9)));
 }
 
 #[tokio::test]
@@ -156,7 +159,7 @@ async fn a_guard_is_asked_before_every_start_and_can_forbid_it() {
     fixture.handle.set_spec(spec.clone()).await.unwrap();
     let status = fixture.until("a refusal", |status| status.phase == ProcessPhase::Refused).await;
     assert_eq!(status.refusal, Some(StartRefusal::DataLost("the data is gone".to_owned())));
-    assert_eq!(status.last_exit, Some(Exit::Code(1)));
+    assert_eq!(status.last_exit, Some(ProcessExit::Code(1)));
     fs::write(&allowed, "").unwrap();
     fixture.handle.set_spec(spec).await.unwrap();
     fixture.until("another try", |status| status.phase != ProcessPhase::Refused).await;
@@ -249,7 +252,7 @@ fn supervise_until_killed() {
 async fn a_flood_of_output_is_kept_in_bounds_and_a_slow_reader_knows_what_it_missed() {
     const LINES: u64 = 1_000_000;
     let fixture = Fixture::new();
-    let mut reader = fixture.log.reader(&Selection::default()).unwrap();
+    let mut reader = fixture.log.reader(&LogFilter::default()).unwrap();
     // 50 MB.
     fixture
         .want(&format!("yes {:049} 2>/dev/null | head -n {LINES}; : >done; exec sleep 600", 7))

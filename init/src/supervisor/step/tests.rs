@@ -6,7 +6,7 @@ const ONE: CommandRevision = CommandRevision(1);
 const TWO: CommandRevision = CommandRevision(2);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn running(policy: Policy, t0: Instant) -> ProcessStateMachine {
+fn running(policy: SupervisionPolicy, t0: Instant) -> ProcessStateMachine {
     let mut machine = ProcessStateMachine::new(policy);
     assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(ONE))), [ProcessEffect::Spawn(ONE)]);
     assert_eq!(machine.step(t0, ProcessEvent::Spawned { pid: 7 }), []);
@@ -14,13 +14,16 @@ fn running(policy: Policy, t0: Instant) -> ProcessStateMachine {
 }
 
 fn crash(machine: &mut ProcessStateMachine, now: Instant) -> Duration {
-    assert_eq!(machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 }), []);
+    assert_eq!(
+        machine.step(now, ProcessEvent::Exited { exit: ProcessExit::Signal(9), jitter: 0.0 }),
+        []
+    );
     machine.deadline().expect("backs off") - now
 }
 
 #[test]
 fn pauses_between_crashes_double_up_to_the_cap_and_start_over_once_settled() {
-    let policy = Policy::default();
+    let policy = SupervisionPolicy::default();
     let mut now = Instant::now();
     let mut machine = running(policy, now);
     let mut pauses = Vec::new();
@@ -40,20 +43,20 @@ fn pauses_between_crashes_double_up_to_the_cap_and_start_over_once_settled() {
 #[test]
 fn jitter_shortens_a_pause_by_at_most_half() {
     let t0 = Instant::now();
-    let mut machine = running(Policy::default(), t0);
-    machine.step(t0, ProcessEvent::Exited { exit: Exit::Code(1), jitter: 1.0 });
-    assert_eq!(machine.deadline(), Some(t0 + Policy::default().initial_backoff / 2));
+    let mut machine = running(SupervisionPolicy::default(), t0);
+    machine.step(t0, ProcessEvent::Exited { exit: ProcessExit::Code(1), jitter: 1.0 });
+    assert_eq!(machine.deadline(), Some(t0 + SupervisionPolicy::default().initial_backoff / 2));
 }
 
 #[test]
 fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
-    let policy = Policy::default();
+    let policy = SupervisionPolicy::default();
     let t0 = Instant::now();
     let mut machine = running(policy, t0);
     assert_eq!(machine.step(t0, ProcessEvent::SetDesired(None)), [ProcessEffect::Terminate]);
     assert_eq!(machine.step(t0 + policy.stop_timeout / 2, ProcessEvent::Tick), []);
     assert_eq!(machine.step(t0 + policy.stop_timeout, ProcessEvent::Tick), [ProcessEffect::Kill]);
-    let exit = Exit::Signal(9);
+    let exit = ProcessExit::Signal(9);
     assert_eq!(
         machine.step(t0 + policy.stop_timeout, ProcessEvent::Exited { exit, jitter: 0.0 }),
         []
@@ -65,9 +68,9 @@ fn a_process_that_ignores_sigterm_is_killed_at_the_deadline() {
 #[test]
 fn a_requested_restart_is_told_from_a_crash() {
     let t0 = Instant::now();
-    let mut machine = running(Policy::default(), t0);
+    let mut machine = running(SupervisionPolicy::default(), t0);
     machine.step(t0, ProcessEvent::SetDesired(Some(TWO)));
-    machine.step(t0, ProcessEvent::Exited { exit: Exit::Signal(15), jitter: 0.0 });
+    machine.step(t0, ProcessEvent::Exited { exit: ProcessExit::Signal(15), jitter: 0.0 });
     machine.step(t0, ProcessEvent::Spawned { pid: 8 });
     assert_eq!((machine.unplanned_restarts(), machine.is_exit_planned()), (0, true));
     let pause = crash(&mut machine, t0);
@@ -78,15 +81,15 @@ fn a_requested_restart_is_told_from_a_crash() {
 #[test]
 fn another_command_ends_the_old_process_before_it_starts() {
     let t0 = Instant::now();
-    let mut machine = running(Policy::default(), t0);
+    let mut machine = running(SupervisionPolicy::default(), t0);
     assert_eq!(machine.step(t0, ProcessEvent::SetDesired(Some(TWO))), [ProcessEffect::Terminate]);
-    let ended = ProcessEvent::Exited { exit: Exit::Code(0), jitter: 0.0 };
+    let ended = ProcessEvent::Exited { exit: ProcessExit::Code(0), jitter: 0.0 };
     assert_eq!(machine.step(t0, ended), [ProcessEffect::Spawn(TWO)]);
 }
 
 #[test]
 fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
-    let policy = Policy::default();
+    let policy = SupervisionPolicy::default();
     let mut now = Instant::now();
     let mut machine = running(policy, now);
     machine.step(now, ProcessEvent::Probed { answered: true });
@@ -98,14 +101,14 @@ fn a_process_that_stops_answering_is_killed_and_restarted_after_the_limit() {
     }
     assert_eq!(effects, [ProcessEffect::Kill]);
     assert_eq!(now - silent_since, policy.hang_timeout);
-    machine.step(now, ProcessEvent::Exited { exit: Exit::Signal(9), jitter: 0.0 });
+    machine.step(now, ProcessEvent::Exited { exit: ProcessExit::Signal(9), jitter: 0.0 });
     assert!(matches!(machine.state(), ProcessState::BackingOff { .. }));
 }
 
 /// Each hang doubled the pause before the restart, even if weeks lay between them.
 #[test]
 fn pauses_after_hangs_start_over_once_the_process_has_answered_for_long() {
-    let policy = Policy::default();
+    let policy = SupervisionPolicy::default();
     let mut now = Instant::now();
     let mut machine = running(policy, now);
     let mut pauses = Vec::new();
@@ -129,7 +132,7 @@ fn pauses_after_hangs_start_over_once_the_process_has_answered_for_long() {
 #[test]
 fn one_expired_question_after_a_long_gap_kills_nothing() {
     let t0 = Instant::now();
-    let mut machine = running(Policy::default(), t0);
+    let mut machine = running(SupervisionPolicy::default(), t0);
     machine.step(t0, ProcessEvent::Probed { answered: true });
     machine.step(t0 + SECOND, ProcessEvent::Probed { answered: false });
     let late = t0 + 1000 * SECOND;
@@ -139,7 +142,7 @@ fn one_expired_question_after_a_long_gap_kills_nothing() {
 
 #[test]
 fn a_process_that_never_answered_has_the_longer_limit() {
-    let policy = Policy::default();
+    let policy = SupervisionPolicy::default();
     let t0 = Instant::now();
     let mut machine = running(policy, t0);
     for _ in 0..5 {
@@ -155,7 +158,7 @@ fn a_process_that_never_answered_has_the_longer_limit() {
 #[test]
 fn a_refused_start_is_not_tried_again_until_something_else_is_wanted() {
     let t0 = Instant::now();
-    let mut machine = ProcessStateMachine::new(Policy::default());
+    let mut machine = ProcessStateMachine::new(SupervisionPolicy::default());
     machine.step(t0, ProcessEvent::SetDesired(Some(ONE)));
     assert_eq!(machine.step(t0, ProcessEvent::Refused), []);
     assert_eq!(machine.step(t0 + 1000 * SECOND, ProcessEvent::Tick), []);
@@ -170,7 +173,7 @@ fn events() -> impl Strategy<Value = ProcessEvent> {
         (1..9u32).prop_map(|pid| ProcessEvent::Spawned { pid }),
         (0.0..1.0).prop_map(|jitter| ProcessEvent::NotSpawned { jitter }),
         Just(ProcessEvent::Refused),
-        (0.0..1.0).prop_map(|jitter| ProcessEvent::Exited { exit: Exit::Code(1), jitter }),
+        (0.0..1.0).prop_map(|jitter| ProcessEvent::Exited { exit: ProcessExit::Code(1), jitter }),
         any::<bool>().prop_map(|answered| ProcessEvent::Probed { answered }),
         Just(ProcessEvent::Tick),
     ]
@@ -181,7 +184,7 @@ proptest! {
     /// waits for time has a deadline.
     #[test]
     fn never_two_processes(steps in proptest::collection::vec((events(), 0..40_000u64), 1..80)) {
-        let mut machine = ProcessStateMachine::new(Policy::default());
+        let mut machine = ProcessStateMachine::new(SupervisionPolicy::default());
         let mut now = Instant::now();
         let mut alive = false;
         let mut asked_for = false;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// Oldest version with learners (3.4.0, August 2019).
-pub const OLDEST: Version = Version { major: 3, minor: 4, patch: 0 };
+pub const OLDEST: ProgramVersion = ProgramVersion { major: 3, minor: 4, patch: 0 };
 
 /// Timeout for a program to print its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const INSTALL_DIRECTORIES: &[&str] =
 
 /// A program of the etcd distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tool {
+pub enum EtcdProgram {
     /// The server.
     Etcd,
     /// The client.
@@ -34,7 +34,7 @@ pub enum Tool {
     Etcdutl,
 }
 
-impl Tool {
+impl EtcdProgram {
     pub(super) fn program(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -60,9 +60,9 @@ impl Tool {
 
 /// An installed program that is new enough.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Binary {
+pub struct InstalledEtcdProgram {
     pub path: PathBuf,
-    pub version: Version,
+    pub version: ProgramVersion,
 }
 
 /// Reason why a program cannot be used.
@@ -85,7 +85,7 @@ pub enum LocateError {
         "{} is etcd {found}, Muster needs {OLDEST} or newer: install a newer one (Debian: apt \
          install {package}) or set machine.etcd.binary", path.display()
     )]
-    TooOld { path: PathBuf, found: Version, package: &'static str },
+    TooOld { path: PathBuf, found: ProgramVersion, package: &'static str },
 }
 
 impl LocateError {
@@ -112,7 +112,10 @@ impl LocateError {
 }
 
 /// Finds a program, at the given path or on `PATH`, and reads its version.
-pub async fn locate(tool: Tool, given: Option<&Path>) -> Result<Binary, LocateError> {
+pub async fn locate(
+    tool: EtcdProgram,
+    given: Option<&Path>,
+) -> Result<InstalledEtcdProgram, LocateError> {
     let path = match given {
         Some(path) if is_executable(path) => path.to_owned(),
         Some(path) => return Err(LocateError::NotExecutable { path: path.to_owned() }),
@@ -122,18 +125,21 @@ pub async fn locate(tool: Tool, given: Option<&Path>) -> Result<Binary, LocateEr
     if version < OLDEST {
         return Err(LocateError::TooOld { path, found: version, package: tool.package() });
     }
-    Ok(Binary { path, version })
+    Ok(InstalledEtcdProgram { path, version })
 }
 
 /// [`locate`] on a thread without a runtime. Blocks.
-pub fn locate_blocking(tool: Tool, given: Option<&Path>) -> Result<Binary, LocateError> {
+pub fn locate_blocking(
+    tool: EtcdProgram,
+    given: Option<&Path>,
+) -> Result<InstalledEtcdProgram, LocateError> {
     let failed = |source| LocateError::Run { path: tool.program().into(), source };
     // Starting a process needs a runtime.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(failed)?.block_on(locate(tool, given))
 }
 
-fn search(tool: Tool, path: Option<&OsStr>) -> Result<PathBuf, LocateError> {
+fn search(tool: EtcdProgram, path: Option<&OsStr>) -> Result<PathBuf, LocateError> {
     let on_path = path.map(env::split_paths).into_iter().flatten();
     let places = on_path.chain(INSTALL_DIRECTORIES.iter().map(PathBuf::from));
     let mut found = places.map(|place| place.join(tool.program()));
@@ -147,7 +153,7 @@ fn is_executable(path: &Path) -> bool {
 
 /// Runs the program and parses its version: the first line is `etcd Version: 3.4.23` or
 /// `etcdctl version: 3.4.23`.
-async fn read_version(tool: Tool, path: &Path) -> Result<Version, LocateError> {
+async fn read_version(tool: EtcdProgram, path: &Path) -> Result<ProgramVersion, LocateError> {
     let output = Command::new(path)
         .arg(tool.version_argument())
         .env_clear() // ETCD_… variables are settings
@@ -188,15 +194,15 @@ mod tests {
 
     #[tokio::test]
     async fn the_installed_programs_are_found() {
-        assert!(locate(Tool::Etcd, None).await.unwrap().version >= OLDEST);
-        assert!(locate(Tool::Etcdctl, None).await.unwrap().version >= OLDEST);
+        assert!(locate(EtcdProgram::Etcd, None).await.unwrap().version >= OLDEST);
+        assert!(locate(EtcdProgram::Etcdctl, None).await.unwrap().version >= OLDEST);
     }
 
     #[test]
     fn a_missing_etcd_is_named_with_its_package() {
         let directory = tempfile::tempdir().unwrap();
         // Etcdutl: on a machine with etcd 3.4 it is missing from the usual directories as well.
-        match search(Tool::Etcdutl, Some(directory.path().as_os_str())) {
+        match search(EtcdProgram::Etcdutl, Some(directory.path().as_os_str())) {
             Ok(path) => assert!(path.is_absolute()),
             Err(error) => assert!(error.to_string().contains("apt install etcd-client"), "{error}"),
         }
@@ -207,7 +213,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let locate = async |script: &str| {
             let path = program(directory.path(), script);
-            locate(Tool::Etcd, Some(&path)).await.unwrap_err()
+            locate(EtcdProgram::Etcd, Some(&path)).await.unwrap_err()
         };
         let error = locate("echo etcd Version: 3.3.25").await;
         assert!(matches!(error, LocateError::TooOld { .. }), "{error}");
@@ -215,7 +221,8 @@ mod tests {
         assert!(error.to_string().contains("etcd-server"), "{error}");
         let error = locate("echo hello").await;
         assert!(matches!(error, LocateError::NotEtcd { .. }), "{error}");
-        let error = super::locate(Tool::Etcd, Some(Path::new("/nowhere/etcd"))).await.unwrap_err();
+        let error =
+            super::locate(EtcdProgram::Etcd, Some(Path::new("/nowhere/etcd"))).await.unwrap_err();
         assert!(error.to_string().contains("/nowhere/etcd"), "{error}");
     }
 }

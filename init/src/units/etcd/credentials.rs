@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
-use muster_pki::leaf::{KeyPair, Leaf};
+use muster_pki::leaf::{KeyPair, LeafCertificate};
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
@@ -31,18 +31,18 @@ impl TrustedAuthorities {
 
 /// A certificate chain, leaf first, and its private key (PKCS #8, DER).
 #[derive(Clone, PartialEq, Eq)]
-pub struct Credential {
+pub struct CertificateWithKey {
     chain: Vec<CertificateDer<'static>>,
     key: Zeroizing<Vec<u8>>,
 }
 
-impl Credential {
+impl CertificateWithKey {
     pub fn new(chain: Vec<CertificateDer<'static>>, key: Zeroizing<Vec<u8>>) -> Self {
         Self { chain, key }
     }
 
     /// Credential from an issued certificate and its key.
-    pub fn from_leaf(leaf: &Leaf, key: &KeyPair) -> Self {
+    pub fn from_leaf(leaf: &LeafCertificate, key: &KeyPair) -> Self {
         Self::new(leaf.chain.clone(), key.to_pkcs8())
     }
 
@@ -62,9 +62,11 @@ impl Credential {
     }
 }
 
-impl fmt::Debug for Credential {
+impl fmt::Debug for CertificateWithKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credential").field("chain", &self.chain.len()).finish_non_exhaustive()
+        f.debug_struct("CertificateWithKey")
+            .field("chain", &self.chain.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -74,11 +76,11 @@ pub struct EtcdCredentials {
     pub authorities: TrustedAuthorities,
     /// Presented to clients. Names the client address and is also valid for client authentication,
     /// because etcd's own gateway connects to itself with it.
-    pub server: Credential,
+    pub server: CertificateWithKey,
     /// Presented to other members in both directions.
-    pub peer: Credential,
+    pub peer: CertificateWithKey,
     /// Presented by this node's own health checks; never written to disk.
-    pub client: Credential,
+    pub client: CertificateWithKey,
 }
 
 /// Paths of the credential files.
@@ -152,7 +154,7 @@ mod tests {
     #[test]
     fn pem_reads_back_and_debug_shows_no_key() {
         let key: Vec<u8> = (0..200).collect();
-        let credential = Credential::new(
+        let credential = CertificateWithKey::new(
             vec![CertificateDer::from(vec![1; 48]), CertificateDer::from(vec![2; 47])],
             Zeroizing::new(key.clone()),
         );
@@ -163,7 +165,7 @@ mod tests {
             ("PRIVATE KEY".to_owned(), key),
         ];
         assert_eq!(blocks, expected);
-        assert_eq!(format!("{credential:?}"), "Credential { chain: 2, .. }");
+        assert_eq!(format!("{credential:?}"), "CertificateWithKey { chain: 2, .. }");
     }
 
     fn pem_blocks(text: &str) -> Vec<(String, Vec<u8>)> {

@@ -7,7 +7,7 @@ use super::dir::EtcdDirError;
 use super::peer_relay::{PeerRelay, PeerRoutes};
 use super::spec::EtcdSpec;
 use super::status::EtcdStatus;
-use crate::logs::Log;
+use crate::logs::ProcessLog;
 use muster_files::WriteError;
 
 /// Reason why a spec was not applied; the previous one stays in effect.
@@ -30,7 +30,7 @@ pub struct EtcdUnit {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) status: watch::Receiver<EtcdStatus>,
     pub(super) peers: PeerRelay,
-    pub(super) log: Log,
+    pub(super) log: ProcessLog,
 }
 
 impl EtcdUnit {
@@ -57,7 +57,7 @@ impl EtcdUnit {
     }
 
     /// Returns the log of etcd's output.
-    pub fn log(&self) -> Log {
+    pub fn log(&self) -> ProcessLog {
         self.log.clone()
     }
 

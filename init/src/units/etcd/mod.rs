@@ -18,11 +18,11 @@ mod task;
 mod upgrade;
 mod wal;
 
-pub use binary::{Binary, LocateError, Tool, locate, locate_blocking};
-pub use credentials::{Credential, EtcdCredentials, TrustedAuthorities};
+pub use binary::{EtcdProgram, InstalledEtcdProgram, LocateError, locate, locate_blocking};
+pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 pub use handle::{EtcdUnit, EtcdUnitError};
 pub use peer_relay::{PeerRoute, PeerRoutes};
-pub use spec::{EtcdSpec, Tuning};
+pub use spec::{EtcdSpec, EtcdTuning};
 pub use start_check::StartCheckError;
 pub use start_record::{InitialCluster, StartRecord};
 pub use status::{EtcdStatus, NAME};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 use tokio::time::timeout;
 
-use super::client::{Deadlines, EtcdTls, EtcdTlsError, MemberClient, MemberHealth};
+use super::client::{EtcdCallTimeouts, EtcdTls, EtcdTlsError, MemberClient, MemberHealth};
 use super::dir::{EtcdDir, EtcdDirError};
 use super::spec::EtcdSpec;
 
@@ -38,7 +38,7 @@ pub(super) struct Probe {
 impl Probe {
     pub(super) fn new(spec: &EtcdSpec, dir: &EtcdDir) -> Result<Self, EtcdTlsError> {
         let credentials = &spec.credentials;
-        let deadlines = Deadlines { call: TIMEOUT, ..Deadlines::default() };
+        let deadlines = EtcdCallTimeouts { call: TIMEOUT, ..EtcdCallTimeouts::default() };
         let tls = EtcdTls::new(&credentials.authorities, &credentials.client)?;
         Ok(Self {
             member: MemberClient::new(spec.client, &tls, deadlines),
@@ -57,7 +57,7 @@ impl Probe {
     pub(super) async fn run(
         self,
         has_answered: bool,
-    ) -> (ProbeResult, Result<DataState, EtcdDirError>) {
+    ) -> (ProbeResult, Result<EtcdDataState, EtcdDirError>) {
         let is_starting =
             !has_answered && timeout(TIMEOUT, self.peer_tls.probe(self.peer)).await == Ok(true);
         let result = if is_starting {
@@ -68,7 +68,7 @@ impl Probe {
         let Self { dir, generation, .. } = self;
         let data = tokio::task::spawn_blocking(move || probe_data(&dir, generation)).await;
         // Cancelled only when the runtime shuts down.
-        (result, data.unwrap_or(Ok(DataState::Absent)))
+        (result, data.unwrap_or(Ok(EtcdDataState::Absent)))
     }
 
     async fn probe(&self) -> ProbeResult {
@@ -90,11 +90,11 @@ impl Probe {
     }
 }
 
-fn probe_data(dir: &EtcdDir, generation: EtcdGeneration) -> Result<DataState, EtcdDirError> {
+fn probe_data(dir: &EtcdDir, generation: EtcdGeneration) -> Result<EtcdDataState, EtcdDirError> {
     let known = dir.record_data(generation)?;
     Ok(match (known, dir.has_data(generation)?) {
-        (true, true) => DataState::Present,
-        (true, false) => DataState::Lost,
-        (false, _) => DataState::Absent,
+        (true, true) => EtcdDataState::Present,
+        (true, false) => EtcdDataState::Lost,
+        (false, _) => EtcdDataState::Absent,
     })
 }

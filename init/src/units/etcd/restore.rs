@@ -16,7 +16,7 @@ use muster_types::etcd::initial_cluster;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::binary::{Binary, LocateError, Tool, locate};
+use super::binary::{EtcdProgram, InstalledEtcdProgram, LocateError, locate};
 use super::client::snapshot::{self, SnapshotDigest, SnapshotFileError, VerifiedSnapshot};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::{EtcdSpec, path_argument};
@@ -136,20 +136,25 @@ fn restored_digest(dir: &EtcdDir, spec: &EtcdSpec) -> Result<Option<SnapshotDige
 }
 
 /// Finds a restore tool: next to the etcd binary, else in the usual directories.
-async fn find_tool(etcd: &Binary) -> Result<Binary, LocateError> {
-    for tool in [Tool::Etcdutl, Tool::Etcdctl] {
+async fn find_tool(etcd: &InstalledEtcdProgram) -> Result<InstalledEtcdProgram, LocateError> {
+    for tool in [EtcdProgram::Etcdutl, EtcdProgram::Etcdctl] {
         let adjacent = etcd.path.with_file_name(tool.program());
         if let Ok(found) = locate(tool, Some(&adjacent)).await {
             return Ok(found);
         }
     }
-    match locate(Tool::Etcdutl, None).await {
+    match locate(EtcdProgram::Etcdutl, None).await {
         Ok(found) => Ok(found),
-        Err(_) => locate(Tool::Etcdctl, None).await,
+        Err(_) => locate(EtcdProgram::Etcdctl, None).await,
     }
 }
 
-async fn run(tool: &Binary, spec: &EtcdSpec, file: &Path, to: &Path) -> Result<(), RestoreError> {
+async fn run(
+    tool: &InstalledEtcdProgram,
+    spec: &EtcdSpec,
+    file: &Path,
+    to: &Path,
+) -> Result<(), RestoreError> {
     let initial = &spec.initial;
     let mut arguments: Vec<OsString> = ["snapshot", "restore"].map(OsString::from).into();
     arguments.push(file.into());

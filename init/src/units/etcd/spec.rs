@@ -9,17 +9,17 @@ use std::time::Duration;
 use muster_types::etcd::{EtcdGeneration, InitialClusterState, initial_cluster, url};
 use muster_types::{NodeName, Timeline};
 
-use super::binary::Binary;
+use super::binary::InstalledEtcdProgram;
 use super::credentials::{CredentialPaths, EtcdCredentials};
 use super::dir::EtcdDir;
 use super::peer_relay::PeerRelay;
 use super::start_record::InitialCluster;
 use crate::supervisor::{CommandSpec, Privileges};
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// Settings that may differ from etcd's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tuning {
+pub struct EtcdTuning {
     /// Bytes of database at which writes are refused.
     pub quota: u64,
     /// Retention of history. Kubernetes compacts every five minutes itself; this covers other
@@ -31,7 +31,7 @@ pub struct Tuning {
     pub election: Duration,
 }
 
-impl Default for Tuning {
+impl Default for EtcdTuning {
     /// etcd's own timing, the largest quota that its authors recommend (8 GiB), a history of 8 h.
     fn default() -> Self {
         Self {
@@ -47,10 +47,10 @@ impl Default for Tuning {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdSpec {
     /// Its version is read again before each start: the file may have been replaced.
-    pub binary: Binary,
+    pub binary: InstalledEtcdProgram,
     /// Oldest version among the members, once all have run. They have agreed on its minor version, or
     /// will soon.
-    pub agreed_version: Option<Version>,
+    pub agreed_version: Option<ProgramVersion>,
     pub generation: EtcdGeneration,
     pub name: NodeName,
     pub initial: InitialCluster,
@@ -63,7 +63,7 @@ pub struct EtcdSpec {
     pub peer: SocketAddr,
     /// Listen address for clients, also advertised to them.
     pub client: SocketAddr,
-    pub tuning: Tuning,
+    pub tuning: EtcdTuning,
     pub credentials: EtcdCredentials,
 }
 
@@ -72,14 +72,14 @@ pub struct EtcdSpec {
 const FOUNDER_START_INTERVAL: Duration = Duration::from_millis(100);
 
 /// First version with official support for 64-bit Arm; older ones need an environment variable.
-const ARM64_SUPPORTED: Version = Version { major: 3, minor: 5, patch: 0 };
+const ARM64_SUPPORTED: ProgramVersion = ProgramVersion { major: 3, minor: 5, patch: 0 };
 
 /// Log entries between two of etcd's own snapshots. Until 3.5 its default is 100,000: it keeps all
 /// of them in memory and sends them one by one to a learner.
 const SNAPSHOT_COUNT: u32 = 10_000;
 
 /// First version that enables pre-vote by default.
-const PRE_VOTE_BY_DEFAULT: Version = Version { major: 3, minor: 5, patch: 0 };
+const PRE_VOTE_BY_DEFAULT: ProgramVersion = ProgramVersion { major: 3, minor: 5, patch: 0 };
 
 impl EtcdSpec {
     /// Command that runs this member with its data in `dir`.
@@ -154,7 +154,7 @@ impl EtcdSpec {
             // A partitioned member must not depose the leader when it returns.
             set("pre-vote", "true");
         }
-        let Tuning { quota, history_retention, heartbeat, election } = &self.tuning;
+        let EtcdTuning { quota, history_retention, heartbeat, election } = &self.tuning;
         set("heartbeat-interval", &heartbeat.as_millis().to_string());
         set("election-timeout", &election.as_millis().to_string());
         set("quota-backend-bytes", &quota.to_string());

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use muster_types::error::chain;
 use tokio::sync::watch;
 
-use super::binary::{Binary, Tool, locate_blocking};
+use super::binary::{EtcdProgram, InstalledEtcdProgram, locate_blocking};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::EtcdSpec;
 use super::start_record::{RecoveryRecord, StartRecord};
 use super::upgrade::{VersionError, check_version};
 use super::wal::{WalEnd, WalError};
 use crate::supervisor::{CommandSpec, StartCheck, StartRefusal};
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// Reason why a member must not start.
 #[derive(Debug, thiserror::Error)]
@@ -123,11 +123,11 @@ impl EtcdDir {
 pub(super) fn start_check(
     dir: EtcdDir,
     spec: EtcdSpec,
-    command: impl Fn(Binary) -> CommandSpec + Send + Sync + 'static,
-    started: watch::Sender<Option<Version>>,
+    command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
+    started: watch::Sender<Option<ProgramVersion>>,
 ) -> StartCheck {
     Arc::new(move |next: &mut CommandSpec| {
-        let binary = locate_blocking(Tool::Etcd, Some(&spec.binary.path))
+        let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path))
             .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
         let version = binary.version;
         if matches!(dir.generation_state(spec.generation), Ok(GenerationState::Absent)) {

@@ -5,7 +5,7 @@ use muster_types::etcd::{EtcdPeer, InitialClusterState};
 use muster_types::{NodeName, Timeline};
 use serde::{Deserialize, Serialize};
 
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// Format version of the start records that this build writes, and the newest it reads.
 pub(super) const FORMAT: u32 = 1;
@@ -42,10 +42,10 @@ pub struct StartRecord {
     pub restored_from: Option<String>,
     /// Version of etcd that was started last; `None` if an earlier Muster started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<Version>,
+    pub version: Option<ProgramVersion>,
     /// Newest agreed version that this node has known (see `EtcdSpec`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub agreed_version: Option<Version>,
+    pub agreed_version: Option<ProgramVersion>,
     /// The last recovery that has begun with this data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) recovery: Option<RecoveryRecord>,

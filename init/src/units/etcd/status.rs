@@ -1,9 +1,9 @@
 //! Published status of this node's etcd. Plain data; `task` computes it.
 
-use muster_types::etcd::{DataState, EtcdGeneration};
+use muster_types::etcd::{EtcdDataState, EtcdGeneration};
 
 use super::probe::ProbeResult;
-use crate::units::{UnitHealth, UnitName, UnitStatus, Version};
+use crate::units::{ProgramVersion, UnitHealth, UnitName, UnitStatus};
 
 /// Name of the unit.
 pub const NAME: UnitName = UnitName::new("etcd");
@@ -16,9 +16,9 @@ pub struct EtcdStatus {
     /// Desired generation; `None` when no etcd is desired.
     pub generation: Option<EtcdGeneration>,
     /// Version that was started last.
-    pub version: Option<Version>,
+    pub version: Option<ProgramVersion>,
     /// State of the desired generation's data.
-    pub data: DataState,
+    pub data: EtcdDataState,
     /// True if the last probe found a healthy learner. It follows, and answers no linearizable read.
     pub is_learner: bool,
 }
@@ -39,7 +39,7 @@ impl EtcdStatus {
         unit: UnitStatus::STOPPED,
         generation: None,
         version: None,
-        data: DataState::Absent,
+        data: EtcdDataState::Absent,
         is_learner: false,
     };
 }

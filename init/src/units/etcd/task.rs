@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use muster_types::etcd::DataState;
+use muster_types::etcd::EtcdDataState;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -21,11 +21,12 @@ use super::probe::{Probe, ProbeResult};
 use super::spec::EtcdSpec;
 use super::start_check::start_check;
 use super::status::EtcdStatus;
-use crate::logs::{Log, LogConfig};
+use crate::logs::{LogConfig, ProcessLog};
 use crate::supervisor::{
-    Policy, ProcessPhase, ProcessSpec, ProcessStatus, StartRefusal, Supervisor, SupervisorTask,
+    ProcessPhase, ProcessSpec, ProcessStatus, StartRefusal, SupervisionPolicy, Supervisor,
+    SupervisorTask,
 };
-use crate::units::{UnitHealth, UnitPhase, Version};
+use crate::units::{ProgramVersion, UnitHealth, UnitPhase};
 
 /// Probe interval while etcd starts.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,17 +43,17 @@ const STARTING_PROBES: u32 = 200;
 /// On SIGTERM a leader first transfers its leadership, which takes tenths of a second. If the
 /// others are stopping too, it waits 7 s in vain. 3 s allow the transfer and cut that wait short.
 /// Everything that etcd acknowledged is on disk, so SIGKILL loses nothing.
-pub fn policy() -> Policy {
-    Policy { stop_timeout: Duration::from_secs(3), ..Policy::default() }
+pub fn policy() -> SupervisionPolicy {
+    SupervisionPolicy { stop_timeout: Duration::from_secs(3), ..SupervisionPolicy::default() }
 }
 
 impl EtcdUnit {
     /// Creates the unit's handle and task: the caller spawns [`EtcdUnitTask::run`]. Fails if the
     /// relay to the peers finds no port.
-    pub fn new(dir: EtcdDir, policy: Policy) -> io::Result<(Self, EtcdUnitTask)> {
+    pub fn new(dir: EtcdDir, policy: SupervisionPolicy) -> io::Result<(Self, EtcdUnitTask)> {
         let (requests, inbox) = mpsc::channel(4);
         let (publish, status) = watch::channel(EtcdStatus::STOPPED);
-        let log = Log::new(LogConfig::new(dir.log().join("etcd.log")));
+        let log = ProcessLog::new(LogConfig::new(dir.log().join("etcd.log")));
         let (supervisor, process) = Supervisor::new("etcd", policy, log.clone());
         let (peers, relay) = PeerRelay::open()?;
         let task = EtcdUnitTask {
@@ -76,7 +77,7 @@ impl EtcdUnit {
     }
 }
 
-type ProbeOutcome = (ProbeResult, Result<DataState, EtcdDirError>);
+type ProbeOutcome = (ProbeResult, Result<EtcdDataState, EtcdDirError>);
 
 /// Task that owns etcd. Dropping it, or the future of [`EtcdUnitTask::run`], kills etcd at once.
 pub struct EtcdUnitTask {
@@ -87,7 +88,7 @@ pub struct EtcdUnitTask {
     process_status: watch::Receiver<ProcessStatus>,
     peers: PeerRelay,
     /// Version of the binary that was started last.
-    started_version: watch::Sender<Option<Version>>,
+    started_version: watch::Sender<Option<ProgramVersion>>,
     /// The spec applied last, and its probe.
     spec: Option<EtcdSpec>,
     probe: Option<Probe>,
@@ -234,7 +235,7 @@ impl EtcdUnitTask {
         self.publish(|status| {
             status.version = version;
             if phase == UnitPhase::Lost {
-                status.data = DataState::Lost;
+                status.data = EtcdDataState::Lost;
             }
             let unit = &mut status.unit;
             if another || phase != UnitPhase::Running {
@@ -295,8 +296,8 @@ impl EtcdUnitTask {
         // The supervisor ends only when this task is about to end as well.
         self.supervisor.report_probe(answered).await.ok();
         match on_disk {
-            Ok(DataState::Absent | DataState::Present) => {}
-            Ok(DataState::Lost) => {
+            Ok(EtcdDataState::Absent | EtcdDataState::Present) => {}
+            Ok(EtcdDataState::Lost) => {
                 warn!("etcd's data was deleted: stopping it before it acknowledges more");
                 // The start check then refuses to start it again.
                 self.supervisor.restart().await.ok();
@@ -319,7 +320,7 @@ impl EtcdUnitTask {
 
 /// Creates directories and credential files. Returns the spec to run, with the recorded first-start
 /// parameters if there is data, and the state of the data.
-fn prepare(dir: &EtcdDir, mut spec: EtcdSpec) -> Result<(EtcdSpec, DataState), EtcdUnitError> {
+fn prepare(dir: &EtcdDir, mut spec: EtcdSpec) -> Result<(EtcdSpec, EtcdDataState), EtcdUnitError> {
     muster_files::create_private_directory(dir.root())?;
     muster_files::create_private_directory(&dir.log())?;
     credentials::write(&CredentialPaths::in_dir(dir.root()), &spec.credentials)?;
@@ -330,14 +331,14 @@ fn prepare(dir: &EtcdDir, mut spec: EtcdSpec) -> Result<(EtcdSpec, DataState), E
                 dir.write(spec.generation, &record)?;
             }
             spec.initial = record.initial;
-            DataState::Present
+            EtcdDataState::Present
         }
-        GenerationState::Lost(_) => DataState::Lost,
+        GenerationState::Lost(_) => EtcdDataState::Lost,
         GenerationState::Absent | GenerationState::Started(_) if spec.known_to_cluster => {
-            DataState::Lost
+            EtcdDataState::Lost
         }
         GenerationState::Absent | GenerationState::Started(_) | GenerationState::Unmanaged => {
-            DataState::Absent
+            EtcdDataState::Absent
         }
     };
     Ok((spec, data))

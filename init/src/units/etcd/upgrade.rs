@@ -4,7 +4,7 @@
 //! newer version: they have agreed on it then. Until then a member may return to the older one.
 //! ("Upgrading etcd" in its documentation.)
 
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// Reason why a version of etcd must not run on this data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -13,22 +13,22 @@ pub enum VersionError {
         "etcd {found} cannot follow {from}, because an upgrade may skip no minor version: install etcd \
          {}.{} on all members first", from.major, from.minor + 1
     )]
-    Skips { found: Version, from: Version },
+    Skips { found: ProgramVersion, from: ProgramVersion },
     #[error(
         "etcd {found} is too old, because all members have had {agreed}: install etcd {}.{} or newer",
         agreed.major, agreed.minor
     )]
-    TooOld { found: Version, agreed: Version },
+    TooOld { found: ProgramVersion, agreed: ProgramVersion },
 }
 
 /// Checks that `found` may run on data on which `last` ran, in a cluster whose members have all had
 /// `agreed` or newer. `None` stands for unknown.
 pub fn check_version(
-    found: Version,
-    last: Option<Version>,
-    agreed: Option<Version>,
+    found: ProgramVersion,
+    last: Option<ProgramVersion>,
+    agreed: Option<ProgramVersion>,
 ) -> Result<(), VersionError> {
-    let minor = |version: Version| (version.major, version.minor);
+    let minor = |version: ProgramVersion| (version.major, version.minor);
     if let Some(agreed) = agreed.filter(|agreed| minor(found) < minor(*agreed)) {
         return Err(VersionError::TooOld { found, agreed });
     }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     fn check(found: &str, last: &str, agreed: &str) -> Result<(), String> {
-        let version = |text: &str| text.parse::<Version>().ok();
+        let version = |text: &str| text.parse::<ProgramVersion>().ok();
         let result = check_version(version(found).unwrap(), version(last), version(agreed));
         result.map_err(|error| error.to_string())
     }

@@ -28,7 +28,7 @@ fn a_proof_relayed_through_a_man_in_the_middle_fails() {
     let (a, b, middle) = (Node::new(), Node::new(), Node::new());
     let left = handshake(hello_client_config(Arc::clone(&a.own)), middle.server()).unwrap();
     let right = handshake(hello_client_config(Arc::clone(&middle.own)), b.server()).unwrap();
-    let transcript = |session: &Established, exporter| Transcript {
+    let transcript = |session: &Established, exporter| ProofTranscript {
         exporter,
         dialer: session.client_key(),
         listener: session.server_key(),
@@ -36,17 +36,17 @@ fn a_proof_relayed_through_a_man_in_the_middle_fails() {
     };
     let seen_by_a = transcript(&left, left.exporters().0);
     let seen_by_b = transcript(&right, right.exporters().1);
-    let proof = token.verifier().prove(Side::Dialer, &seen_by_a);
-    assert!(!token.verifier().check(Side::Dialer, &seen_by_b, &proof));
+    let proof = token.verifier().prove(HandshakeRole::Dialer, &seen_by_a);
+    assert!(!token.verifier().check(HandshakeRole::Dialer, &seen_by_b, &proof));
     // The relay fails even if the keys are equal.
-    let same_keys = Transcript { exporter: seen_by_b.exporter, ..seen_by_a.clone() };
-    assert!(!token.verifier().check(Side::Dialer, &same_keys, &proof));
-    assert!(token.verifier().check(Side::Dialer, &seen_by_a, &proof));
+    let same_keys = ProofTranscript { exporter: seen_by_b.exporter, ..seen_by_a.clone() };
+    assert!(!token.verifier().check(HandshakeRole::Dialer, &same_keys, &proof));
+    assert!(token.verifier().check(HandshakeRole::Dialer, &seen_by_a, &proof));
 }
 
 #[test]
 fn a_certificate_without_its_key_is_refused_on_both_sides() {
-    let (a, b, thief) = (Node::new(), Node::new(), Identity::generate());
+    let (a, b, thief) = (Node::new(), Node::new(), IdentityKey::generate());
     let result = handshake(hello_client_config(stolen(&a.own.cert, &thief)), b.server());
     assert!(matches!(refused_by_server(result), Error::InvalidCertificate(_)));
     let fake = quic_server_config(&stolen(&b.own.cert, &thief), &b.trust_source());
@@ -57,7 +57,7 @@ fn a_certificate_without_its_key_is_refused_on_both_sides() {
 #[test]
 fn a_key_that_is_not_ed25519_is_refused() {
     let server = Node::new();
-    let key = PrivateKey::generate(Algorithm::P256);
+    let key = PrivateKey::generate(KeyAlgorithm::P256);
     let certificate = rcgen::CertificateParams::default().self_signed(&key.signer()).unwrap();
     let pkcs8 = rustls::pki_types::PrivatePkcs8KeyDer::from(key.pkcs8().to_vec());
     let signing = rustls::crypto::ring::sign::any_ecdsa_type(&pkcs8.into()).unwrap();

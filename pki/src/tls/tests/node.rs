@@ -126,7 +126,7 @@ fn both_authorities_are_good_while_one_replaces_the_other() {
     for (node, authority) in [(&a, &old), (&b, &new)] {
         node.certify(authority, Role::ControlPlane, now());
         let chain = node.trust.credentials().unwrap().chain().to_vec();
-        let credentials = Credentials::new(&node.identity, chain, both.clone()).unwrap();
+        let credentials = NodeCredentials::new(&node.identity, chain, both.clone()).unwrap();
         node.trust.0.lock().unwrap().credentials = Some(Arc::new(credentials));
     }
     handshake(a.client_config(&b), b.server()).unwrap();
@@ -136,7 +136,7 @@ fn both_authorities_are_good_while_one_replaces_the_other() {
 #[test]
 fn a_members_certificate_without_its_key_is_refused_on_both_sides() {
     let (a, b, _) = members();
-    let thief = Identity::generate();
+    let thief = IdentityKey::generate();
     let chain = |node: &Node| node.trust.credentials().unwrap().chain().to_vec();
     let mut client = a.client_config(&b);
     let presented = rustls::sign::SingleCertAndKey::from(stolen(&chain(&a), &thief));
@@ -156,10 +156,10 @@ fn a_certificate_that_names_another_node_is_refused() {
         params.use_authority_key_identifier_extension = true;
         params
     };
-    let key = PrivateKey::from_pkcs8(Algorithm::Ed25519, &a.identity.to_pkcs8()).unwrap();
+    let key = PrivateKey::from_pkcs8(KeyAlgorithm::Ed25519, &a.identity.to_pkcs8()).unwrap();
     let forged = params.signed_by(&key.signer(), &authority.issuer()).unwrap();
     let bundle = TrustBundle::new(vec![authority.certificate().clone()]).unwrap();
-    let credentials = Credentials::new(&a.identity, vec![forged.into()], bundle).unwrap();
+    let credentials = NodeCredentials::new(&a.identity, vec![forged.into()], bundle).unwrap();
     a.trust.0.lock().unwrap().credentials = Some(Arc::new(credentials));
     let error = refused_by_server(handshake(a.client_config(&b), b.server()));
     assert_eq!(peer_error(&error), PeerError::NameMismatch { id: a.id() });
@@ -186,8 +186,8 @@ fn credentials_are_only_made_of_a_certificate_of_ones_own() {
     let (a, b, authority) = members();
     let chain = a.trust.credentials().unwrap().chain().to_vec();
     let bundle = TrustBundle::new(vec![authority.certificate().clone()]).unwrap();
-    let wrong = Credentials::new(&b.identity, chain, bundle.clone());
+    let wrong = NodeCredentials::new(&b.identity, chain, bundle.clone());
     assert_eq!(wrong.unwrap_err(), CredentialsError::KeyMismatch);
-    let none = Credentials::new(&b.identity, vec![], bundle);
+    let none = NodeCredentials::new(&b.identity, vec![], bundle);
     assert_eq!(none.unwrap_err(), CredentialsError::Empty);
 }

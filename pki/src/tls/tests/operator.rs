@@ -26,7 +26,7 @@ fn presenting(
 #[test]
 fn an_operator_is_known_by_its_key_of_either_algorithm() {
     let authority = machine_authority();
-    let ed25519 = PrivateKey::generate(Algorithm::Ed25519).to_pem();
+    let ed25519 = PrivateKey::generate(KeyAlgorithm::Ed25519).to_pem();
     for operator in [OperatorIdentity::generate(), OperatorIdentity::from_pem(&ed25519).unwrap()] {
         let client = operator_client_config(operator.self_signed(now()), &pinned(&authority));
         let session = handshake(client, server(&authority, &operator)).unwrap();
@@ -69,7 +69,7 @@ fn an_unknown_key_is_refused() {
 #[test]
 fn an_operators_certificate_without_its_key_is_refused() {
     let authority = machine_authority();
-    let (operator, thief) = (OperatorIdentity::generate(), Identity::generate());
+    let (operator, thief) = (OperatorIdentity::generate(), IdentityKey::generate());
     let presented = stolen(&operator.self_signed(now()).cert, &thief);
     let client = operator_client_config(presented, &pinned(&authority));
     refused_by_server(handshake(client, server(&authority, &operator)));

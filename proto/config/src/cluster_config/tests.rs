@@ -109,7 +109,7 @@ fn node_yaml_and_the_configuration_name_each_other() {
     let found = problems(&[("a.yaml", "machine: {token: x.y}")]);
     assert!(found.contains("belongs in node.yaml"), "{found}");
     let text = "machine: {type: worker, sysctls: {}}\ncluster: {}";
-    let error = crate::Document::parse(text, &|_| Ok(())).unwrap_err().to_string();
+    let error = crate::ConfigDocument::parse(text, &|_| Ok(())).unwrap_err().to_string();
     assert!(
         error.contains("machine.sysctls: unknown field: is part of the configuration"),
         "{error}"

@@ -1,6 +1,6 @@
 //! Fields of `node.yaml` with authorities that a cluster is born with.
 
-use super::super::field::{Disturbs, Entry, Field};
+use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::{SecretText, kind};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
@@ -18,41 +18,41 @@ pub(in super::super) static PAIRS: [[&Field<Option<SecretText>>; 2]; 4] = [
 table! {
     MACHINE_CRT: Option<SecretText> = Field::required_in_section("machine.ca.crt", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc("Authority for nodes and the operator API, instead of a new one.");
 
     MACHINE_KEY: Option<SecretText> = Field::required_in_section("machine.ca.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc(KEY);
 
     ETCD_CRT: Option<SecretText> = Field::required_in_section("cluster.etcd.ca.crt", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc("Authority for etcd, instead of a new one.");
 
     ETCD_KEY: Option<SecretText> = Field::required_in_section("cluster.etcd.ca.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc(KEY);
 
     KUBERNETES_CRT: Option<SecretText> = Field::required_in_section("cluster.ca.crt", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc("Authority for Kubernetes, instead of a new one.");
 
     KUBERNETES_KEY: Option<SecretText> = Field::required_in_section("cluster.ca.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc(KEY);
 
     FRONT_PROXY_CRT: Option<SecretText> = Field::required_in_section("cluster.aggregatorCA.crt", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc("Authority for the front proxy of Kubernetes, instead of a new one.");
 
     FRONT_PROXY_KEY: Option<SecretText> = Field::required_in_section("cluster.aggregatorCA.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::BirthOnly)
+        .disturbs(ChangeImpact::BirthOnly)
         .doc(KEY);
 }

@@ -4,46 +4,49 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::super::field::Patchable::Always;
+use super::super::field::PatchRule::Always;
 use super::super::field::RestartTarget::Kubernetes;
-use super::super::field::{Disturbs, Entry, Field, MappingList};
+use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList};
 use super::super::kind;
 use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS, MAX_MANIFESTS, MAX_MIRRORS, MAX_REGISTRIES};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
-use muster_types::kubernetes::{API_SERVER, CONTROLLER_MANAGER, Flags, KUBELET, PROXY, SCHEDULER};
+use muster_types::kubernetes::{
+    API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
+};
 
 /// The field of each registry in `machine.registries.mirrors`.
 static ENDPOINTS: Field<Vec<String>> =
     Field::list("endpoints", &kind::MIRROR, MAX_MIRRORS, "").set();
 
 /// Returns the fields with the flags of a unit, each with the name of that unit.
-pub(in super::super) fn flag_fields() -> impl Iterator<Item = (&'static str, &'static Entry)> {
+pub(in super::super) fn flag_fields()
+-> impl Iterator<Item = (&'static str, &'static FieldDefinition)> {
     ALL.iter().filter_map(|entry| match entry.disturbs() {
-        Disturbs::Restart(Kubernetes(unit)) => Some((unit, *entry)),
+        ChangeImpact::Restart(Kubernetes(unit)) => Some((unit, *entry)),
         _ => None,
     })
 }
 
 table! {
-    KUBELET_FLAGS: Flags =
+    KUBELET_FLAGS: CommandLineFlags =
         Field::table("machine.kubelet.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(Always)
-        .disturbs(Disturbs::Restart(Kubernetes(KUBELET)))
+        .disturbs(ChangeImpact::Restart(Kubernetes(KUBELET)))
         .doc("Additional flags of kubelet.")
         .example("{max-pods: 200}");
 
     MIRRORS: BTreeMap<String, Vec<String>> =
         Field::sections("machine.registries.mirrors", &kind::REGISTRY, &ENDPOINTS, MAX_REGISTRIES)
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Mirrors that are tried before a registry, in this order. `*` stands for all other registries.")
         .example("{docker.io: {endpoints: ['https://mirror.example.com']}}");
 
-    API_SERVER_FLAGS: Flags =
+    API_SERVER_FLAGS: CommandLineFlags =
         Field::table("cluster.apiServer.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes(API_SERVER)))
+        .disturbs(ChangeImpact::Restart(Kubernetes(API_SERVER)))
         .doc("Additional flags of kube-apiserver.")
         .example("{event-ttl: 6h}");
 
@@ -51,66 +54,66 @@ table! {
         Field::list("cluster.apiServer.certSANs", &kind::HOST, MAX_CERT_SANS, "")
         .set()
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Additional names in the certificates of the API servers.")
         .example("[kubernetes.example.com]");
 
-    CONTROLLER_MANAGER_FLAGS: Flags =
+    CONTROLLER_MANAGER_FLAGS: CommandLineFlags =
         Field::table("cluster.controllerManager.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes(CONTROLLER_MANAGER)))
+        .disturbs(ChangeImpact::Restart(Kubernetes(CONTROLLER_MANAGER)))
         .doc("Additional flags of kube-controller-manager.")
         .example("{node-monitor-grace-period: 30s}");
 
-    SCHEDULER_FLAGS: Flags =
+    SCHEDULER_FLAGS: CommandLineFlags =
         Field::table("cluster.scheduler.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes(SCHEDULER)))
+        .disturbs(ChangeImpact::Restart(Kubernetes(SCHEDULER)))
         .doc("Additional flags of kube-scheduler.")
         .example("{v: 2}");
 
-    PROXY_FLAGS: Flags =
+    PROXY_FLAGS: CommandLineFlags =
         Field::table("cluster.proxy.extraArgs", &kind::FLAG, &kind::FLAG_VALUE, MAX_FLAGS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Restart(Kubernetes(PROXY)))
+        .disturbs(ChangeImpact::Restart(Kubernetes(PROXY)))
         .doc("Additional flags of kube-proxy.")
         .example("{masquerade-all: true}");
 
     SCHEDULING_ON_CONTROL_PLANES: bool =
         Field::with_default("cluster.allowSchedulingOnControlPlanes", &kind::BOOLEAN, "true")
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Lets any pod run on control-plane nodes. Otherwise they have the usual taint.");
 
     INLINE_MANIFESTS: MappingList = Field::items("cluster.inlineManifests", MAX_MANIFESTS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Objects that Muster creates in Kubernetes.")
         .note("An object that is removed here is deleted. Every node can read these manifests.")
         .example("[{name: web, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: web}}'}]");
 
     INLINE_NAME: String = Field::required("cluster.inlineManifests[].name", &kind::MANIFEST_NAME)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Name of the manifest in messages.");
 
     INLINE_CONTENTS: Arc<str> = Field::required("cluster.inlineManifests[].contents", &kind::MANIFEST)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("The objects, as for `kubectl apply`.");
 
     MANIFEST_FILES: MappingList = Field::items("cluster.manifestFiles", MAX_MANIFESTS)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Manifests that are files on each control-plane node: for large ones, and for Secrets.");
 
     MANIFEST_PATH: PathBuf = Field::required("cluster.manifestFiles[].path", &kind::FILE_PATH)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Path of the file.");
 
     MANIFEST_SHA256: String = Field::required("cluster.manifestFiles[].sha256", &kind::SHA256)
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Its digest. No node applies a file that has another one.");
 }

@@ -1,8 +1,10 @@
 //! Fields of `patches`: changes for some nodes only. The patchable fields themselves are those of
 //! the other sections.
 
-use super::super::field::Patchable::Never;
-use super::super::field::{Disturbs, Entry, Field, MappingList, PatchMapping, Patchable};
+use super::super::field::PatchRule::Never;
+use super::super::field::{
+    ChangeImpact, Field, FieldDefinition, MappingList, PatchMapping, PatchRule,
+};
 use super::super::kind;
 use super::super::limits::{MAX_LABELS, MAX_PATCHES};
 use super::super::pattern::Pattern;
@@ -10,12 +12,12 @@ use super::table;
 use muster_types::Role;
 use std::collections::BTreeMap;
 
-const NO_PATCH_IN_PATCH: Patchable = Never("a patch cannot contain patches");
+const NO_PATCH_IN_PATCH: PatchRule = Never("a patch cannot contain patches");
 
 table! {
     PATCHES: MappingList = Field::items("patches", MAX_PATCHES)
         .patchable(NO_PATCH_IN_PATCH)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Changes for some nodes only, in this order (JSON merge patch: null removes a field).");
 
     MATCH_NAME: Vec<Pattern> =
@@ -23,28 +25,28 @@ table! {
         .or_one()
         .reject_empty("is empty and selects no node: list names, or remove it to select by role only")
         .patchable(NO_PATCH_IN_PATCH)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Node names: `*` stands for any characters, `?` for one.");
 
     MATCH_ROLE: Option<Role> =
         Field::optional("patches[].match.role", &kind::ROLE, "every role")
         .patchable(NO_PATCH_IN_PATCH)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Role of the nodes.");
 
     PATCH: PatchMapping = Field::changes("patches[].patch")
         .patchable(NO_PATCH_IN_PATCH)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("New values of fields.")
         .note("A JSON merge patch (RFC 7396). A change disturbs what the patched fields disturb.");
 }
 
 /// Selection by label, which only the configuration of the cluster has.
-pub(super) static BY_LABEL: &[&Entry] = &[MATCH_LABELS.entry()];
+pub(super) static BY_LABEL: &[&FieldDefinition] = &[MATCH_LABELS.entry()];
 
 pub(in super::super) static MATCH_LABELS: Field<BTreeMap<String, String>> =
     Field::table("patches[].match.labels", &kind::LABEL_KEY, &kind::LABEL_VALUE, MAX_LABELS)
         .patchable(NO_PATCH_IN_PATCH)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Labels that the nodes must have, all of them.")
         .declared();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::super::field::Patchable::{Always, NotByLabel};
-use super::super::field::{Disturbs, Entry, Field, MappingList};
+use super::super::field::PatchRule::{Always, NotByLabel};
+use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList};
 use super::super::kind;
 use super::super::limits::{MAX_FILES, MAX_INTERFACES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
 use super::cluster::SAME_FOR_ALL;
@@ -15,14 +15,14 @@ table! {
     LABELS: BTreeMap<String, String> =
         Field::table("machine.nodeLabels", &kind::LABEL_KEY, &kind::LABEL_VALUE, MAX_LABELS)
         .patchable(NotByLabel("a patch that selects nodes by their labels cannot change labels"))
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Labels of the node. Patches can select nodes by them.")
         .example("{zone: a}");
 
     SYSCTLS: BTreeMap<String, String> =
         Field::table("machine.sysctls", &kind::SYSCTL, &kind::SYSCTL_VALUE, MAX_SYSCTLS)
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Kernel parameters, as `sysctl` names them.")
         .note("A parameter that the kernel does not have is reported by `musterctl config status`. One \
                that is removed here gets the value that it had before.")
@@ -30,59 +30,59 @@ table! {
 
     FILES: MappingList = Field::items("machine.files", MAX_FILES)
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Files that the node writes. A patch replaces the whole list.")
         .note("A file that is removed here is deleted, or gets the content that it had before.")
         .example("[{path: /etc/motd, content: hello}]");
 
     FILE_PATH: PathBuf = Field::required("machine.files[].path", &kind::FILE_PATH)
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Path of the file. Its directory is created if it is missing.");
 
     FILE_CONTENT: String = Field::required("machine.files[].content", &kind::FILE_CONTENT)
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Content of the file.");
 
     FILE_MODE: u32 = Field::with_default("machine.files[].permissions", &kind::FILE_MODE, "0644")
         .patchable(Always)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Permissions in octal. The owner is root.");
 
     INSTALL_DISK: Option<PathBuf> = Field::optional("machine.install.disk", &kind::DISK, "none")
         .patchable(Always)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Disk that the machine must have. Managed by the host: the node only checks it.")
         .example("/dev/sda");
 
     INTERFACES: MappingList = Field::items("machine.network.interfaces", MAX_INTERFACES)
         .patchable(Always)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Links that the machine must have. Managed by the host: the node only checks them.")
         .example("[{interface: eth0}]");
 
     INTERFACE_NAME: String = Field::required("machine.network.interfaces[].interface", &kind::LINK)
         .patchable(Always)
-        .disturbs(Disturbs::Nothing)
+        .disturbs(ChangeImpact::Nothing)
         .doc("Name of the link.");
 
     SNAPSHOT_INTERVAL: Option<Duration> =
         Field::with_default("cluster.etcd.snapshots.interval", &kind::INTERVAL, "6h")
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Time between two snapshots of etcd that each control-plane node saves on its disk.");
 
     SNAPSHOTS_KEPT: u8 = Field::with_default("cluster.etcd.snapshots.keep", &kind::SNAPSHOTS_KEPT, "4")
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Number of these snapshots that each node keeps.");
 
     RELEASE_KEYS: Vec<String> =
         Field::list("cluster.releases.keys", &kind::RELEASE_KEY, MAX_RELEASE_KEYS, "no release can be imported")
         .set()
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Public keys whose signatures of releases are trusted.")
         .note("`musterctl release keygen` prints one.")
         .example("[RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3]");
@@ -90,6 +90,6 @@ table! {
     RELEASE_THRESHOLD: u8 =
         Field::with_default("cluster.releases.threshold", &kind::RELEASE_THRESHOLD, "1")
         .patchable(SAME_FOR_ALL)
-        .disturbs(Disturbs::Live)
+        .disturbs(ChangeImpact::Live)
         .doc("Number of these keys that must have signed a release.");
 }

@@ -5,16 +5,16 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use muster_bench::machine::Machine;
-use muster_bench::measurement::Report;
-use muster_bench::{Bench, SECTIONS, Section, charts, say};
+use muster_bench::machine::BenchMachine;
+use muster_bench::measurement::BenchReport;
+use muster_bench::{BenchRun, BenchSection, SECTIONS, charts, say};
 
 /// Measures Muster next to etcd, serf and kubeadm in namespaces of this machine, as root.
 #[derive(Debug, Parser)]
 struct Args {
     /// Sections to run [default: all]
     #[arg(value_name = "SECTION", value_parser = section)]
-    sections: Vec<Section>,
+    sections: Vec<BenchSection>,
     /// Fewer repetitions and shorter times: to test the benchmarks, not to quote them
     #[arg(long)]
     quick: bool,
@@ -29,7 +29,7 @@ struct Args {
     list: bool,
 }
 
-fn section(name: &str) -> Result<Section, String> {
+fn section(name: &str) -> Result<BenchSection, String> {
     let found = SECTIONS.iter().find(|section| section.name == name);
     found.copied().ok_or_else(|| {
         let names: Vec<_> = SECTIONS.iter().map(|section| section.name).collect();
@@ -41,7 +41,7 @@ fn main() -> Result<ExitCode> {
     let args = Args::parse();
     let mut out = std::io::stdout();
     if args.list {
-        for Section { name, about, .. } in SECTIONS {
+        for BenchSection { name, about, .. } in SECTIONS {
             writeln!(out, "{name:<10} {about}")?;
         }
         return Ok(ExitCode::SUCCESS);
@@ -49,9 +49,9 @@ fn main() -> Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         bail!("the lab makes network namespaces and needs root");
     }
-    let machine = Machine::describe()?;
+    let machine = BenchMachine::describe()?;
     say(&machine.to_string());
-    let mut bench = Bench { quick: args.quick, report: Report::new(machine, args.quick) };
+    let mut bench = BenchRun { quick: args.quick, report: BenchReport::new(machine, args.quick) };
     let sections = if args.sections.is_empty() { SECTIONS.to_vec() } else { args.sections };
     for section in sections {
         bench.run(section);

@@ -13,7 +13,7 @@
 use std::time::{Duration, Instant};
 
 use muster_gossip::GossipSettings;
-use muster_gossip::simulation::{OVERHEAD, Simulation};
+use muster_gossip::simulation::{GossipSimulation, OVERHEAD};
 use serde_json::{Value, json};
 
 const TOGETHER: usize = 2000;
@@ -31,7 +31,7 @@ struct Times {
 
 impl Times {
     /// Runs the simulation until each of `pending` sees exactly `others` others.
-    fn add(&mut self, s: &mut Simulation, mut pending: Vec<usize>, others: usize) {
+    fn add(&mut self, s: &mut GossipSimulation, mut pending: Vec<usize>, others: usize) {
         let from = s.elapsed();
         while !pending.is_empty() && s.elapsed() < from + LIMIT {
             s.run_for(Duration::from_millis(10));
@@ -70,7 +70,7 @@ struct Traffic {
 }
 
 impl Traffic {
-    fn add(&mut self, s: &mut Simulation, span: Duration) {
+    fn add(&mut self, s: &mut GossipSimulation, span: Duration) {
         let tally = s.take_tally();
         self.member_seconds += span.as_secs_f64() * f64::from(number(s.running().count()));
         self.datagrams += tally.iter().map(|member| member.datagrams).sum::<u64>();
@@ -118,7 +118,7 @@ fn seeds(members: usize) -> u64 {
 fn together(members: usize) -> (Value, Value) {
     let (mut times, mut traffic) = (Times::default(), Traffic::default());
     for seed in 0..seeds(members) {
-        let mut s = Simulation::new(members, seed, GossipSettings::default(), Instant::now());
+        let mut s = GossipSimulation::new(members, seed, GossipSettings::default(), Instant::now());
         s.start_all();
         times.add(&mut s, (0..members).collect(), members - 1);
         let span = s.elapsed();
@@ -134,7 +134,8 @@ fn measure(members: usize) -> Value {
     let mut memory = 0;
     let before = resident();
     for seed in 0..seeds(members) {
-        let mut s = Simulation::new(members, 100 + seed, GossipSettings::default(), Instant::now());
+        let mut s =
+            GossipSimulation::new(members, 100 + seed, GossipSettings::default(), Instant::now());
         s.start_with_contacts(GossipSettings::default().probe_period);
         s.run_for(2 * SECOND);
         s.take_tally();

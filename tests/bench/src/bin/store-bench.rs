@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use muster_tests::store::node::Config;
 use muster_tests::store::raft::single_voter;
-use muster_tests::store::{Node, engines};
+use muster_tests::store::{StoreNode, engines};
 use openraft::storage::RaftLogStorageExt;
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 use tokio::task::JoinSet;
@@ -27,7 +27,7 @@ async fn main() -> Result<()> {
     let engine = engines::by_name(&arguments.next().unwrap_or(engines::MUSTER.name.to_owned()))?;
     let (first, second) = (tempfile::tempdir_in(&dir)?, tempfile::tempdir_in(&dir)?);
 
-    let mut node = Node::open(first.path(), engine)?;
+    let mut node = StoreNode::open(first.path(), engine)?;
     let mut times = Vec::new();
     for index in 0..SEQUENTIAL {
         let entry: Entry<Config> = Entry {
@@ -55,7 +55,7 @@ async fn main() -> Result<()> {
 }
 
 async fn through_openraft(dir: &Path, engine: muster_storage::StorageEngine) -> Result<f64> {
-    let raft = Arc::new(single_voter(Node::open(dir, engine)?).await?);
+    let raft = Arc::new(single_voter(StoreNode::open(dir, engine)?).await?);
     let start = Instant::now();
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {

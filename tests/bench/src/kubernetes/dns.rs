@@ -1,16 +1,16 @@
 //! Answers of a node's DNS server for the name of a service, measured with dnsperf.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::Host;
+use muster_tests::LabHost;
 use muster_tests::ctl::output_of;
 
 use crate::measurement::{Measurement, Samples};
-use crate::{Bench, say};
+use crate::{BenchRun, say};
 
 /// Most queries of one run. dnsperf prints a line for each.
 const MAX_QUERIES: &str = "1000000";
 
-pub(super) fn run(bench: &mut Bench, host: &Host) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun, host: &LabHost) -> Result<()> {
     say("kubernetes: DNS");
     let file = host.dir().join("queries");
     std::fs::write(&file, "kubernetes.default.svc.cluster.local A\n")?;

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures::future::try_join_all;
-use muster_tests::Host;
+use muster_tests::LabHost;
 use muster_tests::lab::inside;
 use muster_types::kubernetes::API_SERVER_PORT;
 
 use super::client::{ENDPOINT, Kubeconfig};
 use crate::measurement::{Measurement, Samples};
-use crate::{Bench, say};
+use crate::{BenchRun, say};
 
 /// The cheapest request of the API server, so that the endpoint's part is as large as it can be.
 const SMALL: &str = "/livez/ping";
@@ -28,7 +28,7 @@ const MAX_REQUESTS: u32 = 50_000;
 /// Addresses, by the subject of their measurements.
 type Routes = [(&'static str, SocketAddr); 2];
 
-pub(super) fn run(bench: &mut Bench, host: &Host, kubeconfig: &Kubeconfig) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun, host: &LabHost, kubeconfig: &Kubeconfig) -> Result<()> {
     say("kubernetes: the endpoint and a direct connection");
     let routes = [("endpoint", ENDPOINT), ("direct", (host.address(), API_SERVER_PORT).into())];
     let (requests, rounds) = (bench.amount(2000, 300), bench.amount(5, 1));

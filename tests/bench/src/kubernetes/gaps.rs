@@ -9,14 +9,14 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use hyper::Method;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::{self, inside};
-use muster_tests::{Cluster, Host};
+use muster_tests::{LabCluster, LabHost};
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::client::{ENDPOINT, Kubeconfig};
 use crate::measurement::{Measurement, Samples};
 use crate::usage::pid_of;
-use crate::{Bench, say};
+use crate::{BenchRun, say};
 
 /// Pause between a reply and the next write.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -45,7 +45,11 @@ struct Writes {
     gaps: Samples,
 }
 
-pub(super) fn run(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig) -> Result<()> {
+pub(super) fn run(
+    bench: &mut BenchRun,
+    cluster: &LabCluster,
+    kubeconfig: &Kubeconfig,
+) -> Result<()> {
     // Once on each node.
     let times = bench.amount(3, 1);
     for (stop, how) in [(Stop::Planned, "restarted as planned"), (Stop::Killed, "killed")] {
@@ -84,7 +88,7 @@ pub(super) fn run(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig)
 }
 
 /// Stops the API server of a node, and waits until the next one is ready.
-fn stop_server(cluster: &Cluster, host: &Host, stop: Stop) -> Result<()> {
+fn stop_server(cluster: &LabCluster, host: &LabHost, stop: Stop) -> Result<()> {
     let pid = pid_of(host, "kube-apiserver")?;
     match stop {
         Stop::Planned => {
@@ -103,7 +107,7 @@ fn stop_server(cluster: &Cluster, host: &Host, stop: Stop) -> Result<()> {
 }
 
 fn write_during(
-    host: &Host,
+    host: &LabHost,
     kubeconfig: &Kubeconfig,
     [open, new]: &mut [Writes; 2],
     work: impl FnOnce() -> Result<()> + Send,

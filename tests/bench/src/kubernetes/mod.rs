@@ -9,21 +9,21 @@ mod power_on;
 use std::time::Duration;
 
 use anyhow::Result;
-use muster_tests::{Cluster, Lab};
+use muster_tests::{Lab, LabCluster};
 
 use self::client::Kubeconfig;
 use self::power_on::Times;
 use super::measurement::{Measurement, Samples};
-use super::peers::kubeadm::Disk;
-use super::usage::{CostMeter, Memory, pid_of};
-use super::{Bench, say};
+use super::peers::kubeadm::PreloadedDisk;
+use super::usage::{CostMeter, ResidentMemory, pid_of};
+use super::{BenchRun, say};
 
 /// Time for a new cluster to settle, and again for which its cost is measured.
 const SPAN: Duration = Duration::from_secs(5);
 
-pub(super) fn run(bench: &mut Bench) -> Result<()> {
+pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     say("kubernetes: making the images for kubeadm");
-    let disk = Disk::install()?;
+    let disk = PreloadedDisk::install()?;
     let times = bench.amount(5, 1);
     for nodes in [1, 3] {
         let (mut ours, mut theirs) = (Times::default(), Times::default());
@@ -45,20 +45,24 @@ pub(super) fn run(bench: &mut Bench) -> Result<()> {
     Ok(())
 }
 
-fn running_cluster(bench: &mut Bench, cluster: &Cluster, kubeconfig: &Kubeconfig) -> Result<()> {
+fn running_cluster(
+    bench: &mut BenchRun,
+    cluster: &LabCluster,
+    kubeconfig: &Kubeconfig,
+) -> Result<()> {
     std::thread::sleep(SPAN);
     cost_at_rest(bench, cluster, "cp-", "control-plane node")?;
     let host = &cluster.node("cp-1").host;
     endpoint::run(bench, host, kubeconfig)?;
     dns::run(bench, host)?;
-    let resident = Memory::of(pid_of(host, "musterd")?)?.resident;
+    let resident = ResidentMemory::of(pid_of(host, "musterd")?)?.resident;
     let what = ("resident memory after the loads on the endpoint and DNS", "musterd");
     bench.report.add(Measurement::one(what, "MiB", resident, 1));
     gaps::run(bench, cluster, kubeconfig)
 }
 
 /// The worker joins last, so that it takes no part in the other measurements.
-fn worker_at_rest(bench: &mut Bench, cluster: &mut Cluster) -> Result<()> {
+fn worker_at_rest(bench: &mut BenchRun, cluster: &mut LabCluster) -> Result<()> {
     cluster.start("worker-1")?;
     cluster.until_complete()?;
     std::thread::sleep(SPAN);
@@ -67,7 +71,12 @@ fn worker_at_rest(bench: &mut Bench, cluster: &mut Cluster) -> Result<()> {
 
 /// Measures the two programs of Muster on each node whose name has this prefix. The endpoint, DNS and the pod network
 /// are parts of `musterd`.
-fn cost_at_rest(bench: &mut Bench, cluster: &Cluster, prefix: &str, role: &str) -> Result<()> {
+fn cost_at_rest(
+    bench: &mut BenchRun,
+    cluster: &LabCluster,
+    prefix: &str,
+    role: &str,
+) -> Result<()> {
     let mut pids = Vec::new();
     for node in cluster.nodes.values().filter(|node| node.host.name().starts_with(prefix)) {
         pids.extend([pid_of(&node.host, "musterd")?, pid_of(&node.host, "muster-init")?]);

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::{inside, run};
-use muster_tests::{Cluster, Host, Lab, Plan, eventually};
+use muster_tests::{ClusterPlan, Lab, LabCluster, LabHost, eventually};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::client::Kubeconfig;
-use crate::Bench;
+use crate::BenchRun;
 use crate::measurement::{Measurement, Samples};
-use crate::peers::kubeadm::{Disk, Kubeadm};
+use crate::peers::kubeadm::{KubeadmCluster, PreloadedDisk};
 
 /// Pause between two lists of the Nodes.
 const POLL: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ pub(super) struct Times {
     finished: Samples,
 }
 
-pub(super) fn add(bench: &mut Bench, nodes: u8, ours: &Times, theirs: &Times) {
+pub(super) fn add(bench: &mut BenchRun, nodes: u8, ours: &Times, theirs: &Times) {
     for (end, ours, theirs) in [
         ("all Nodes Ready", &ours.ready, &theirs.ready),
         (
@@ -49,8 +49,8 @@ fn compare(what: &str, ours: &Samples, theirs: &Samples) -> [Measurement; 2] {
 }
 
 /// Returns the running cluster. Its worker is not started.
-pub(super) fn muster(lab: &Lab, nodes: u8, times: &mut Times) -> Result<(Cluster, Kubeconfig)> {
-    let mut cluster = Cluster::plan(lab, &Plan::of(nodes).workers(1).kubernetes())?;
+pub(super) fn muster(lab: &Lab, nodes: u8, times: &mut Times) -> Result<(LabCluster, Kubeconfig)> {
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(nodes).workers(1).kubernetes())?;
     cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
     let file = cluster.operator.dir().join("kubeconfig");
     let start = start_clock()?;
@@ -66,9 +66,9 @@ pub(super) fn muster(lab: &Lab, nodes: u8, times: &mut Times) -> Result<(Cluster
     Ok((cluster, kubeconfig))
 }
 
-pub(super) fn kubeadm(lab: &Lab, nodes: u8, disk: &Disk, times: &mut Times) -> Result<()> {
+pub(super) fn kubeadm(lab: &Lab, nodes: u8, disk: &PreloadedDisk, times: &mut Times) -> Result<()> {
     let operator = lab.host("operator")?;
-    let mut cluster = Kubeadm::plan(lab, nodes, disk)?;
+    let mut cluster = KubeadmCluster::plan(lab, nodes, disk)?;
     let start = start_clock()?;
     cluster.start_all()?;
     let kubeconfig = eventually("a kubeconfig", || match cluster.has_finished() {
@@ -93,7 +93,7 @@ fn start_clock() -> Result<Instant> {
 
 /// Waits until this number of Nodes is Ready. An error of `check` ends the wait.
 fn until_ready(
-    host: &Host,
+    host: &LabHost,
     kubeconfig: &Kubeconfig,
     nodes: u8,
     mut check: impl FnMut() -> Result<()> + Send,

@@ -7,18 +7,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{Deadlines, EtcdTls, MemberClient, MemberHealth};
+use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient, MemberHealth};
 use muster_init::units::etcd::credentials::{CredentialPaths, write};
-use muster_init::units::etcd::{Credential, EtcdCredentials, TrustedAuthorities};
+use muster_init::units::etcd::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 use muster_pki::authority::{Authority, AuthorityKind};
-use muster_pki::leaf::{self, KeyPair, Profile};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair};
 use muster_pki::{CertificateDer, Zeroizing};
 use muster_types::{ClusterId, NodeName};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::time::sleep;
 
-use muster_tests::lab::{Host, Lab, Process};
+use muster_tests::lab::{Lab, LabHost, LabProcess};
 use muster_tests::operator::now;
 
 /// Client port.
@@ -30,20 +30,20 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// etcd member.
 #[derive(Debug)]
-pub struct Node {
+pub struct EtcdNode {
     pub name: NodeName,
-    pub host: Host,
-    pub process: Option<Process>,
+    pub host: LabHost,
+    pub process: Option<LabProcess>,
 }
 
 /// etcd cluster.
 #[derive(Debug)]
-pub struct Etcd {
-    pub nodes: Vec<Node>,
+pub struct EtcdCluster {
+    pub nodes: Vec<EtcdNode>,
     authority: Authority,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Makes hosts `etcd-1…` with certificates. Starts nothing.
     pub fn plan(lab: &Lab, members: u8) -> Result<Self> {
         let cluster = ClusterId::from_bytes([7; 32]);
@@ -52,7 +52,7 @@ impl Etcd {
         for number in 1..=members {
             let name = format!("etcd-{number}");
             let host = lab.host(&name)?;
-            nodes.push(Node { name: name.parse()?, host, process: None });
+            nodes.push(EtcdNode { name: name.parse()?, host, process: None });
         }
         let etcd = Self { nodes, authority };
         for node in &etcd.nodes {
@@ -61,9 +61,9 @@ impl Etcd {
         Ok(etcd)
     }
 
-    fn issue(&self, profile: &Profile) -> Result<Credential> {
+    fn issue(&self, profile: &CertificateProfile) -> Result<CertificateWithKey> {
         let key = KeyPair::generate();
-        Ok(Credential::from_leaf(
+        Ok(CertificateWithKey::from_leaf(
             &leaf::issue(&self.authority, profile, &key.public(), now())?,
             &key,
         ))
@@ -73,23 +73,26 @@ impl Etcd {
         TrustedAuthorities::new(vec![self.authority.certificate().clone()]).context("there is one")
     }
 
-    fn credentials(&self, node: &Node) -> Result<EtcdCredentials> {
+    fn credentials(&self, node: &EtcdNode) -> Result<EtcdCredentials> {
         let (name, addresses) = (node.name.clone(), vec![node.host.address().into()]);
         let lifetime = Duration::from_hours(1);
-        let server = Profile::EtcdServer { name: name.clone(), addresses: addresses.clone() };
+        let server =
+            CertificateProfile::EtcdServer { name: name.clone(), addresses: addresses.clone() };
         Ok(EtcdCredentials {
             authorities: self.authorities()?,
             server: self.issue(&server)?,
-            peer: self.issue(&Profile::EtcdPeer { name, addresses })?,
-            client: self
-                .issue(&Profile::EtcdClient { common_name: "bench".to_owned(), lifetime })?,
+            peer: self.issue(&CertificateProfile::EtcdPeer { name, addresses })?,
+            client: self.issue(&CertificateProfile::EtcdClient {
+                common_name: "bench".to_owned(),
+                lifetime,
+            })?,
         })
     }
 
     /// Returns client credentials and trust for this cluster.
     pub fn tls(&self) -> Result<EtcdTls> {
         let lifetime = Duration::from_hours(1);
-        let profile = Profile::EtcdClient { common_name: "bench".to_owned(), lifetime };
+        let profile = CertificateProfile::EtcdClient { common_name: "bench".to_owned(), lifetime };
         Ok(EtcdTls::new(&self.authorities()?, &self.issue(&profile)?)?)
     }
 
@@ -138,7 +141,7 @@ impl Etcd {
 
     /// Returns the client addresses of the members, by name.
     pub fn endpoints(&self) -> BTreeMap<String, SocketAddr> {
-        let endpoint = |node: &Node| {
+        let endpoint = |node: &EtcdNode| {
             (node.name.to_string(), SocketAddr::new(node.host.address().into(), CLIENT))
         };
         self.nodes.iter().map(endpoint).collect()
@@ -146,13 +149,13 @@ impl Etcd {
 }
 
 /// Returns the client address of a Muster node's etcd.
-pub fn endpoint_of(host: &Host) -> SocketAddr {
+pub fn endpoint_of(host: &LabHost) -> SocketAddr {
     SocketAddr::new(host.address().into(), CLIENT)
 }
 
 /// Returns the credentials of a Muster node's etcd, which a client may use too. `None` before they
 /// are written.
-pub fn tls_of(host: &Host) -> Result<Option<EtcdTls>> {
+pub fn tls_of(host: &LabHost) -> Result<Option<EtcdTls>> {
     let paths = CredentialPaths::in_dir(&host.dir().join("state/etcd"));
     let read = |path: &Path| std::fs::read(path).ok();
     let (Some(own), Some(authorities)) = (read(&paths.server), read(&paths.authorities)) else {
@@ -165,19 +168,20 @@ pub fn tls_of(host: &Host) -> Result<Option<EtcdTls>> {
     let trusted: Vec<_> =
         CertificateDer::pem_slice_iter(&authorities).collect::<Result<_, _>>().context("ca.crt")?;
     let trusted = TrustedAuthorities::new(trusted).context("ca.crt is empty")?;
-    Ok(Some(EtcdTls::new(&trusted, &Credential::new(chain, key))?))
+    Ok(Some(EtcdTls::new(&trusted, &CertificateWithKey::new(chain, key))?))
 }
 
 /// Returns a client of one member.
 pub fn member(endpoint: SocketAddr, tls: &EtcdTls) -> MemberClient {
-    MemberClient::new(endpoint, tls, Deadlines::default())
+    MemberClient::new(endpoint, tls, EtcdCallTimeouts::default())
 }
 
 /// Waits until a member answers a linearizable read.
 pub async fn until_serving(endpoint: SocketAddr, tls: &EtcdTls) -> Instant {
     // A call to a member that has just started to listen must not wait long.
     let call = Duration::from_millis(500);
-    let member = MemberClient::new(endpoint, tls, Deadlines { call, ..Deadlines::default() });
+    let member =
+        MemberClient::new(endpoint, tls, EtcdCallTimeouts { call, ..EtcdCallTimeouts::default() });
     loop {
         if let Ok(MemberHealth::Serving) = member.health().await {
             return Instant::now();

@@ -6,28 +6,28 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
-use muster_tests::lab::{Host, Lab, Process};
-use muster_tests::machines::{Machines, in_workspace};
+use muster_tests::lab::{Lab, LabHost, LabProcess};
+use muster_tests::machines::{MachineLauncher, in_workspace};
 
 /// Shares the files of the images, which no node changes, and copies containerd's databases.
 const CLONE_DISK: &str = r#"cp -al var "$0" && find var -name '*.db' -exec cp --remove-destination --parents -t "$0" {} +"#;
 
-fn script(machines: &Machines, host: &Host) -> Command {
+fn script(machines: &MachineLauncher, host: &LabHost) -> Command {
     machines.command(host, in_workspace("tests/bench/kubeadm.sh"))
 }
 
 /// Disk of a machine whose containerd has all images.
 #[derive(Debug)]
-pub struct Disk {
-    host: Host,
+pub struct PreloadedDisk {
+    host: LabHost,
     _lab: Lab,
 }
 
-impl Disk {
+impl PreloadedDisk {
     pub fn install() -> Result<Self> {
         let lab = Lab::new()?;
         let host = lab.host("installer")?;
-        let output = output_of(script(&Machines::new()?, &host).arg("install"))?;
+        let output = output_of(script(&MachineLauncher::new()?, &host).arg("install"))?;
         ensure!(host.dir().join("var/lib/versions").exists(), "cannot import images: {output:?}");
         Ok(Self { host, _lab: lab })
     }
@@ -35,18 +35,18 @@ impl Disk {
 
 /// Cluster of kubeadm.
 #[derive(Debug)]
-pub struct Kubeadm {
-    hosts: Vec<Host>,
+pub struct KubeadmCluster {
+    hosts: Vec<LabHost>,
     /// Directory in which each node reports the end of kubeadm.
     shared: PathBuf,
-    processes: Vec<Process>,
+    processes: Vec<LabProcess>,
     /// After `processes`: it is dropped when they have ended.
-    machines: Machines,
+    machines: MachineLauncher,
 }
 
-impl Kubeadm {
+impl KubeadmCluster {
     /// Makes hosts `kubeadm-1…` with a copy of the disk. Starts nothing.
-    pub fn plan(lab: &Lab, count: u8, disk: &Disk) -> Result<Self> {
+    pub fn plan(lab: &Lab, count: u8, disk: &PreloadedDisk) -> Result<Self> {
         let mut hosts = Vec::new();
         for number in 1..=count {
             let host = lab.host(&format!("kubeadm-{number}"))?;
@@ -56,7 +56,7 @@ impl Kubeadm {
             hosts.push(host);
         }
         let shared = lab.dir().to_owned();
-        Ok(Self { hosts, shared, processes: Vec::new(), machines: Machines::new()? })
+        Ok(Self { hosts, shared, processes: Vec::new(), machines: MachineLauncher::new()? })
     }
 
     /// Powers on every machine. The first runs `kubeadm init`, and then the others join at the same time.

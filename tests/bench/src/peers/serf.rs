@@ -4,33 +4,33 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::member_view::{MemberEvent, MemberView, Tail};
-use muster_tests::lab::{Host, Lab, Process, run};
+use crate::member_view::{LogFollower, MemberEvent, MemberView};
+use muster_tests::lab::{Lab, LabHost, LabProcess, run};
 use muster_tests::wait::until;
 
 /// serf agent.
 #[derive(Debug)]
-pub struct Agent {
+pub struct SerfAgent {
     pub name: String,
-    pub host: Host,
-    pub process: Option<Process>,
+    pub host: LabHost,
+    pub process: Option<LabProcess>,
 }
 
 /// Cluster of serf agents.
 #[derive(Debug)]
-pub struct Serf {
-    pub agents: Vec<Agent>,
+pub struct SerfCluster {
+    pub agents: Vec<SerfAgent>,
     key: String,
 }
 
-impl Serf {
+impl SerfCluster {
     /// Makes hosts `serf-1…`. Starts nothing.
     pub fn plan(lab: &Lab, count: u8) -> Result<Self> {
         let key = run("serf", &["keygen"])?.trim().to_owned();
         let mut agents = Vec::new();
         for number in 1..=count {
             let name = format!("serf-{number}");
-            agents.push(Agent { host: lab.host(&name)?, name, process: None });
+            agents.push(SerfAgent { host: lab.host(&name)?, name, process: None });
         }
         Ok(Self { agents, key })
     }
@@ -54,7 +54,7 @@ impl Serf {
     /// Starts the first agent, waits until it listens, and starts all others.
     pub fn start_all(&mut self) -> Result<()> {
         self.start(0)?;
-        let mut log = Tail::of(self.agents[0].process.as_ref().context("it runs")?.log());
+        let mut log = LogFollower::of(self.agents[0].process.as_ref().context("it runs")?.log());
         until("the first serf agent to listen", Duration::from_secs(20), || {
             let lines = log.lines().map_err(|error| error.to_string())?;
             let listens = lines.iter().any(|line| line.contains("EventMemberJoin"));
@@ -65,7 +65,7 @@ impl Serf {
 
     /// Returns a view per agent.
     pub fn views(&self) -> Vec<MemberView> {
-        let log = |agent: &Agent| agent.host.dir().join("serf.log");
+        let log = |agent: &SerfAgent| agent.host.dir().join("serf.log");
         self.agents.iter().map(|agent| MemberView::of(&log(agent), read)).collect()
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
 use muster_tests::wait::always;
-use muster_tests::{Plan, scenario, until};
+use muster_tests::{ClusterPlan, scenario, until};
 use musterd::prepare;
 use musterd::state_dir::StateDir;
 
@@ -22,7 +22,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 #[test]
 fn machines_with_one_identity_found_nothing_and_name_each_other_until_one_is_wiped() {
     scenario("birth-copied-disk", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(4).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
         let state =
             |founders: &Founders, name: &str| founders.cluster.node(name).host.dir().join("state");
         let (first, second) = (state(&founders, "cp-1"), state(&founders, "cp-2"));
@@ -49,7 +49,7 @@ fn machines_with_one_identity_found_nothing_and_name_each_other_until_one_is_wip
 #[test]
 fn a_founder_put_back_to_before_the_birth_is_refused_with_what_to_do() {
     scenario("birth-old-image", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
         let state = founders.cluster.node("cp-2").host.dir().join("state");
         let image = founders.cluster.node("cp-2").host.dir().join("image");
         copy(&state, &image)?;
@@ -79,7 +79,7 @@ fn a_founder_put_back_to_before_the_birth_is_refused_with_what_to_do() {
 #[test]
 fn a_member_whose_raft_state_is_gone_does_not_begin_a_new_one() {
     scenario("birth-raft-gone", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
         founders.cluster.start_all()?;
         founders.all_healthy()?;
         founders.cluster.kill("cp-2")?;

@@ -3,14 +3,14 @@
 use anyhow::{Context as _, ensure};
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{Plan, scenario, until};
+use muster_tests::{ClusterPlan, scenario, until};
 
 use super::founders::Founders;
 
 #[test]
 fn a_setting_that_names_no_fail_point_keeps_the_node_from_starting() {
     scenario("birth-failpoint-unknown", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(1))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(1))?;
         founders.start_armed(&["cp-1"], "birth.persist.promise.before")?;
         let node = founders.cluster.node_mut("cp-1");
         let mut process = node.process.take().context("it was started")?;
@@ -26,7 +26,7 @@ fn a_setting_that_names_no_fail_point_keeps_the_node_from_starting() {
 #[test]
 fn a_node_says_that_a_fail_point_is_armed_and_is_quiet_without_the_setting() {
     scenario("birth-failpoint-armed", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(1).workers(1))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(1).workers(1))?;
         // A message that no birth without faults has.
         founders.start_armed(&["cp-1"], "birth.send.inquiry-reply.before")?;
         founders.cluster.until_healthy()?;

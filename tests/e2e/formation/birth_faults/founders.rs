@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary};
-use muster_tests::lab::Process;
-use muster_tests::{Cluster, Lab, Plan, until};
+use muster_tests::lab::LabProcess;
+use muster_tests::{ClusterPlan, Lab, LabCluster, until};
 use muster_types::ClusterId;
 use musterd::prepare;
 use musterd::state_dir::StateDir;
@@ -21,7 +21,7 @@ const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Machines that are about to found a cluster.
 pub(crate) struct Founders {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: LabCluster,
     /// Names ordered by node id: the first proposes, the first `expect` are founders, the others
     /// are spare.
     pub(crate) ranked: Vec<String>,
@@ -29,12 +29,12 @@ pub(crate) struct Founders {
 
 /// The process did not reach its fail point in time in this run.
 #[derive(Debug)]
-pub(crate) struct NotReached;
+pub(crate) struct FailPointNotReached;
 
 impl Founders {
-    /// Like [`Cluster::plan`], with every node's identity made as its first start would make it.
-    pub(crate) fn plan(lab: &Lab, plan: &Plan) -> Result<Self> {
-        let cluster = Cluster::plan(lab, plan)?;
+    /// Like [`LabCluster::plan`], with every node's identity made as its first start would make it.
+    pub(crate) fn plan(lab: &Lab, plan: &ClusterPlan) -> Result<Self> {
+        let cluster = LabCluster::plan(lab, plan)?;
         let mut ids = BTreeMap::new();
         for name in cluster.names() {
             let state = StateDir::open(&cluster.node(&name).host.dir().join("state"))?;
@@ -71,11 +71,11 @@ impl Founders {
         let mut dead = 0;
         for name in names {
             let node = self.cluster.node_mut(name);
-            if node.process.as_mut().is_some_and(Process::is_running) {
+            if node.process.as_mut().is_some_and(LabProcess::is_running) {
                 continue;
             }
             self.await_killed(name)?
-                .map_err(|NotReached| anyhow!("{name} was killed and is running"))?;
+                .map_err(|FailPointNotReached| anyhow!("{name} was killed and is running"))?;
             self.cluster.start(name)?;
             dead += 1;
         }
@@ -83,12 +83,12 @@ impl Founders {
     }
 
     /// Waits until the fail point has killed this node's process.
-    pub(crate) fn await_killed(&mut self, name: &str) -> Result<Result<(), NotReached>> {
+    pub(crate) fn await_killed(&mut self, name: &str) -> Result<Result<(), FailPointNotReached>> {
         let node = self.cluster.node_mut(name);
         let mut process = node.process.take().context("it was started")?;
         let Ok(status) = process.wait_exit(FAIL_POINT_TIMEOUT) else {
             node.process = Some(process);
-            return Ok(Err(NotReached));
+            return Ok(Err(FailPointNotReached));
         };
         ensure!(status.signal() == Some(9), "{name} was not killed by its fail point: {status}");
         node.host.kill_all()?;
@@ -96,7 +96,7 @@ impl Founders {
     }
 
     /// Waits until the fail point has paused this node's process.
-    pub(crate) fn await_stopped(&self, name: &str) -> Result<Result<(), NotReached>> {
+    pub(crate) fn await_stopped(&self, name: &str) -> Result<Result<(), FailPointNotReached>> {
         let process = self.cluster.node(name).process.as_ref().context("it was started")?;
         let path = format!("/proc/{}/stat", process.pid());
         let seen = until("the process to be stopped", FAIL_POINT_TIMEOUT, || {
@@ -105,7 +105,7 @@ impl Founders {
             let is_stopped = stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T'));
             if is_stopped { Ok(()) } else { Err(stat) }
         });
-        Ok(seen.map_err(|_| NotReached))
+        Ok(seen.map_err(|_| FailPointNotReached))
     }
 
     /// Returns the cluster id on each node's disk, running or not. Fails if there are two different

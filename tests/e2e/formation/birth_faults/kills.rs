@@ -2,9 +2,9 @@
 //! machine.
 
 use anyhow::{Context as _, Result, bail};
-use muster_tests::{Plan, scenario};
+use muster_tests::{ClusterPlan, scenario};
 
-use super::founders::{Founders, NotReached};
+use super::founders::{FailPointNotReached, Founders};
 use super::matrix::{
     INDISPENSABLE, OF_A_JOINER, OF_A_SIGNER, OF_THE_PROPOSER, PROPOSER, SECOND, THIRD, for_cases,
     for_each_case,
@@ -12,7 +12,7 @@ use super::matrix::{
 
 /// Time at which the killed founder returns.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Return {
+pub(crate) enum RestartTime {
     /// Three machines; it returns at once.
     AtOnce,
     /// Four machines; the others serve without it, and it returns at the end.
@@ -23,7 +23,7 @@ pub(crate) enum Return {
 /// step.
 pub(crate) fn until_reached(
     name: &str,
-    story: impl Fn(&muster_tests::Lab) -> Result<Result<(), NotReached>>,
+    story: impl Fn(&muster_tests::Lab) -> Result<Result<(), FailPointNotReached>>,
 ) {
     let mut happened = false;
     for _ in 0..3 {
@@ -40,20 +40,20 @@ pub(crate) fn until_reached(
 }
 
 /// Kills one founder at one fail point.
-pub(crate) fn kill(place: &str, rank: usize, then: Return) {
+pub(crate) fn kill(place: &str, rank: usize, then: RestartTime) {
     let name = format!("{place}-{rank}-{then:?}");
     until_reached(&name, |lab| {
         let machines = match then {
-            Return::AtOnce => 3,
-            Return::AfterBirth => 4,
+            RestartTime::AtOnce => 3,
+            RestartTime::AfterBirth => 4,
         };
-        let mut founders = Founders::plan(lab, &Plan::of(machines).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(machines).expect(3))?;
         let victim = founders.ranked[rank].clone();
         founders.start_armed(&[&victim], place)?;
         if let Err(not_reached) = founders.await_killed(&victim)? {
             return Ok(Err(not_reached));
         }
-        if matches!(then, Return::AfterBirth) {
+        if matches!(then, RestartTime::AfterBirth) {
             founders.await_one_cluster(&founders.all_but(&[&victim]))?;
             // Two of three, if the killed one is a member of etcd.
             founders.serves(2)?;
@@ -67,7 +67,7 @@ pub(crate) fn kill(place: &str, rank: usize, then: Return) {
 /// Kills one founder of three permanently at a point where the birth cannot continue without it.
 pub(crate) fn check_waits_for(place: &str, rank: usize) {
     until_reached(&format!("{place}-{rank}-wait"), |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
         let victim = founders.ranked[rank].clone();
         founders.start_armed(&[&victim], place)?;
         if let Err(not_reached) = founders.await_killed(&victim)? {
@@ -88,7 +88,7 @@ pub(crate) fn check_waits_for(place: &str, rank: usize) {
 fn a_proposer_killed_at_any_step_returns_and_is_a_founder() {
     let cases = OF_THE_PROPOSER.map(|place| (place, PROPOSER));
     for_each_case("proposers killed and back at once", &cases, |place, rank| {
-        kill(place, rank, Return::AtOnce);
+        kill(place, rank, RestartTime::AtOnce);
     });
 }
 
@@ -97,7 +97,7 @@ fn a_signer_killed_at_any_step_returns_and_is_a_founder() {
     let mut rank = [SECOND, THIRD].into_iter().cycle();
     let cases = OF_A_SIGNER.map(|place| (place, rank.next().unwrap_or(SECOND)));
     for_cases("signers killed and back at once", &cases, &cases, |(place, rank)| {
-        kill(place, *rank, Return::AtOnce);
+        kill(place, *rank, RestartTime::AtOnce);
     });
 }
 
@@ -111,7 +111,9 @@ fn a_founder_killed_for_good_is_done_without() {
         ("birth.send.settle.after", PROPOSER),
         ("birth.persist.born.before", SECOND),
     ];
-    for_each_case("killed for good", &cases, |place, rank| kill(place, rank, Return::AfterBirth));
+    for_each_case("killed for good", &cases, |place, rank| {
+        kill(place, rank, RestartTime::AfterBirth)
+    });
 }
 
 #[test]
@@ -130,7 +132,7 @@ fn a_machine_killed_as_it_joins_returns_and_is_a_member() {
     let cases = OF_A_JOINER;
     for_cases("joiners killed and back at once", &cases, &cases, |place| {
         until_reached(&format!("{place}-joiner"), |lab| {
-            let mut founders = Founders::plan(lab, &Plan::of(4).expect(3))?;
+            let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
             let joiner = founders.ranked[3].clone();
             founders.start_armed(&[&joiner], place)?;
             if let Err(not_reached) = founders.await_killed(&joiner)? {

@@ -7,7 +7,7 @@ use muster_formation::birth::failpoint::fail_point_names;
 use muster_tests::report;
 
 /// Fail point, and rank of the founder. Rank 0 proposes.
-pub(crate) type Case = (&'static str, usize);
+pub(crate) type FailPointCase = (&'static str, usize);
 
 pub(crate) const PROPOSER: usize = 0;
 pub(crate) const SECOND: usize = 1;
@@ -65,7 +65,7 @@ pub(crate) const OF_A_JOINER: [&str; 2] =
 pub(crate) const OF_A_REFUSER: [&str; 1] = ["birth.send.refuse.before"];
 
 /// Points at which a killed founder stops the birth.
-pub(crate) const INDISPENSABLE: [Case; 13] = [
+pub(crate) const INDISPENSABLE: [FailPointCase; 13] = [
     ("birth.persist.promised.before", PROPOSER),
     ("birth.persist.promised.after", PROPOSER),
     ("birth.send.propose.before", PROPOSER),
@@ -82,14 +82,14 @@ pub(crate) const INDISPENSABLE: [Case; 13] = [
 ];
 
 /// Returns every point of every founder in a birth without settlement.
-fn all() -> Vec<Case> {
+fn all() -> Vec<FailPointCase> {
     let proposer = OF_THE_PROPOSER.map(|place| (place, PROPOSER));
     let signers = OF_A_SIGNER.into_iter().flat_map(|place| [(place, SECOND), (place, THIRD)]);
     proposer.into_iter().chain(signers).collect()
 }
 
 /// Runs these cases, or with `MUSTER_BIRTH_MATRIX=1` every point of every founder.
-pub(crate) fn for_each_case(way: &str, cases: &[Case], run: impl Fn(&str, usize)) {
+pub(crate) fn for_each_case(way: &str, cases: &[FailPointCase], run: impl Fn(&str, usize)) {
     for_cases(way, cases, &all(), |(place, rank)| run(place, *rank));
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use muster_tests::wait::always;
-use muster_tests::{Host, Plan, scenario};
+use muster_tests::{ClusterPlan, LabHost, scenario};
 
 use super::founders::Founders;
 use super::kills::until_reached;
@@ -26,7 +26,7 @@ const PARTITION_DURATION: Duration = Duration::from_secs(4);
 /// Cuts the network at one fail point of one founder.
 pub(crate) fn cut(place: &str, rank: usize, side: Partition) {
     until_reached(&format!("{place}-{rank}-cut-{side:?}"), |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(4).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
         let stopped = founders.ranked[rank].clone();
         founders.start_armed(&[&stopped], &format!("{place}:stop"))?;
         if let Err(not_reached) = founders.await_stopped(&stopped)? {
@@ -37,7 +37,7 @@ pub(crate) fn cut(place: &str, rank: usize, side: Partition) {
             Partition::WithSpare => vec![stopped.clone(), founders.ranked[3].clone()],
         };
         let there = founders.all_but(&here.iter().map(String::as_str).collect::<Vec<_>>());
-        let hosts = |names: &[String]| -> Vec<Host> {
+        let hosts = |names: &[String]| -> Vec<LabHost> {
             names.iter().map(|name| founders.cluster.node(name).host.clone()).collect()
         };
         let (left, right) = (hosts(&here), hosts(&there));
@@ -93,7 +93,7 @@ fn a_partition_in_which_no_side_can_found_ends_in_one_cluster() {
 #[test]
 fn a_network_that_comes_and_goes_during_the_birth_ends_in_one_cluster() {
     scenario("birth-flapping", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(4).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
         founders.start_armed(&[], "")?;
         let hosts: Vec<_> =
             founders.ranked.iter().map(|n| founders.cluster.node(n).host.clone()).collect();

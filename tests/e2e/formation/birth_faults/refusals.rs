@@ -1,6 +1,6 @@
 //! A founder that refuses to sign a proposal.
 
-use muster_tests::Plan;
+use muster_tests::ClusterPlan;
 use serde_json::json;
 
 use super::founders::Founders;
@@ -11,7 +11,7 @@ use super::matrix::{OF_A_REFUSER, PROPOSER, SECOND, for_cases};
 /// This founder must refuse. It is killed while it does, and gets the right file back.
 fn check_refuser_killed(place: &str) {
     until_reached(&format!("{place}-refuser"), |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
         let (proposer, refuser) =
             (founders.ranked[PROPOSER].clone(), founders.ranked[SECOND].clone());
         founders.start_armed(&[&proposer], "birth.persist.promised.before:stop")?;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use muster_tests::lab::Process;
-use muster_tests::{Plan, until};
+use muster_tests::lab::LabProcess;
+use muster_tests::{ClusterPlan, until};
 
-use super::founders::{Founders, NotReached};
+use super::founders::{FailPointNotReached, Founders};
 use super::kills::until_reached;
 use super::matrix::{OF_A_SETTLER, PROPOSER, for_cases};
 
@@ -28,7 +28,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_mins(3);
 /// Both remaining founders have the fail point, because timing decides which one inquires.
 fn check_settler_killed(place: &str) {
     until_reached(&format!("{place}-settler"), |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
         let proposer = founders.ranked[PROPOSER].clone();
         let others = founders.all_but(&[&proposer]);
         founders.arm(&proposer, "birth.persist.certified.after")?;
@@ -59,7 +59,7 @@ fn check_settler_killed(place: &str) {
 /// returns, and the two remaining settle the proposal or found with the spare machine.
 fn check_settler_gone(place: &str) {
     until_reached(&format!("{place}-settler-gone"), |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(4).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
         let [proposer, others @ .., spare] = &founders.ranked.clone()[..] else {
             unreachable!("four machines")
         };
@@ -73,7 +73,7 @@ fn check_settler_gone(place: &str) {
         let dead = await_first_killed(&mut founders, others, place)?;
         founders
             .await_killed(&dead)?
-            .map_err(|NotReached| anyhow!("{dead} was seen dead and runs"))?;
+            .map_err(|FailPointNotReached| anyhow!("{dead} was seen dead and runs"))?;
         founders.cluster.start(proposer)?;
         let left = founders.all_but(&[&dead]);
         let start = Instant::now();
@@ -110,7 +110,7 @@ fn await_first_killed(founders: &mut Founders, names: &[String], place: &str) ->
     until(&format!("a kill at {place}"), SETTLE_TIMEOUT, || {
         let mut runs = |name: &String| {
             let process = &mut founders.cluster.node_mut(name).process;
-            process.as_mut().is_some_and(Process::is_running)
+            process.as_mut().is_some_and(LabProcess::is_running)
         };
         names.iter().find(|name| !runs(name)).cloned().ok_or("both run")
     })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use muster_tests::wait::always;
-use muster_tests::{Host, Plan, scenario};
+use muster_tests::{ClusterPlan, LabHost, scenario};
 use serde_json::json;
 
 use super::founders::Founders;
@@ -12,11 +12,11 @@ use super::founders::Founders;
 #[test]
 fn six_machines_split_in_halves_become_one_cluster_when_the_founders_are_named() {
     scenario("birth-halves", |lab| {
-        let mut founders = Founders::plan(lab, &Plan::of(6).expect(3))?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(6).expect(3))?;
         let mut document = founders.cluster.document()?;
         document["cluster"]["founders"] = json!(["cp-1", "cp-2", "cp-4"]);
         founders.cluster.write_config(&founders.cluster.config, &document)?;
-        let hosts = |numbers: [u8; 3]| -> Vec<Host> {
+        let hosts = |numbers: [u8; 3]| -> Vec<LabHost> {
             let host = |n: u8| founders.cluster.node(&format!("cp-{n}")).host.clone();
             numbers.into_iter().map(host).collect()
         };

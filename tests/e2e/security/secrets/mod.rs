@@ -13,14 +13,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_state::Command as Change;
 use muster_storage::{self, SLED, StoreIdentity};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
-use muster_tests::secrets::{Capture, ProcessWatch, Secret, changed_since, files};
-use muster_tests::{Cluster, Discovery, Plan, scenario, until};
-use musterd::membership::Membership;
+use muster_tests::secrets::{KnownSecret, PacketCapture, ProcessWatch, changed_since, files};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario, until};
+use musterd::membership::NodeMembership;
 use musterd::raft::types::RaftStorage;
 use openraft::{EntryPayload, RaftLogReader as _};
 use serde_json::{Value, json};
@@ -33,9 +33,9 @@ const PASTED_TOKEN: &str = "a revoked (pasted)";
 
 /// Everything of a run that others may see, by place, and all its secrets.
 struct Run {
-    cluster: Cluster,
+    cluster: LabCluster,
     seen: Vec<(String, Vec<u8>)>,
-    secrets: Vec<Secret>,
+    secrets: Vec<KnownSecret>,
 }
 
 impl Run {
@@ -59,7 +59,7 @@ impl Run {
         let token = token.with_context(|| format!("no token in {all}"))?.to_owned();
         ensure!(all.matches(&token).count() == 1, "it is shown more than once: {all}");
         self.seen.push((format!("token create -o {format}"), all.replace(&token, "").into_bytes()));
-        self.secrets.extend(Secret::token(whose, &token)?);
+        self.secrets.extend(KnownSecret::token(whose, &token)?);
         Ok(token)
     }
 
@@ -108,7 +108,7 @@ impl Run {
         self.cluster.start_with("cp-4", &config, &[])?;
 
         let unknown = muster_pki::token::Token::generate().expose().to_string();
-        self.secrets.extend(Secret::token("an unknown", &unknown)?);
+        self.secrets.extend(KnownSecret::token("an unknown", &unknown)?);
         let config = self.config("unknown.yaml", &unknown)?;
         self.cluster.start_with("worker-2", &config, &[])?;
         self.cluster.until_members("five members", |members| {
@@ -175,12 +175,12 @@ impl Run {
             if file.ends_with("node.yaml") {
                 let document: Value = serde_saphyr::from_str(&text)?;
                 let token = document["machine"]["token"].as_str().context("no token")?;
-                self.secrets.extend(Secret::token(&whose, token)?);
+                self.secrets.extend(KnownSecret::token(&whose, token)?);
             } else if file.ends_with("identity.key") {
-                self.secrets.push(Secret::key_der(format!("{whose} identity"), &bytes)?);
+                self.secrets.push(KnownSecret::key_der(format!("{whose} identity"), &bytes)?);
             } else if text.contains("PRIVATE KEY") {
                 let which = file.file_name().unwrap_or_default().display().to_string();
-                self.secrets.push(Secret::key(format!("{whose} {which}"), &text)?);
+                self.secrets.push(KnownSecret::key(format!("{whose} {which}"), &text)?);
             } else if file.extension().is_some_and(|extension| extension == "log") {
                 self.seen.push((file.display().to_string(), bytes));
             }
@@ -214,7 +214,7 @@ impl Run {
         })?;
         process.stop(HEALTHY)?;
         let identity = fs::read(alone.join("state/identity.key"))?;
-        self.secrets.push(Secret::key_der("the identity of operator/alone", &identity)?);
+        self.secrets.push(KnownSecret::key_der("the identity of operator/alone", &identity)?);
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Run {
             self.record("init without a context", &output);
             output.success()?;
             let file = context.join("token");
-            self.secrets.extend(Secret::token("a stranger's", &fs::read_to_string(&file)?)?);
+            self.secrets.extend(KnownSecret::token("a stranger's", &fs::read_to_string(&file)?)?);
             if let Some(token) = token {
                 fs::write(&file, token)?;
             }
@@ -309,12 +309,13 @@ impl Run {
     fn keys_on_disk(&mut self) -> Result<()> {
         for name in self.cluster.names() {
             let identity = fs::read(self.dir(&name).join("identity.key"))?;
-            self.secrets.push(Secret::key_der(format!("the identity of {name}"), &identity)?);
+            self.secrets.push(KnownSecret::key_der(format!("the identity of {name}"), &identity)?);
             for file in files(&self.dir(&name).join("etcd/tls"))? {
                 let text = fs::read_to_string(&file)?;
                 if text.contains("PRIVATE KEY") {
                     let which = file.file_name().unwrap_or_default().display().to_string();
-                    self.secrets.push(Secret::key(format!("etcd's {which} on {name}"), &text)?);
+                    self.secrets
+                        .push(KnownSecret::key(format!("etcd's {which} on {name}"), &text)?);
                 }
             }
         }
@@ -324,16 +325,16 @@ impl Run {
             let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
             let path = file.strip_prefix(operator)?.display().to_string();
             if file.ends_with("token") {
-                self.secrets.extend(Secret::token(&format!("{path}: the"), &text)?);
+                self.secrets.extend(KnownSecret::token(&format!("{path}: the"), &text)?);
             }
             if text.contains("PRIVATE KEY") {
                 operators += usize::from(file.ends_with("operator.key"));
-                self.secrets.push(Secret::key(format!("{path} of the operator"), &text)?);
+                self.secrets.push(KnownSecret::key(format!("{path} of the operator"), &text)?);
             }
         }
         ensure!(operators >= 3, "{operators} operators' keys");
         let token = self.cluster.document()?["machine"]["token"].as_str().map(str::to_owned);
-        self.secrets.extend(Secret::token("the founding", &token.context("no token")?)?);
+        self.secrets.extend(KnownSecret::token("the founding", &token.context("no token")?)?);
         Ok(())
     }
 
@@ -344,8 +345,8 @@ impl Run {
         output_of(Command::new("cp").arg("-a").arg(self.dir("cp-1")).arg(copy.path()))?
             .success()?;
         let dir = copy.path().join("state");
-        let membership = Membership::load(&dir.join("membership.json"))?.context("a member")?;
-        let node = Identity::from_pkcs8(&fs::read(dir.join("identity.key"))?)?.node_id();
+        let membership = NodeMembership::load(&dir.join("membership.json"))?.context("a member")?;
+        let node = IdentityKey::from_pkcs8(&fs::read(dir.join("identity.key"))?)?.node_id();
         let owner = StoreIdentity { node, cluster: membership.cluster_id };
         let RaftStorage { mut log, .. } = muster_storage::open(&dir.join("raft"), &owner, SLED)?;
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -356,10 +357,10 @@ impl Run {
             let Change::InstallAuthorities(made) = stamped.command else { continue };
             for authority in made.authorities.all() {
                 let name = format!("the {} authority's key", authority.kind());
-                self.secrets.push(Secret::key(name, &authority.key_pem())?);
+                self.secrets.push(KnownSecret::key(name, &authority.key_pem())?);
             }
             let key = made.authorities.service_account.private_pem();
-            self.secrets.push(Secret::key("the service-account key", &key)?);
+            self.secrets.push(KnownSecret::key("the service-account key", &key)?);
         }
         // A proposal that was slow is repeated. The first one wins, and the keys of all are secrets.
         ensure!(self.secrets.len() > before, "the log has no authorities");
@@ -373,9 +374,9 @@ fn no_secret_of_a_whole_lifetime_is_seen_where_it_does_not_belong() {
         // By the clock of the file system.
         let start = fs::metadata(lab.dir())?.modified()?;
         let watch = ProcessWatch::start();
-        let plan = Plan::of(4).expect(3).workers(2).discovery(Discovery::Mdns);
-        let cluster = Cluster::plan(lab, &plan)?;
-        let capture = Capture::start(lab, &lab.dir().join("frames"))?;
+        let plan = ClusterPlan::of(4).expect(3).workers(2).discovery(DiscoveryMethod::Mdns);
+        let cluster = LabCluster::plan(lab, &plan)?;
+        let capture = PacketCapture::start(lab, &lab.dir().join("frames"))?;
         let mut run = Run { cluster, seen: Vec::new(), secrets: Vec::new() };
         run.birth()?;
         run.joins()?;
@@ -426,7 +427,7 @@ fn processes_seen(watch: ProcessWatch) -> Result<Vec<(PathBuf, Vec<u8>)>> {
 }
 
 /// Stops the capture and checks that it saw the traffic.
-fn capture_with_mark(cluster: &Cluster, capture: Capture) -> Result<Vec<u8>> {
+fn capture_with_mark(cluster: &LabCluster, capture: PacketCapture) -> Result<Vec<u8>> {
     let to = cluster.node("cp-1").host.address();
     let send = format!("printf a-mark-in-the-clear > /dev/udp/{to}/9");
     output_of(cluster.operator.command("bash").args(["-c", &send]))?.success()?;

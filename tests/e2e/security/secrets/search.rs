@@ -6,18 +6,18 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use muster_tests::lab::Lab;
-use muster_tests::secrets::{Match, Search, files, if_exists, is_readable_by_others};
+use muster_tests::secrets::{SecretMatch, SecretScanner, files, if_exists, is_readable_by_others};
 
 use super::{PASTED_TOKEN, Run};
 
 /// Searches everything that the run recorded, and every file of the lab.
 pub(super) fn search_everything(lab: &Lab, run: &Run) -> Result<()> {
-    let search = Search::new(&run.secrets)?;
+    let search = SecretScanner::new(&run.secrets)?;
     let mut wrong = BTreeSet::new();
     for (place, text) in &run.seen {
         // The pasted token is visible as an argument.
         let typed =
-            |found: &Match| place.starts_with("/proc/") && found.name.contains(PASTED_TOKEN);
+            |found: &SecretMatch| place.starts_with("/proc/") && found.name.contains(PASTED_TOKEN);
         for found in search.scan(text).into_iter().filter(|found| !typed(found)) {
             wrong.insert(format!("{place} shows {} ({})", found.name, found.encoding));
         }

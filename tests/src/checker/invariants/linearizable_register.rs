@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Violation;
-use crate::checker::history::Register;
+use super::InvariantViolation;
+use crate::checker::history::RegisterHistory;
 
 /// All operations on one value.
 struct ValueSpan {
@@ -41,12 +41,12 @@ impl ValueSpan {
     }
 }
 
-pub fn check(register: &Register) -> Vec<Violation> {
+pub fn check(register: &RegisterHistory) -> Vec<InvariantViolation> {
     let (spans, mut found) = spans(register);
     for (at, one) in spans.iter().enumerate() {
         for other in &spans[at + 1..] {
             if one.comes_before(other) && other.comes_before(one) {
-                found.push(Violation::Cycle {
+                found.push(InvariantViolation::Cycle {
                     one: one.value.unwrap_or(0),
                     other: other.value.unwrap_or(0),
                     why: format!(
@@ -62,7 +62,7 @@ pub fn check(register: &Register) -> Vec<Violation> {
 
 /// Returns the operations by value. Writes that were neither acknowledged nor read are left out:
 /// they need not have happened.
-fn spans(register: &Register) -> (Vec<ValueSpan>, Vec<Violation>) {
+fn spans(register: &RegisterHistory) -> (Vec<ValueSpan>, Vec<InvariantViolation>) {
     let mut found = Vec::new();
     let mut spans: BTreeMap<Option<u64>, ValueSpan> = BTreeMap::new();
     // The initial value counts as written before everything else.
@@ -99,7 +99,7 @@ fn spans(register: &Register) -> (Vec<ValueSpan>, Vec<Violation>) {
             read.seen.is_none() || began.get(&read.seen).is_some_and(|b| *b <= read.ended);
         let (Some(span), true) = (spans.get_mut(&read.seen), written_before) else {
             let value = read.seen.unwrap_or(0);
-            found.push(Violation::Phantom { value, read: read.summary() });
+            found.push(InvariantViolation::Phantom { value, read: read.summary() });
             continue;
         };
         span.begin(read.began, "read through", &read.node);

@@ -1,4 +1,4 @@
-//! Invariants of a [`History`], one file each, with the claim at its head. They are pure: no clock,
+//! Invariants of a [`OperationHistory`], one file each, with the claim at its head. They are pure: no clock,
 //! no I/O, and no knowledge of Muster beyond the history.
 //!
 //! A history of a grow-only set is linearizable exactly if all of [`no_phantom_value`],
@@ -28,14 +28,14 @@ mod violation;
 pub mod writes_in_order;
 
 pub use set::SetIndex;
-pub use violation::{ReadSummary, Violation};
+pub use violation::{InvariantViolation, ReadSummary};
 
-use super::history::{History, Register, Set};
+use super::history::{OperationHistory, RegisterHistory, SetHistory};
 
 /// Returns every violation of a history, with the object that it concerns.
-pub fn check(history: &History) -> Vec<(&'static str, Violation)> {
+pub fn check(history: &OperationHistory) -> Vec<(&'static str, InvariantViolation)> {
     let mut found = Vec::new();
-    let mut add = |object, violations: Vec<Violation>| {
+    let mut add = |object, violations: Vec<InvariantViolation>| {
         found.extend(violations.into_iter().map(|violation| (object, violation)));
     };
     add("muster's tokens", check_set(&history.tokens));
@@ -46,7 +46,7 @@ pub fn check(history: &History) -> Vec<(&'static str, Violation)> {
 }
 
 /// Checks all invariants of a set.
-pub fn check_set(set: &Set) -> Vec<Violation> {
+pub fn check_set(set: &SetHistory) -> Vec<InvariantViolation> {
     let index = SetIndex::of(set);
     let mut found = unique_writes::check(&set.writes);
     found.extend(no_phantom_value::check(&index));
@@ -58,7 +58,7 @@ pub fn check_set(set: &Set) -> Vec<Violation> {
 }
 
 /// Checks a register.
-pub fn check_register(register: &Register) -> Vec<Violation> {
+pub fn check_register(register: &RegisterHistory) -> Vec<InvariantViolation> {
     let mut found = unique_writes::check(&register.writes);
     found.extend(linearizable_register::check(register));
     found

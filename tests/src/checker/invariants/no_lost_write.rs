@@ -1,8 +1,8 @@
 //! **Claim.** A write that was acknowledged is in every read that begins afterwards.
 
-use super::{SetIndex, Violation};
+use super::{InvariantViolation, SetIndex};
 
-pub fn check(index: &SetIndex<'_>) -> Vec<Violation> {
+pub fn check(index: &SetIndex<'_>) -> Vec<InvariantViolation> {
     let mut found = Vec::new();
     for read in index.reads {
         for write in index.writes.values() {
@@ -11,7 +11,7 @@ pub fn check(index: &SetIndex<'_>) -> Vec<Violation> {
             };
             if !read.seen.contains(&write.value) {
                 let (value, read) = (write.value, read.summary());
-                found.push(Violation::Lost { value, acknowledged, read });
+                found.push(InvariantViolation::Lost { value, acknowledged, read });
             }
         }
     }

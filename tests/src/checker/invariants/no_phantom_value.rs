@@ -1,13 +1,13 @@
 //! **Claim.** A read shows only values whose write began before the read ended.
 
-use super::{SetIndex, Violation};
+use super::{InvariantViolation, SetIndex};
 
-pub fn check(index: &SetIndex<'_>) -> Vec<Violation> {
+pub fn check(index: &SetIndex<'_>) -> Vec<InvariantViolation> {
     let mut found = Vec::new();
     for read in index.reads {
         for value in &read.seen {
             if index.writes.get(value).is_none_or(|write| write.began > read.ended) {
-                found.push(Violation::Phantom { value: *value, read: read.summary() });
+                found.push(InvariantViolation::Phantom { value: *value, read: read.summary() });
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Exhaustive linearizability check of a small history (Wing and Gong): slow, and too simple to be
 //! wrong.
 
-use crate::checker::history::Object;
+use crate::checker::history::ObjectHistory;
 
 /// State of a sequential object.
 pub(super) trait SequentialObject: Sized + Clone + PartialEq {
@@ -51,7 +51,7 @@ impl<T> Op<T> {
 }
 
 /// Returns true if any order explains the history.
-pub(super) fn is_linearizable<T: SequentialObject>(object: &Object<T>) -> bool {
+pub(super) fn is_linearizable<T: SequentialObject>(object: &ObjectHistory<T>) -> bool {
     let writes = object.writes.iter().map(|write| Op::Write {
         value: write.value,
         began: write.began,

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use super::Violation;
-use crate::checker::history::Write;
+use super::InvariantViolation;
+use crate::checker::history::WriteOperation;
 
-pub fn check(writes: &[Write]) -> Vec<Violation> {
+pub fn check(writes: &[WriteOperation]) -> Vec<InvariantViolation> {
     let mut known = BTreeSet::new();
     let repeated = writes.iter().filter(|write| !known.insert(write.value));
-    repeated.map(|write| Violation::Repeated { value: write.value }).collect()
+    repeated.map(|write| InvariantViolation::Repeated { value: write.value }).collect()
 }

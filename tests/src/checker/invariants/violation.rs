@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use crate::checker::history::{ClusterIdReport, Read};
+use crate::checker::history::{ClusterIdReport, ReadOperation};
 
 /// A violated invariant, with the operations that show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Violation {
+pub enum InvariantViolation {
     /// A value was written twice: the clients are broken, and the other checks mean nothing.
     Repeated { value: u64 },
     /// A read shows a value whose write had not begun.
@@ -33,7 +33,7 @@ pub struct ReadSummary {
     pub ended: u64,
 }
 
-impl<T> Read<T> {
+impl<T> ReadOperation<T> {
     pub(super) fn summary(&self) -> ReadSummary {
         ReadSummary { node: self.node.clone(), began: self.began, ended: self.ended }
     }
@@ -45,7 +45,7 @@ impl fmt::Display for ReadSummary {
     }
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Repeated { value } => write!(f, "the clients wrote {value} twice"),

@@ -121,7 +121,7 @@ fn a_long_cycle_is_one_group_and_separate_cycles_are_several() {
 
 #[test]
 fn a_cycle_shows_the_imports_that_make_it() {
-    let cycle = Cycle {
+    let cycle = ImportCycle {
         modules: [vec!["a".to_owned()], vec!["b".to_owned()]].into(),
         imports: vec![(vec!["a".to_owned()], vec!["b".to_owned()], "super::b::B".to_owned())],
     };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_structure::contract::Contract;
+use muster_structure::contract::ProtoContract;
 use muster_structure::workspace;
 
 /// Set to accept the present contract as the released one.
@@ -22,12 +22,12 @@ const HEAD: &str = "\
 
 #[test]
 fn the_contract_still_says_what_was_released() -> Result<()> {
-    let contract = Contract::compile(&workspace().join("proto/messages/proto"))?;
+    let contract = ProtoContract::compile(&workspace().join("proto/messages/proto"))?;
     if std::env::var_os(BLESS).is_some() {
         fs::write(released_file(), format!("{HEAD}{}", contract.to_text()))?;
     }
     let text = fs::read_to_string(released_file()).context("read tests/compat/contract.txt")?;
-    let released = Contract::parse(&text);
+    let released = ProtoContract::parse(&text);
     ensure!(released.len() > 100, "the released contract has only {} lines", released.len());
     let broken = contract.broken(&released);
     ensure!(
@@ -53,11 +53,11 @@ message Reply { oneof answer { string text = 1; Kind kind = 2; } map<string, Req
 enum Kind { KIND_UNSPECIFIED = 0; KIND_ONE = 1; }
 "#;
 
-fn compile(text: &str) -> Result<Contract> {
+fn compile(text: &str) -> Result<ProtoContract> {
     let folder = tempfile::tempdir()?;
     fs::create_dir(folder.path().join("small"))?;
     fs::write(folder.path().join("small/small.proto"), text)?;
-    Contract::compile(folder.path())
+    ProtoContract::compile(folder.path())
 }
 
 /// Statements that `SMALL` loses when `old` becomes `new`.
@@ -131,6 +131,6 @@ fn access() -> String {
 #[test]
 fn a_contract_survives_its_text_form() -> Result<()> {
     let contract = compile(SMALL)?;
-    ensure!(Contract::parse(&format!("{HEAD}\n{}", contract.to_text())) == contract);
+    ensure!(ProtoContract::parse(&format!("{HEAD}\n{}", contract.to_text())) == contract);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Crates are layers: what each may link, and which may name a library that belongs to one place.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_structure::bans::{Bans, dependents};
+use muster_structure::bans::{DependencyBans, dependents};
 use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
@@ -72,7 +72,7 @@ fn the_command_line_links_nothing_of_the_daemon() -> Result<()> {
 
 #[test]
 fn the_bans_of_deny_toml_hold() -> Result<()> {
-    let problems = Bans::read()?.problems(&dependents()?, &packages()?);
+    let problems = DependencyBans::read()?.problems(&dependents()?, &packages()?);
     ensure!(problems.is_empty(), "see [bans] in deny.toml:\n  {}", problems.join("\n  "));
     Ok(())
 }
@@ -92,7 +92,7 @@ fn each_kind_of_broken_ban_is_reported() -> Result<()> {
         "musterd may use sled only in its tests",
         "musterd accepts any version of rand",
     ];
-    assert_eq!(Bans::read()?.problems(&graph, &packages), expected);
+    assert_eq!(DependencyBans::read()?.problems(&graph, &packages), expected);
     Ok(())
 }
 

@@ -1,12 +1,12 @@
 //! Documents and comments refer to files, headings and names that exist.
 
 use anyhow::{Result, ensure};
-use muster_structure::references::Tree;
+use muster_structure::references::SourceTree;
 use muster_structure::workspace;
 
 #[test]
 fn every_path_link_and_name_in_documents_and_comments_exists() -> Result<()> {
-    let tree = Tree::read(&workspace())?;
+    let tree = SourceTree::read(&workspace())?;
     ensure!(tree.documents() > 30, "only {} documents were found", tree.documents());
     let broken = tree.broken();
     ensure!(
@@ -20,7 +20,7 @@ fn every_path_link_and_name_in_documents_and_comments_exists() -> Result<()> {
 
 /// Problems of a document with this text, in a tree with a few other files.
 fn problems(text: &str) -> Vec<String> {
-    let mut tree = Tree::default();
+    let mut tree = SourceTree::default();
     tree.add("README.md", "# Title\n\n## Two `commands`: a *word*\n\n## Same\n\n## Same\n");
     tree.add("daemon/src/raft/quorum.rs", "// See daemon/src/raft.\nfn check_quorum() {}\n");
     tree.add("docs/page.md", text);
@@ -66,7 +66,7 @@ fn references_that_point_to_nothing_are_rejected() {
 
 #[test]
 fn a_comment_that_names_a_moved_file_is_rejected() {
-    let mut tree = Tree::default();
+    let mut tree = SourceTree::default();
     tree.add("docs/page.md", "");
     tree.add("pki/src/key.rs", "let path = \"pki/old.rs\";\n    /// Described in docs/pages.md.\n");
     assert_eq!(tree.broken(), ["pki/src/key.rs:2: path docs/pages.md"]);

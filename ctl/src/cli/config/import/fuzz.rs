@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::convert::Machine;
 use super::render::cluster_file;
@@ -34,7 +34,7 @@ fn talos_document() {
             let converted = Machine::convert("file", &String::from_utf8_lossy(bytes), UNIX_EPOCH);
             converted
                 .and_then(|machine| cluster_file(&[machine], true))
-                .map_or_else(refused, |_| Verdict::Accepted)
+                .map_or_else(refused, |_| FuzzVerdict::Accepted)
         },
     );
 }

@@ -13,11 +13,11 @@ use muster_types::{NodeName, Role};
 use serde::Serialize;
 
 use self::convert::{Finding, Machine};
-use crate::cli::failure::{CommandError, ExitCode, Failure};
-use crate::cli::init::{InitOptions, Initialised};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::init::{InitOptions, InitView};
 use crate::cli::parse;
 use crate::context::ContextStore;
-use crate::output::{Output, Render, table};
+use crate::output::{Printer, Render, table};
 use crate::{clock, files};
 
 /// Write the files of a new cluster from machine documents of Talos, and report on each field
@@ -50,7 +50,11 @@ impl CommandError for ImportError {
 }
 
 impl Import {
-    pub(super) fn run(self, endpoints: &[String], out: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(
+        self,
+        endpoints: &[String],
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let (mut machines, mut mistakes) = (Vec::new(), Vec::new());
         for path in &self.files {
             let file = path.display().to_string();
@@ -106,7 +110,7 @@ impl Import {
 #[derive(Debug, Serialize)]
 struct Imported {
     #[serde(flatten)]
-    cluster: Initialised,
+    cluster: InitView,
     #[serde(skip)]
     founders: u8,
     fields: Vec<Finding>,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use muster_config::{ClusterConfig, ConfigError, Document};
+use muster_config::{ClusterConfig, ConfigDocument, ConfigError};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::convert::{CERT_SANS, Fields, Machine, nest};
-use crate::cli::init::{Documents, NODE_FILE};
+use crate::cli::init::{GeneratedFiles, NODE_FILE};
 
 /// Returns the fields of all machines. Fails if two differ in one.
 pub(super) fn agreed(
@@ -72,7 +72,7 @@ fn remove_inherited(patch: &mut Value, inherited: &Value) {
 }
 
 /// Returns the files of both roles, from the one that `init` would write. That of workers has no key.
-pub(super) fn node_files(template: &str, birth: &Fields) -> Result<Documents, ConfigError> {
+pub(super) fn node_files(template: &str, birth: &Fields) -> Result<GeneratedFiles, ConfigError> {
     let mut control_plane =
         nest(serde_saphyr::from_str(template).expect("the template was checked"), birth);
     control_plane["patches"] = json!([]);
@@ -86,7 +86,7 @@ pub(super) fn node_files(template: &str, birth: &Fields) -> Result<Documents, Co
     }
     let check = |(name, document)| {
         let text = Zeroizing::new(yaml(&document));
-        Document::parse_without_token(&text).map(|_| (name, text))
+        ConfigDocument::parse_without_token(&text).map(|_| (name, text))
     };
     [(NODE_FILE, control_plane), ("worker.yaml", worker)].into_iter().map(check).collect()
 }

@@ -21,10 +21,10 @@ use tracing::{info, warn};
 
 use self::schedule::Schedule;
 use crate::etcd_clients::EtcdClients;
-use crate::etcd_snapshot::{self, ROLLOUT_RESERVE, Reserve, SnapshotError};
-use crate::hooks::Hook;
+use crate::etcd_snapshot::{self, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
+use crate::hooks::HookProgram;
 use crate::node_paths::NodePaths;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::saved_snapshots::{self, SnapshotFiles};
 use crate::status::{SnapshotStatus, StatusWriter};
 use crate::{agreed_config, clock};
@@ -36,7 +36,7 @@ const DIRECTORY: &str = "snapshots";
 const UPLOAD_HOOK: &str = "upload-snapshot";
 
 /// Leaves room for the snapshot before a rollout, for the hook's encrypted copy, and for Raft and the logs.
-const RESERVE: Reserve = Reserve { copies: ROLLOUT_RESERVE.copies + 2, bytes: 1 << 30 };
+const RESERVE: MinFreeSpace = MinFreeSpace { copies: ROLLOUT_RESERVE.copies + 2, bytes: 1 << 30 };
 
 /// Time limit for the hook: etcd's 8 GiB at 20 Mbit/s.
 const UPLOAD_TIMEOUT: Duration = Duration::from_hours(1);
@@ -75,7 +75,7 @@ impl Retry {
 /// State of the controller.
 #[derive(Debug)]
 pub struct SnapshotController {
-    group: Group,
+    group: RaftGroup,
     paths: Arc<NodePaths>,
     status: StatusWriter,
     etcd: EtcdClients,
@@ -89,7 +89,7 @@ pub struct SnapshotController {
 }
 
 impl SnapshotController {
-    pub fn new(group: Group, paths: Arc<NodePaths>, status: StatusWriter) -> Self {
+    pub fn new(group: RaftGroup, paths: Arc<NodePaths>, status: StatusWriter) -> Self {
         Self {
             group,
             paths,
@@ -220,7 +220,7 @@ impl SnapshotController {
         let node = self.group.state().name_or_id(&self.group.me());
         self.upload.spawn(async move {
             let (hook, path) =
-                (Hook::find(&directory, UPLOAD_HOOK)?, newest.path.display().to_string());
+                (HookProgram::find(&directory, UPLOAD_HOOK)?, newest.path.display().to_string());
             hook.run(&[&path, &node], UPLOAD_TIMEOUT).await.map_err(|error| error.to_string())?;
             info!(path, "uploaded a snapshot of etcd");
             newest.mark_uploaded().map_err(|error| chain(&error))

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::{BirthModel, Envelope, Hashed, Plan, World, fingerprint_of};
 use crate::birth::record::BirthRecord;
-use crate::birth::step::{BirthEvent, State};
+use crate::birth::step::{BirthEvent, BirthState};
 
 /// Upper bound on the rounds of a birth from the worst state.
 const ROUNDS: usize = 24;
@@ -20,7 +20,8 @@ impl BirthModel {
         let known =
             !self.drained.lock().unwrap().insert(fingerprint_of(&(&durable, world.present)));
         let all_lost = || {
-            let restarted = |record: &BirthRecord| Hashed::new(State::restored(record.clone()));
+            let restarted =
+                |record: &BirthRecord| Hashed::new(BirthState::restored(record.clone()));
             let machines = durable.iter().map(restarted).collect();
             World { machines, present: world.present, sent: Vec::new(), left: world.left }
         };

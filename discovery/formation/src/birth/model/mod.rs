@@ -23,20 +23,20 @@ use std::time::Instant;
 use muster_types::{ClusterId, NodeId, PublicKey};
 use stateright::{Model, Property};
 
-use super::certificate::{PromiseSigner, Signature};
-use super::config::{BirthConfig, Quorums};
-use super::draft::{Draft, Founder};
-use super::message::Message;
+use super::certificate::{PromiseSignature, PromiseSigner};
+use super::config::{BirthConfig, BirthQuorums};
+use super::draft::{Founder, ProposalDraft};
+use super::message::FounderMessage;
 use super::proposal::{Proposal, ProposalId};
-use super::record::{BirthRecord, Commitment};
-use super::step::{BirthEffect, BirthEvent, State};
+use super::record::{BirthCommitment, BirthRecord};
+use super::step::{BirthEffect, BirthEvent, BirthState};
 
 /// Signs with a constant: the protocol does not depend on the cost of signatures.
 struct ConstantSigner;
 
 impl PromiseSigner for ConstantSigner {
-    fn sign_promise(&self, _: &ProposalId) -> Signature {
-        Signature::from_bytes([0; 64])
+    fn sign_promise(&self, _: &ProposalId) -> PromiseSignature {
+        PromiseSignature::from_bytes([0; 64])
     }
 }
 
@@ -82,13 +82,13 @@ fn fingerprint_of(value: &impl Hash) -> u64 {
 struct Envelope {
     from: usize,
     to: usize,
-    message: Message,
+    message: FounderMessage,
 }
 
 /// State of all machines and the network.
 #[derive(Debug, Clone, PartialEq, Hash)]
 struct World {
-    machines: Vec<Hashed<State>>,
+    machines: Vec<Hashed<BirthState>>,
     /// Bit set of the machines that exist. The others were wiped, or do not exist yet.
     present: u16,
     /// Sorted by hash.
@@ -148,7 +148,7 @@ struct BirthModel {
     ids: Vec<NodeId>,
     keys: Vec<PublicKey>,
     expect: usize,
-    quorums: fn(usize) -> Quorums,
+    quorums: fn(usize) -> BirthQuorums,
     defect: Defect,
     /// Time at which the search ends: from then on there are no actions. (The checker checks its
     /// own time limit only when a thread is idle.)
@@ -178,7 +178,7 @@ impl BirthModel {
             ids,
             keys,
             expect,
-            quorums: Quorums::of,
+            quorums: BirthQuorums::of,
             defect: Defect::None,
             deadline: None,
             is_over: Arc::default(),
@@ -212,7 +212,7 @@ impl BirthModel {
             token_id: "token".to_owned(),
             expect: self.expect,
             config_digest: [0; 32],
-            quorums: if is_affected { |_| Quorums::of(1) } else { self.quorums },
+            quorums: if is_affected { |_| BirthQuorums::of(1) } else { self.quorums },
         }
     }
 
@@ -224,7 +224,7 @@ impl BirthModel {
             addresses: Vec::new(),
             epoch: records[*machine].epoch,
         };
-        let draft = Draft {
+        let draft = ProposalDraft {
             token_id: "token".to_owned(),
             founders: plan.founders.iter().map(founder).collect(),
             nonce: [0; 32],
@@ -262,7 +262,7 @@ impl BirthModel {
 
     /// Applies the event to one machine and adds its messages to the network.
     fn perform(&self, world: &mut World, machine: usize, event: BirthEvent, cut: Option<usize>) {
-        let mut state = State::clone(&world.machines[machine].value);
+        let mut state = BirthState::clone(&world.machines[machine].value);
         let mut durable = state.record().clone();
         let effects = self.effects(&mut state, machine, event);
         for effect in effects.into_iter().take(cut.unwrap_or(usize::MAX)) {
@@ -274,7 +274,7 @@ impl BirthModel {
             }
         }
         if cut.is_some() {
-            state = State::restored(durable);
+            state = BirthState::restored(durable);
         }
         world.machines[machine] = Hashed::new(state);
     }
@@ -284,7 +284,7 @@ impl BirthModel {
     /// equivalent to an unsent one.
     fn crash_points(&self, world: &World, cause: Cause) -> Vec<usize> {
         let (machine, Some(event)) = self.event(world, cause) else { return Vec::new() };
-        let mut state = State::clone(&world.machines[machine].value);
+        let mut state = BirthState::clone(&world.machines[machine].value);
         let effects = self.effects(&mut state, machine, event);
         let writes = effects.iter().enumerate().skip(1);
         writes
@@ -293,7 +293,12 @@ impl BirthModel {
             .collect()
     }
 
-    fn effects(&self, state: &mut State, machine: usize, event: BirthEvent) -> Vec<BirthEffect> {
+    fn effects(
+        &self,
+        state: &mut BirthState,
+        machine: usize,
+        event: BirthEvent,
+    ) -> Vec<BirthEffect> {
         let mut effects = state.step(&self.config(machine), &ConstantSigner, event);
         if self.defect == Defect::SendsBeforeDurable {
             effects.sort_by_key(|effect| matches!(effect, BirthEffect::Persist(_)));
@@ -338,7 +343,7 @@ impl Model for BirthModel {
 
     fn init_states(&self) -> Vec<World> {
         let machines =
-            self.ids.iter().map(|_| Hashed::new(State::restored(BirthRecord::NEW))).collect();
+            self.ids.iter().map(|_| Hashed::new(BirthState::restored(BirthRecord::NEW))).collect();
         let present = (1 << (self.ids.len() - self.replacements)) - 1;
         vec![World { machines, present, sent: Vec::new(), left: self.budget }]
     }
@@ -386,7 +391,7 @@ impl Model for BirthModel {
             self.wipe(&mut next, machine);
         } else {
             let record = world.machines[machine].value.record().clone();
-            next.machines[machine] = Hashed::new(State::restored(record));
+            next.machines[machine] = Hashed::new(BirthState::restored(record));
         }
         self.prune(&mut next);
         if next == *world {
@@ -452,7 +457,7 @@ impl BirthModel {
     /// Erases the machine's state; it returns as another machine, if a spare id is left.
     fn wipe(&self, world: &mut World, machine: usize) {
         if self.defect == Defect::KeepsItsKey {
-            world.machines[machine] = Hashed::new(State::restored(BirthRecord::NEW));
+            world.machines[machine] = Hashed::new(BirthState::restored(BirthRecord::NEW));
             return;
         }
         let replacement = self.ids.len() - self.replacements + self.wiped(world);
@@ -469,10 +474,10 @@ impl BirthModel {
             born.proposal().ids().iter().all(|id| {
                 let record = world.machines[self.machine(id)].value.record();
                 match &record.commitment {
-                    Commitment::Promised(promise) => promise.proposal == *born.proposal(),
-                    Commitment::Born(certificate) => certificate.proposal() == born.proposal(),
-                    Commitment::Joined(cluster) => *cluster == born.cluster_id(),
-                    Commitment::None => false,
+                    BirthCommitment::Promised(promise) => promise.proposal == *born.proposal(),
+                    BirthCommitment::Born(certificate) => certificate.proposal() == born.proposal(),
+                    BirthCommitment::Joined(cluster) => *cluster == born.cluster_id(),
+                    BirthCommitment::None => false,
                 }
             })
         })

@@ -11,10 +11,10 @@ use stateright::HasDiscoveries;
 
 use super::tests::{Found, SPLIT, plan, search, sharing_one_founder, trace};
 use super::{Action, BirthModel, Budget, Cause, Defect, Plan, World};
-use crate::birth::certificate::Certificate;
-use crate::birth::config::Quorums;
-use crate::birth::message::Message;
-use crate::birth::record::{BirthRecord, Decision};
+use crate::birth::certificate::BirthCertificate;
+use crate::birth::config::BirthQuorums;
+use crate::birth::message::FounderMessage;
+use crate::birth::record::{BirthRecord, SettlementValue};
 
 /// A path to two clusters.
 struct Split {
@@ -27,7 +27,7 @@ impl Split {
     }
 
     /// The certificates of the born machines, one for each cluster.
-    fn certificates(&self) -> [Arc<Certificate>; 2] {
+    fn certificates(&self) -> [Arc<BirthCertificate>; 2] {
         let records = self.end().records();
         let mut born: Vec<_> = records.iter().filter_map(|record| record.born()).cloned().collect();
         born.sort_by_key(|certificate| certificate.cluster_id());
@@ -46,14 +46,15 @@ impl Split {
     /// For each cluster, the number of founders that voted to abandon it or are past the epoch at
     /// which it names them.
     fn founders_that_abandoned(&self, birth: &BirthModel) -> [usize; 2] {
-        let is_of = |record: &BirthRecord, born: &Certificate| {
+        let is_of = |record: &BirthRecord, born: &BirthCertificate| {
             record.promise().is_some_and(|promise| promise.proposal == *born.proposal())
         };
         self.certificates().map(|born| {
             let left = |founder: &&crate::birth::Founder| {
                 let record = self.end().records()[birth.machine(&founder.id())].clone();
                 let vote = record.promise().and_then(|promise| promise.vote.as_ref());
-                let abandoned = vote.is_some_and(|vote| vote.decision == Decision::Abandoned);
+                let abandoned =
+                    vote.is_some_and(|vote| vote.decision == SettlementValue::Abandoned);
                 record.epoch > founder.epoch || abandoned && is_of(&record, &born)
             };
             born.founders().iter().filter(left).count()
@@ -115,7 +116,8 @@ fn a_promise_answered_before_it_is_durable_splits() {
     // It crashed between the reply and the write, and then signed again in the same epoch.
     assert!(split.some(|world, action| {
         let Cause::Deliver(at) = action.cause else { return false };
-        action.crash_after.is_some() && matches!(world.sent[at].value.message, Message::Propose(_))
+        action.crash_after.is_some()
+            && matches!(world.sent[at].value.message, FounderMessage::Propose(_))
     }));
     assert_eq!(split.epochs_of_the_common_founder(), [0, 0]);
 }
@@ -124,7 +126,7 @@ fn a_promise_answered_before_it_is_durable_splits() {
 fn abandoning_without_a_majority_splits() {
     let case = Case::new("free on its own abandonment", [2, 1, 0, 0]);
     let (birth, split) = case.split(|birth| {
-        birth.quorums = |n| Quorums { replies: 1, abandoned: 1, ..Quorums::of(n) };
+        birth.quorums = |n| BirthQuorums { replies: 1, abandoned: 1, ..BirthQuorums::of(n) };
     });
     // Only the common founder abandoned the first cluster; it signed again in its next epoch.
     let mut left = split.founders_that_abandoned(&birth);
@@ -138,8 +140,9 @@ fn abandoning_without_a_majority_splits() {
 #[test]
 fn a_certificate_of_all_but_one_splits() {
     let case = Case::new("certificate from N-1 signatures", [2, 0, 0, 0]);
-    let (_, split) =
-        case.split(|birth| birth.quorums = |n| Quorums { signatures: n - 1, ..Quorums::of(n) });
+    let (_, split) = case.split(|birth| {
+        birth.quorums = |n| BirthQuorums { signatures: n - 1, ..BirthQuorums::of(n) }
+    });
     // No crash and no inquiry: one certificate lacks a signature, that of the common founder.
     assert!(split.signatures().contains(&2), "{:?}", split.signatures());
     assert!(!split.some(|_, action| {
@@ -152,7 +155,7 @@ fn a_certificate_of_all_but_one_splits() {
 fn being_born_on_the_certificate_alone_splits() {
     let case = Case::new("born without a majority's votes", [2, 1, 0, 0]);
     let (birth, split) =
-        case.split(|birth| birth.quorums = |n| Quorums { born: 1, ..Quorums::of(n) });
+        case.split(|birth| birth.quorums = |n| BirthQuorums { born: 1, ..BirthQuorums::of(n) });
     // A majority had abandoned the birth that one founder considered complete.
     assert!(split.founders_that_abandoned(&birth).contains(&2));
     assert_eq!(split.signatures(), [3, 3]);

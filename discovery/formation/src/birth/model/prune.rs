@@ -6,15 +6,15 @@ use std::sync::Arc;
 use muster_types::NodeId;
 
 use super::{BirthModel, Envelope, World};
-use crate::birth::message::Message;
+use crate::birth::message::FounderMessage;
 use crate::birth::proposal::{Proposal, ProposalId};
 use crate::birth::record::Promise;
-use crate::birth::step::{Progress, State};
+use crate::birth::step::{BirthState, Progress};
 
 /// Sender or receiver of a message.
 struct End<'a> {
     id: &'a NodeId,
-    state: &'a State,
+    state: &'a BirthState,
 }
 
 impl End<'_> {
@@ -45,17 +45,17 @@ impl BirthModel {
     }
 }
 
-fn proposal_of(message: &Message) -> Option<&Arc<Proposal>> {
+fn proposal_of(message: &FounderMessage) -> Option<&Arc<Proposal>> {
     match message {
-        Message::Propose(proposal)
-        | Message::Inquire { proposal, .. }
-        | Message::Settle { proposal, .. } => Some(proposal),
-        Message::Born(certificate) => Some(certificate.proposal()),
-        Message::Promise { .. }
-        | Message::Refuse { .. }
-        | Message::InquiryReply { .. }
-        | Message::Vote { .. }
-        | Message::Abandoned(_) => None,
+        FounderMessage::Propose(proposal)
+        | FounderMessage::Inquire { proposal, .. }
+        | FounderMessage::Settle { proposal, .. } => Some(proposal),
+        FounderMessage::Born(certificate) => Some(certificate.proposal()),
+        FounderMessage::Promise { .. }
+        | FounderMessage::Refuse { .. }
+        | FounderMessage::InquiryReply { .. }
+        | FounderMessage::Vote { .. }
+        | FounderMessage::Abandoned(_) => None,
     }
 }
 
@@ -63,42 +63,42 @@ fn proposal_of(message: &Message) -> Option<&Arc<Proposal>> {
 fn has_no_effect(
     from: &End<'_>,
     to: &End<'_>,
-    message: &Message,
+    message: &FounderMessage,
     proposals: &[Arc<Proposal>],
 ) -> bool {
     let progress = &to.state.progress;
     match message {
         // Gathering starts with the proposal and never again.
-        Message::Promise { proposal, .. } => {
+        FounderMessage::Promise { proposal, .. } => {
             let is_wanted = matches!(progress, Progress::Gathering(signatures) if !signatures.contains_key(from.id));
             !(is_wanted && to.promise(proposal).is_some())
         }
         // A ballot is put to the vote once, when it is new.
-        Message::Vote { proposal, ballot } => {
+        FounderMessage::Vote { proposal, ballot } => {
             let is_wanted = matches!(progress, Progress::Settling { ballot: own, votes, .. }
                 if own == ballot && !votes.contains(from.id));
             !(is_wanted && to.promise(proposal).is_some())
         }
-        Message::InquiryReply { proposal, ballot, .. } => {
+        FounderMessage::InquiryReply { proposal, ballot, .. } => {
             let is_wanted = matches!(progress, Progress::Inquiring { ballot: own, replies }
                 if own == ballot && !replies.contains_key(from.id));
             to.promise(proposal).is_none_or(|promise| {
                 !is_wanted && ballot.round <= to.state.highest_round.max(promise.ballot.round)
             })
         }
-        Message::Born(certificate) => to.is_done_with(certificate.proposal()),
+        FounderMessage::Born(certificate) => to.is_done_with(certificate.proposal()),
         // The receiver always gives the same answer, and the sender ignores it.
-        Message::Propose(proposal) | Message::Inquire { proposal, .. } => {
+        FounderMessage::Propose(proposal) | FounderMessage::Inquire { proposal, .. } => {
             to.is_done_with(proposal) && from.is_done_with(proposal)
         }
-        Message::Settle { proposal, ballot, .. } => {
+        FounderMessage::Settle { proposal, ballot, .. } => {
             to.promise(&proposal.id()).is_some_and(|promise| promise.ballot > *ballot)
                 || to.is_done_with(proposal) && from.is_done_with(proposal)
         }
-        Message::Abandoned(id) => {
+        FounderMessage::Abandoned(id) => {
             let proposal = proposals.iter().find(|proposal| proposal.id() == *id);
             proposal.is_some_and(|proposal| to.is_done_with(proposal))
         }
-        Message::Refuse { .. } => false,
+        FounderMessage::Refuse { .. } => false,
     }
 }

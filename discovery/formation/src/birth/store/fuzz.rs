@@ -3,12 +3,14 @@
 use std::fs;
 use std::sync::Arc;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::ClusterId;
 
 use super::{BirthStore, seal};
 use crate::birth::testing::{certificate, fixed_founders, proposal};
-use crate::birth::{Ballot, BirthRecord, Commitment, Decision, Promise, Vote};
+use crate::birth::{
+    Ballot, BirthCommitment, BirthRecord, Promise, SettlementValue, SettlementVote,
+};
 
 /// The file `birth`: raw, and as its format and content with a correct checksum.
 #[test]
@@ -17,12 +19,13 @@ fn birth_record() {
     let proposal = Arc::new(proposal(&founders));
     let certificate = Arc::new(certificate(&founders));
     let (node, ballot) = (founders[0].node_id(), Ballot { round: 2, by: founders[1].node_id() });
-    let vote = Some(Vote { ballot, decision: Decision::Born(Arc::clone(&certificate)) });
+    let vote =
+        Some(SettlementVote { ballot, decision: SettlementValue::Born(Arc::clone(&certificate)) });
     let commitments = [
-        Commitment::None,
-        Commitment::Promised(Promise { proposal, ballot, vote }),
-        Commitment::Born(certificate),
-        Commitment::Joined(ClusterId::from_bytes([4; 32])),
+        BirthCommitment::None,
+        BirthCommitment::Promised(Promise { proposal, ballot, vote }),
+        BirthCommitment::Born(certificate),
+        BirthCommitment::Joined(ClusterId::from_bytes([4; 32])),
     ];
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("birth");
@@ -43,7 +46,7 @@ fn birth_record() {
             Ok(record) => {
                 fs::write(&path, store.encode(&record)).expect("a small file is written");
                 assert_eq!(store.read().expect("just written"), record);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });

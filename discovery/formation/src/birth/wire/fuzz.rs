@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use muster_fuzz::{Verdict, refused, target};
-use muster_messages::hello::{BirthCertificate, BirthMessage, BirthRequest};
+use muster_fuzz::{FuzzVerdict, refused, target};
+use muster_messages::hello::{BirthCertificate as WireCertificate, BirthMessage, BirthRequest};
 use muster_types::limits::{MAX_ADDRESSES, MAX_FOUNDERS};
 use prost::Message as _;
 
 use super::{from_wire, to_wire};
 use crate::birth::testing::{certificate, fixed_founders, proposal};
-use crate::birth::{Ballot, Certificate, Decision, Message, PromiseSigner as _, Proposal, Vote};
+use crate::birth::{
+    Ballot, BirthCertificate, FounderMessage, PromiseSigner as _, Proposal, SettlementValue,
+    SettlementVote,
+};
 
 #[test]
 fn birth_message() {
@@ -18,23 +21,23 @@ fn birth_message() {
     let certificate = Arc::new(certificate(&founders));
     let id = proposal.id();
     let ballot = Ballot { round: 3, by: founders[1].node_id() };
-    let born = Decision::Born(Arc::clone(&certificate));
+    let born = SettlementValue::Born(Arc::clone(&certificate));
     let signature = founders[0].sign_promise(&id);
     let messages = [
-        Message::Propose(Arc::clone(&proposal)),
-        Message::Promise { proposal: id, signature },
-        Message::Refuse { proposal: id, reason: "later".to_owned() },
-        Message::Inquire { proposal: Arc::clone(&proposal), ballot },
-        Message::InquiryReply {
+        FounderMessage::Propose(Arc::clone(&proposal)),
+        FounderMessage::Promise { proposal: id, signature },
+        FounderMessage::Refuse { proposal: id, reason: "later".to_owned() },
+        FounderMessage::Inquire { proposal: Arc::clone(&proposal), ballot },
+        FounderMessage::InquiryReply {
             proposal: id,
             ballot,
-            vote: Some(Vote { ballot, decision: born.clone() }),
+            vote: Some(SettlementVote { ballot, decision: born.clone() }),
         },
-        Message::Settle { proposal: Arc::clone(&proposal), ballot, decision: born },
-        Message::Settle { proposal, ballot, decision: Decision::Abandoned },
-        Message::Vote { proposal: id, ballot },
-        Message::Born(certificate),
-        Message::Abandoned(id),
+        FounderMessage::Settle { proposal: Arc::clone(&proposal), ballot, decision: born },
+        FounderMessage::Settle { proposal, ballot, decision: SettlementValue::Abandoned },
+        FounderMessage::Vote { proposal: id, ballot },
+        FounderMessage::Born(certificate),
+        FounderMessage::Abandoned(id),
     ];
     let seeds = messages.map(|message| to_wire(&message).encode_to_vec());
     let from = founders[0].public_key();
@@ -48,11 +51,11 @@ fn birth_message() {
         match from_wire(&from, message) {
             Err(error) => refused(error),
             Ok(message) => {
-                if let Message::Propose(proposal) = &message {
+                if let FounderMessage::Propose(proposal) = &message {
                     sound(proposal);
                 }
                 assert_eq!(from_wire(&from, to_wire(&message)), Ok(message));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });
@@ -69,22 +72,22 @@ fn sound(proposal: &Proposal) {
 /// Certificate in its format for the Raft log and for joining nodes.
 #[test]
 fn birth_certificate() {
-    let wire = |count| BirthCertificate::from(&certificate(&fixed_founders(count))).encode_to_vec();
+    let wire = |count| WireCertificate::from(&certificate(&fixed_founders(count))).encode_to_vec();
     target("birth_certificate").seeds([1, 3, 7].map(wire)).longest(8 << 10).run(|bytes| {
-        let wire = match BirthCertificate::decode(bytes) {
+        let wire = match WireCertificate::decode(bytes) {
             Ok(wire) => wire,
             Err(error) => return refused(error),
         };
         let proposal = wire.proposal.clone();
-        match Certificate::try_from(wire) {
+        match BirthCertificate::try_from(wire) {
             Err(error) => refused(error),
             Ok(certificate) => {
                 assert_eq!(certificate.proposal().bytes(), proposal, "the signed bytes are kept");
                 certificate.verify().expect("an accepted certificate is signed by all");
                 sound(certificate.proposal());
-                let again = Certificate::try_from(BirthCertificate::from(&certificate));
+                let again = BirthCertificate::try_from(WireCertificate::from(&certificate));
                 assert_eq!(again, Ok(certificate));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
         }
     });

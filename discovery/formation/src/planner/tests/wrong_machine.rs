@@ -52,7 +52,7 @@ fn a_machine_whose_clock_was_never_set_neither_founds_nor_joins() {
     scenario.reaches(&[2], MET);
     assert_eq!(scenario.waits(MET), unset);
     scenario.planner.on_clock(UnixMillis::from_millis(1_900_000_000_000));
-    assert!(matches!(scenario.decide(MET), Action::Join(_)));
+    assert!(matches!(scenario.decide(MET), FormationAction::Join(_)));
 }
 
 /// Machines with a bridge announced its address, which all of them had. They were born, and none reached

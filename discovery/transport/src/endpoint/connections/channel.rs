@@ -12,9 +12,9 @@ use tokio::sync::{OnceCell, mpsc, oneshot, watch};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::peer::{Lane, PeerConnection, PeerConnectionState};
+use super::peer::{ConnectionLane, PeerConnection, PeerConnectionState};
 use super::request::EndpointRequest;
-use crate::endpoint::rpc::deadline::Deadline;
+use crate::endpoint::rpc::deadline::RpcDeadline;
 
 /// Channel for calls to one member, whether reachable now or not. Cheap to create and clone.
 ///
@@ -28,13 +28,17 @@ use crate::endpoint::rpc::deadline::Deadline;
 #[derive(Debug, Clone)]
 pub struct NodeChannel {
     peer: NodeId,
-    lane: Lane,
+    lane: ConnectionLane,
     inbox: mpsc::Sender<EndpointRequest>,
     state: Arc<OnceCell<watch::Receiver<PeerConnectionState>>>,
 }
 
 impl NodeChannel {
-    pub(crate) fn new(peer: NodeId, lane: Lane, inbox: mpsc::Sender<EndpointRequest>) -> Self {
+    pub(crate) fn new(
+        peer: NodeId,
+        lane: ConnectionLane,
+        inbox: mpsc::Sender<EndpointRequest>,
+    ) -> Self {
         Self { peer, lane, inbox, state: Arc::default() }
     }
 
@@ -89,7 +93,7 @@ impl tower::Service<http::Request<Body>> for NodeChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let deadline = Deadline::of(request.headers());
+        let deadline = RpcDeadline::of(request.headers());
         Box::pin(deadline.enforce(self.peer.short(), self.clone().send(request)))
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn max_silent_samples(round_trip: Duration) -> u32 {
 
 /// Counters of one connection at one sample.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counters {
+pub(crate) struct ConnectionCounters {
     /// UDP datagrams received.
     pub(crate) received: u64,
     /// Frames sent that the peer must acknowledge.
@@ -41,7 +41,7 @@ pub(crate) struct Counters {
     pub(crate) streams: u64,
 }
 
-impl Counters {
+impl ConnectionCounters {
     pub(crate) fn of(connection: &quinn::Connection) -> Self {
         let stats = connection.stats();
         let (sent, received) = (&stats.frame_tx, &stats.frame_rx);
@@ -60,12 +60,12 @@ impl Counters {
 /// Silence detector of one connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeadPeerDetector {
-    last: Counters,
+    last: ConnectionCounters,
     silent: u32,
 }
 
 impl DeadPeerDetector {
-    pub(crate) fn new(first: Counters) -> Self {
+    pub(crate) fn new(first: ConnectionCounters) -> Self {
         Self { last: first, silent: 0 }
     }
 
@@ -74,7 +74,7 @@ impl DeadPeerDetector {
     ///
     /// Counts samples, not seconds: a node that was itself starved of CPU must not report its peers
     /// dead.
-    pub(crate) fn sample(&mut self, now: Counters) -> u32 {
+    pub(crate) fn sample(&mut self, now: ConnectionCounters) -> u32 {
         if now.received != self.last.received {
             self.last = now;
             self.silent = 0;
@@ -89,8 +89,8 @@ impl DeadPeerDetector {
 mod tests {
     use super::*;
 
-    fn at(received: u64, ack_eliciting: u64) -> Counters {
-        Counters { received, ack_eliciting, ..Counters::default() }
+    fn at(received: u64, ack_eliciting: u64) -> ConnectionCounters {
+        ConnectionCounters { received, ack_eliciting, ..ConnectionCounters::default() }
     }
 
     #[test]

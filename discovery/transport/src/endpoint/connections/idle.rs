@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::dead_peer::Counters;
+use super::dead_peer::ConnectionCounters;
 
 /// Sessions without a call that a node keeps. Above it, the least recently used one is closed. Gossip
 /// probes 12 members and is probed by about as many.
@@ -19,17 +19,21 @@ const FIRST_CALL_TIME: Duration = Duration::from_secs(10);
 /// Latest use of a session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Usage {
-    counters: Counters,
+    counters: ConnectionCounters,
     changed: Instant,
     is_between_workers: bool,
 }
 
 impl Usage {
-    pub(super) fn new(counters: Counters, is_between_workers: bool, now: Instant) -> Self {
+    pub(super) fn new(
+        counters: ConnectionCounters,
+        is_between_workers: bool,
+        now: Instant,
+    ) -> Self {
         Self { counters, changed: now, is_between_workers }
     }
 
-    pub(super) fn sample(&mut self, counters: Counters, now: Instant) {
+    pub(super) fn sample(&mut self, counters: ConnectionCounters, now: Instant) {
         if counters.datagrams != self.counters.datagrams {
             self.changed = now;
         }
@@ -67,23 +71,28 @@ mod tests {
     fn the_least_recently_used_session_without_a_call_is_closed() {
         let start = Instant::now();
         let second = |n: usize| start + Duration::from_secs(n as u64);
-        let new = |n| (n, Usage::new(Counters::default(), true, second(n)));
+        let new = |n| (n, Usage::new(ConnectionCounters::default(), true, second(n)));
         let mut sessions: Vec<_> = (0..MAX_DATAGRAM_SESSIONS).map(new).collect();
         let now = second(100);
         assert!(surplus(sessions.iter().copied(), now).is_empty());
         sessions.push(new(60));
         assert_eq!(surplus(sessions.iter().copied(), now), [0]);
-        sessions[0].1.sample(Counters { datagrams: 1, ..Counters::default() }, second(70));
+        sessions[0].1.sample(
+            ConnectionCounters { datagrams: 1, ..ConnectionCounters::default() },
+            second(70),
+        );
         assert_eq!(surplus(sessions.iter().copied(), now), [1]);
         sessions.push(new(61));
-        sessions[1].1.sample(Counters { streams: 1, ..Counters::default() }, second(70));
+        sessions[1]
+            .1
+            .sample(ConnectionCounters { streams: 1, ..ConnectionCounters::default() }, second(70));
         assert_eq!(surplus(sessions.iter().copied(), now), [2], "session 1 had a call");
     }
 
     #[test]
     fn a_new_session_with_a_control_plane_node_waits_for_its_first_call() {
         let now = Instant::now();
-        let new = |n| (n, Usage::new(Counters::default(), false, now));
+        let new = |n| (n, Usage::new(ConnectionCounters::default(), false, now));
         let sessions = || (0..=MAX_DATAGRAM_SESSIONS).map(new);
         assert!(surplus(sessions(), now).is_empty());
         assert_eq!(surplus(sessions(), now + FIRST_CALL_TIME).len(), 1);

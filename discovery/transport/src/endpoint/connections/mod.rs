@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::close::{CloseCode, DisconnectReason};
-use super::tls::trust::Directory;
-use dead_peer::{Counters, DeadPeerDetector, max_silent_samples};
+use super::tls::trust::MemberDirectory;
+use dead_peer::{ConnectionCounters, DeadPeerDetector, max_silent_samples};
 use idle::Usage;
 use peer::{PeerConnection, PeerConnectionState};
 
@@ -150,7 +150,7 @@ impl PeerConnections {
     pub(crate) fn connect(
         &mut self,
         peer: NodeId,
-        directory: &Directory,
+        directory: &MemberDirectory,
         now: Instant,
     ) -> Option<DialPlan> {
         let entry = self.entries.entry(peer).or_default();
@@ -202,7 +202,7 @@ impl PeerConnections {
         if entry.live.len() >= MAX_PER_PEER {
             CloseCode::Replaced.close(entry.live.remove(0).link.connection());
         }
-        let counters = Counters::of(link.connection());
+        let counters = ConnectionCounters::of(link.connection());
         let detector = DeadPeerDetector::new(counters);
         let usage = Usage::new(counters, origin.is_between_workers, origin.opened);
         entry.live.push(LiveConnection { id, link, origin, detector, usage });
@@ -223,7 +223,7 @@ impl PeerConnections {
         let live = live.filter(|live| live.is_usable());
         for link in idle::surplus(live.map(|live| (&live.link, live.usage)), now) {
             // A call may have begun since the last sample.
-            if Counters::of(link.connection()).streams == 0 {
+            if ConnectionCounters::of(link.connection()).streams == 0 {
                 CloseCode::Idle.close(link.connection());
             }
         }
@@ -263,7 +263,7 @@ impl PeerConnections {
         &mut self,
         peer: NodeId,
         datagram: Bytes,
-        directory: &Directory,
+        directory: &MemberDirectory,
         now: Instant,
     ) -> Option<DialPlan> {
         let entry = self.entries.entry(peer).or_default();
@@ -288,7 +288,7 @@ impl PeerConnections {
         &mut self,
         peer: NodeId,
         datagram: Bytes,
-        directory: &Directory,
+        directory: &MemberDirectory,
         now: Instant,
     ) -> Option<DialPlan> {
         let entry = self.entries.entry(peer).or_default();
@@ -307,13 +307,13 @@ impl PeerConnections {
 
     /// Closes silent, replaced and idle connections. Forgets peers that left, and those about which
     /// nothing is known, unless a caller uses them.
-    pub(crate) fn check(&mut self, directory: &Directory, now: Instant) {
+    pub(crate) fn check(&mut self, directory: &MemberDirectory, now: Instant) {
         let me = self.me;
         for (peer, entry) in &mut self.entries {
             let preferred = entry.preferred(me < *peer).map(|live| live.id);
             for live in &mut entry.live {
                 let connection = live.link.connection();
-                let counters = Counters::of(connection);
+                let counters = ConnectionCounters::of(connection);
                 live.usage.sample(counters, now);
                 if live.detector.sample(counters) >= max_silent_samples(connection.rtt()) {
                     CloseCode::Silent.close(connection);

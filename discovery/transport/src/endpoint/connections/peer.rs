@@ -9,11 +9,11 @@ use tokio::sync::OnceCell;
 use tonic::Status;
 
 use crate::endpoint::close::{CloseCode, DisconnectReason};
-use crate::endpoint::rpc::http2::{Http2Executor, Limits, StreamChannel, connect, stream};
+use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect, stream};
 
 /// Stream of the connection that a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum ConnectionLane {
     /// Small calls that must not wait.
     Calls,
     /// Snapshots and other bulk transfers, on a separate stream with lower priority.
@@ -70,12 +70,12 @@ impl PeerConnection {
         self.connection.close_reason().is_none()
     }
 
-    pub(crate) async fn lane(&self, lane: Lane) -> Result<StreamChannel, Status> {
+    pub(crate) async fn lane(&self, lane: ConnectionLane) -> Result<StreamChannel, Status> {
         let (slot, priority, limits) = match lane {
-            Lane::Calls => (&self.calls, 1, Limits::NODE),
-            Lane::Bulk => (&self.bulk, 0, Limits::NODE),
-            Lane::Operators => (&self.operators, 0, Limits::OPERATORS),
-            Lane::Releases => (&self.releases, 0, Limits::NODE),
+            ConnectionLane::Calls => (&self.calls, 1, Http2Limits::NODE),
+            ConnectionLane::Bulk => (&self.bulk, 0, Http2Limits::NODE),
+            ConnectionLane::Operators => (&self.operators, 0, Http2Limits::OPERATORS),
+            ConnectionLane::Releases => (&self.releases, 0, Http2Limits::NODE),
         };
         let open = async || {
             let (send, receive) =

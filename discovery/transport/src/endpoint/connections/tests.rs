@@ -3,7 +3,7 @@
 use muster_types::{PublicKey, Role};
 
 use super::*;
-use crate::endpoint::tls::trust::Peer;
+use crate::endpoint::tls::trust::DirectoryEntry;
 
 fn origin(dialled_by_us: bool, after: u64, t0: Instant) -> ConnectionOrigin {
     let opened = t0 + Duration::from_secs(after);
@@ -33,13 +33,13 @@ fn a_peer_that_dials_again_later_has_lost_the_old_connection() {
 fn optional_datagrams_make_few_dials_and_block_no_other_dial() {
     let now = Instant::now();
     let ids: Vec<_> = (2..=9).map(|n| NodeId::from_bytes([n; 32])).collect();
-    let peer = |id: &NodeId| Peer {
+    let peer = |id: &NodeId| DirectoryEntry {
         public_key: PublicKey::from_bytes([id.as_bytes()[0]; 32]),
         name: "a".parse().unwrap(),
         role: Role::Worker,
         addresses: Vec::new(),
     };
-    let directory: Directory = ids.iter().map(|id| (*id, peer(id).into())).collect();
+    let directory: MemberDirectory = ids.iter().map(|id| (*id, peer(id).into())).collect();
     let mut connections = PeerConnections::new(NodeId::from_bytes([1; 32]));
     let send_optional = |connections: &mut PeerConnections, id| {
         connections.send_optional(id, Bytes::new(), &directory, now).is_some()
@@ -67,15 +67,15 @@ fn a_connection_to_a_non_member_fails_without_a_dial() {
     let (me, stranger) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
     let mut connections = PeerConnections::new(me);
     let state = connections.subscribe(stranger);
-    assert!(connections.connect(stranger, &Directory::new(), Instant::now()).is_none());
+    assert!(connections.connect(stranger, &MemberDirectory::new(), Instant::now()).is_none());
     assert_eq!(state.borrow().failed_dials, 1);
     assert!(
         connections
-            .send_datagram(stranger, Bytes::new(), &Directory::new(), Instant::now())
+            .send_datagram(stranger, Bytes::new(), &MemberDirectory::new(), Instant::now())
             .is_none()
     );
     drop(state);
-    connections.check(&Directory::new(), Instant::now());
+    connections.check(&MemberDirectory::new(), Instant::now());
     assert!(connections.entries.is_empty());
 }
 
@@ -83,13 +83,13 @@ fn a_connection_to_a_non_member_fails_without_a_dial() {
 #[test]
 fn a_failed_dial_is_forgotten_after_a_while() {
     let (now, id) = (Instant::now(), NodeId::from_bytes([2; 32]));
-    let peer = Peer {
+    let peer = DirectoryEntry {
         public_key: PublicKey::from_bytes([2; 32]),
         name: "a".parse().unwrap(),
         role: Role::Worker,
         addresses: Vec::new(),
     };
-    let directory = Directory::from([(id, Arc::new(peer))]);
+    let directory = MemberDirectory::from([(id, Arc::new(peer))]);
     let mut connections = PeerConnections::new(NodeId::from_bytes([1; 32]));
     assert!(connections.connect(id, &directory, now).is_some());
     connections.on_dial_failed(id, DisconnectReason::new("no answer"), now);

@@ -7,7 +7,7 @@ use tonic::Status;
 
 /// Peer of the session that a request came over. Its key was proved in the TLS handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Caller {
+pub struct RpcCaller {
     pub node_id: NodeId,
     pub public_key: PublicKey,
     /// Role in the directory. Always present on `muster-node/1`; on `muster-hello/1` only when the
@@ -17,7 +17,7 @@ pub struct Caller {
     pub remote: SocketAddr,
 }
 
-impl Caller {
+impl RpcCaller {
     /// Returns the caller of a request.
     ///
     /// # Errors

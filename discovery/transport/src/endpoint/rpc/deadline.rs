@@ -9,9 +9,9 @@ use tonic::Status;
 
 /// Time that the caller waits for the beginning of the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Deadline(Option<Duration>);
+pub(crate) struct RpcDeadline(Option<Duration>);
 
-impl Deadline {
+impl RpcDeadline {
     pub(crate) fn of(headers: &http::HeaderMap) -> Self {
         Self(timeout_of(headers))
     }

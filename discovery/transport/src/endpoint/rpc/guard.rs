@@ -8,11 +8,11 @@ use muster_types::Role;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
-use super::caller::Caller;
-use super::http2::Authorize;
-use crate::endpoint::auth::{RejectReason, Rejection, SessionAuthorizer};
+use super::caller::RpcCaller;
+use super::http2::AuthorizeCall;
+use crate::endpoint::auth::{PeerRejection, RejectReason, SessionAuthorizer};
 use crate::endpoint::tls::handshake::PeerKey;
-use crate::endpoint::tls::trust::Trust;
+use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
@@ -38,8 +38,8 @@ pub(crate) const MAX_WORKER_REQUEST: usize = 16 << 10;
 pub(crate) struct NodeGuard {
     pub(crate) peer: PeerKey,
     pub(crate) connection: quinn::Connection,
-    pub(crate) trust: watch::Receiver<Arc<Trust>>,
-    pub(crate) rejections: Option<mpsc::Sender<Rejection>>,
+    pub(crate) trust: watch::Receiver<Arc<ClusterTrust>>,
+    pub(crate) rejections: Option<mpsc::Sender<PeerRejection>>,
 }
 
 /// Authorises the calls of a hello session.
@@ -47,21 +47,21 @@ pub(crate) struct NodeGuard {
 pub(crate) struct HelloGuard<A> {
     pub(crate) peer: PeerKey,
     pub(crate) connection: quinn::Connection,
-    pub(crate) trust: watch::Receiver<Arc<Trust>>,
+    pub(crate) trust: watch::Receiver<Arc<ClusterTrust>>,
     pub(crate) auth: A,
     /// Notified of every call: the session is in use.
     pub(crate) activity: watch::Sender<()>,
 }
 
 impl PeerKey {
-    fn caller(&self, role: Option<Role>, connection: &quinn::Connection) -> Caller {
+    fn caller(&self, role: Option<Role>, connection: &quinn::Connection) -> RpcCaller {
         let Self { node_id, public_key } = *self;
         let at = connection.remote_address();
         let remote = SocketAddr::new(at.ip().to_canonical(), at.port());
-        Caller { node_id, public_key, role, remote }
+        RpcCaller { node_id, public_key, role, remote }
     }
 
-    fn role(&self, trust: &watch::Receiver<Arc<Trust>>) -> Option<Role> {
+    fn role(&self, trust: &watch::Receiver<Arc<ClusterTrust>>) -> Option<Role> {
         trust.borrow().directory.get(&self.node_id).map(|member| member.role)
     }
 }
@@ -70,16 +70,16 @@ fn denied() -> Status {
     Status::permission_denied("")
 }
 
-impl Authorize for NodeGuard {
+impl AuthorizeCall for NodeGuard {
     fn authorize<B>(&self, mut request: http::Request<B>) -> Result<http::Request<B>, Box<Status>> {
         let role = self.peer.role(&self.trust).ok_or_else(|| Box::new(denied()))?;
         if role == Role::Worker && !WORKER_CALLS.contains(&request.uri().path()) {
             let why = "only control-plane members may call this";
             if let Some(rejections) = &self.rejections {
-                let Caller { remote, public_key, .. } = self.peer.caller(None, &self.connection);
+                let RpcCaller { remote, public_key, .. } = self.peer.caller(None, &self.connection);
                 let reason = RejectReason::NotForWorkers;
                 // Dropped when the queue is full: a call never waits for the audit log.
-                rejections.try_send(Rejection { remote, public_key, token: None, reason }).ok();
+                rejections.try_send(PeerRejection { remote, public_key, token: None, reason }).ok();
             }
             return Err(Box::new(Status::permission_denied(why)));
         }
@@ -93,7 +93,7 @@ impl Authorize for NodeGuard {
     }
 }
 
-impl<A: SessionAuthorizer> Authorize for HelloGuard<A> {
+impl<A: SessionAuthorizer> AuthorizeCall for HelloGuard<A> {
     fn authorize<B>(&self, mut request: http::Request<B>) -> Result<http::Request<B>, Box<Status>> {
         if !self.auth.may_call(request.uri().path()) {
             return Err(Box::new(denied()));

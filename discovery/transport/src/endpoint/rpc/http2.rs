@@ -18,16 +18,16 @@ use tonic::body::Body;
 use tower::Service as _;
 use tower::util::BoxCloneSyncService;
 
-use super::deadline::Deadline;
+use super::deadline::RpcDeadline;
 use crate::endpoint::close::DisconnectReason;
 
 /// One stream, in the form that HTTP/2 needs.
-pub(crate) type Stream = TokioIo<Join<quinn::RecvStream, quinn::SendStream>>;
+pub(crate) type QuicStreamIo = TokioIo<Join<quinn::RecvStream, quinn::SendStream>>;
 
 /// Sending half of a client connection: cheap to clone, one per lane.
-pub(crate) type Sender = hyper::client::conn::http2::SendRequest<Body>;
+pub(crate) type Http2Sender = hyper::client::conn::http2::SendRequest<Body>;
 
-pub(crate) fn stream(send: quinn::SendStream, receive: quinn::RecvStream) -> Stream {
+pub(crate) fn stream(send: quinn::SendStream, receive: quinn::RecvStream) -> QuicStreamIo {
     TokioIo::new(tokio::io::join(receive, send))
 }
 
@@ -57,7 +57,7 @@ where
 
 /// Limits that HTTP/2 grants the peer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct Http2Limits {
     /// Concurrent calls on one stream.
     calls: u32,
     /// Bytes of one call that may wait unread.
@@ -68,7 +68,7 @@ pub(crate) struct Limits {
     unsent: usize,
 }
 
-impl Limits {
+impl Http2Limits {
     pub(crate) const HELLO: Self =
         Self { calls: 4, window: 64 << 10, total_window: 64 << 10, unsent: 64 << 10 };
     pub(crate) const NODE: Self =
@@ -86,7 +86,7 @@ const MAX_HEADERS: u32 = 8 << 10;
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Authorises a call before its body is read.
-pub(crate) trait Authorize: Clone + Send + Sync + 'static {
+pub(crate) trait AuthorizeCall: Clone + Send + Sync + 'static {
     /// Returns the call with its extensions filled in, or the error that rejects it.
     fn authorize<B>(&self, request: http::Request<B>) -> Result<http::Request<B>, Box<Status>>;
 
@@ -97,10 +97,10 @@ pub(crate) trait Authorize: Clone + Send + Sync + 'static {
 }
 
 /// Serves one stream until the peer closes it or the connection is lost.
-pub(crate) async fn serve<A: Authorize>(
-    io: Stream,
-    service: Guarded<A>,
-    limits: Limits,
+pub(crate) async fn serve<A: AuthorizeCall>(
+    io: QuicStreamIo,
+    service: GuardedService<A>,
+    limits: Http2Limits,
     tasks: Http2Executor,
 ) -> Result<(), hyper::Error> {
     hyper::server::conn::http2::Builder::new(tasks)
@@ -117,10 +117,10 @@ pub(crate) async fn serve<A: Authorize>(
 
 /// Opens the client end. The connection runs in `tasks` and ends when the last sender is dropped.
 pub(crate) async fn connect(
-    io: Stream,
-    limits: Limits,
+    io: QuicStreamIo,
+    limits: Http2Limits,
     tasks: Http2Executor,
-) -> hyper::Result<Sender> {
+) -> hyper::Result<Http2Sender> {
     let (sender, connection) = hyper::client::conn::http2::Builder::new(tasks.clone())
         .timer(TokioTimer::new())
         .initial_stream_window_size(limits.window)
@@ -135,10 +135,10 @@ pub(crate) async fn connect(
 }
 
 /// Handler of an ALPN's calls: a generated gRPC server.
-pub type Service = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
+pub type GrpcHandler = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 /// Wraps a generated gRPC server, with its message limits set, for [`crate::endpoint::EndpointTask::run`].
-pub fn service<S>(server: S) -> Service
+pub fn service<S>(server: S) -> GrpcHandler
 where
     S: tower::Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
@@ -149,8 +149,8 @@ where
 
 /// Service of an ALPN behind the authorisation of each call.
 #[derive(Debug, Clone)]
-pub(crate) struct Guarded<A> {
-    pub(crate) service: Service,
+pub(crate) struct GuardedService<A> {
+    pub(crate) service: GrpcHandler,
     pub(crate) guard: A,
     /// Maximum time of one call until its reply begins.
     pub(crate) timeout: Option<Duration>,
@@ -158,7 +158,7 @@ pub(crate) struct Guarded<A> {
 
 type ResponseFuture<E> = Pin<Box<dyn Future<Output = Result<http::Response<Body>, E>> + Send>>;
 
-impl<A: Authorize> hyper::service::Service<http::Request<Incoming>> for Guarded<A> {
+impl<A: AuthorizeCall> hyper::service::Service<http::Request<Incoming>> for GuardedService<A> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = ResponseFuture<Infallible>;
@@ -187,7 +187,7 @@ impl<A: Authorize> hyper::service::Service<http::Request<Incoming>> for Guarded<
 /// UNAVAILABLE.
 #[derive(Debug, Clone)]
 pub struct StreamChannel {
-    pub(crate) sender: Sender,
+    pub(crate) sender: Http2Sender,
     pub(crate) connection: quinn::Connection,
 }
 
@@ -246,7 +246,7 @@ impl tower::Service<http::Request<Body>> for StreamChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let deadline = Deadline::of(request.headers());
+        let deadline = RpcDeadline::of(request.headers());
         let remote = self.connection.remote_address();
         Box::pin(deadline.enforce(remote, self.clone().send(request)))
     }
@@ -254,7 +254,7 @@ impl tower::Service<http::Request<Body>> for StreamChannel {
 
 #[cfg(test)]
 mod tests {
-    use muster_pki::identity::Identity;
+    use muster_pki::identity::IdentityKey;
 
     use super::*;
 
@@ -262,7 +262,7 @@ mod tests {
     async fn a_call_that_hyper_never_answers_ends_with_its_connection() {
         let node = muster_kit::TestNode::start("127.0.0.1:0");
         let (quic, config) =
-            muster_kit::raw_client::raw_client(b"muster-hello/1", Some(&Identity::generate()));
+            muster_kit::raw_client::raw_client(b"muster-hello/1", Some(&IdentityKey::generate()));
         let connection =
             quic.connect_with(config, node.address, "muster.internal").unwrap().await.unwrap();
         let (send, receive) = connection.open_bi().await.unwrap();

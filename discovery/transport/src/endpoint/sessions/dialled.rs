@@ -11,10 +11,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::endpoint::auth::ChannelBinding;
 use crate::endpoint::close::CloseCode;
 use crate::endpoint::connections::dead_peer::{
-    CHECK_INTERVAL, Counters, DeadPeerDetector, max_silent_samples,
+    CHECK_INTERVAL, ConnectionCounters, DeadPeerDetector, max_silent_samples,
 };
-use crate::endpoint::rpc::http2::{Http2Executor, Limits, StreamChannel, connect, stream};
-use crate::endpoint::tls::handshake::{Handshake, exporter};
+use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect, stream};
+use crate::endpoint::tls::handshake::{CompletedHandshake, exporter};
 
 /// Session with a listener on `muster-hello/1`. It closes when dropped, and about three seconds
 /// after the listener falls silent.
@@ -42,15 +42,15 @@ impl Drop for DialledSession {
 
 impl DialledSession {
     pub(crate) async fn open(
-        handshake: Handshake,
+        handshake: CompletedHandshake,
         me: PublicKey,
     ) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let Handshake { connection, peer, .. } = handshake;
+        let CompletedHandshake { connection, peer, .. } = handshake;
         let exporter = exporter(&connection).ok_or("the session has no keying material")?;
         let stop = CancellationToken::new();
         let tasks = Http2Executor::new(stop.clone());
         let (send, receive) = connection.open_bi().await?;
-        let sender = connect(stream(send, receive), Limits::HELLO, tasks.clone()).await?;
+        let sender = connect(stream(send, receive), Http2Limits::HELLO, tasks.clone()).await?;
         hyper::rt::Executor::execute(&tasks, close_when_silent(connection.clone()));
         let channel = StreamChannel { sender, connection: connection.clone() };
         let binding = ChannelBinding { exporter, dialer: me, listener: peer.public_key };
@@ -87,10 +87,12 @@ impl DialledSession {
 pub(crate) async fn close_when_silent(connection: quinn::Connection) {
     let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
     check_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut detector = DeadPeerDetector::new(Counters::of(&connection));
+    let mut detector = DeadPeerDetector::new(ConnectionCounters::of(&connection));
     while connection.close_reason().is_none() {
         check_timer.tick().await;
-        if detector.sample(Counters::of(&connection)) >= max_silent_samples(connection.rtt()) {
+        if detector.sample(ConnectionCounters::of(&connection))
+            >= max_silent_samples(connection.rtt())
+        {
             CloseCode::Silent.close(&connection);
         }
     }

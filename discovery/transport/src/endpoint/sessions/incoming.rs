@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::time::Instant;
 
-use crate::endpoint::tls::trust::Directory;
+use crate::endpoint::tls::trust::MemberDirectory;
 use crate::limits::SourceAddress;
 
 /// The addresses in the directory, and their latest incoming handshakes.
@@ -20,7 +20,7 @@ pub(crate) struct IncomingHandshakes {
 
 impl IncomingHandshakes {
     /// Replaces the addresses, and keeps the times of those that remain.
-    pub(crate) fn set_directory(&mut self, directory: &Directory) {
+    pub(crate) fn set_directory(&mut self, directory: &MemberDirectory) {
         let addresses = directory.values().flat_map(|peer| &peer.addresses);
         let mut addresses: Vec<_> = addresses.map(|address| address.ip().to_canonical()).collect();
         addresses.sort_unstable();
@@ -56,19 +56,19 @@ mod tests {
     use muster_types::{NodeId, PublicKey, Role};
 
     use super::*;
-    use crate::endpoint::tls::trust::Peer;
+    use crate::endpoint::tls::trust::DirectoryEntry;
 
     #[test]
     fn only_addresses_of_the_directory_are_remembered() {
         let ip = |last: u8| IpAddr::from([192, 0, 2, last]);
         let directory = |last: u8| {
-            let peer = Peer {
+            let peer = DirectoryEntry {
                 public_key: PublicKey::from_bytes([1; 32]),
                 name: "a".parse().unwrap(),
                 role: Role::ControlPlane,
                 addresses: vec![(ip(1), 50_000).into(), (ip(last), 50_000).into()],
             };
-            Directory::from([(NodeId::from_bytes([1; 32]), peer.into())])
+            MemberDirectory::from([(NodeId::from_bytes([1; 32]), peer.into())])
         };
         let (mut incoming, now) = (IncomingHandshakes::default(), Instant::now());
         incoming.record(ip(1), now);
@@ -88,14 +88,15 @@ mod tests {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
         let known =
             ["[2001:db8:0:2::9]:1", "[::ffff:192.0.2.7]:1", "[2001:db8::9]:1", "192.0.2.1:1"];
-        let peer = Peer {
+        let peer = DirectoryEntry {
             public_key: PublicKey::from_bytes([1; 32]),
             name: "a".parse().unwrap(),
             role: Role::Worker,
             addresses: known.map(address).to_vec(),
         };
         let mut incoming = IncomingHandshakes::default();
-        incoming.set_directory(&Directory::from([(NodeId::from_bytes([1; 32]), peer.into())]));
+        incoming
+            .set_directory(&MemberDirectory::from([(NodeId::from_bytes([1; 32]), peer.into())]));
         let is_member = |text: &str| incoming.is_member_source(SourceAddress::from(address(text)));
         assert!(known.into_iter().all(is_member));
         assert!(is_member("192.0.2.7:2") && is_member("[2001:db8::1]:2"));

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::incoming::IncomingHandshakes;
 use super::proof::{ProofOutcome, WatchedSession};
-use super::serve::{ServedConnection, Services};
+use super::serve::{AlpnServices, ServedConnection};
 use crate::endpoint::auth::{ChannelBinding, SessionAuthorizer};
 use crate::endpoint::close::{CloseCode, DisconnectReason};
 use crate::endpoint::connections::dead_peer::CHECK_INTERVAL;
@@ -25,14 +25,14 @@ use crate::endpoint::connections::request::EndpointRequest;
 use crate::endpoint::connections::{ConnectionOrigin, DialPlan, PeerConnections, SessionId};
 use crate::endpoint::parameters::{HANDSHAKE_TIMEOUT, HELLO_CALL_TIMEOUT, apply_member_limits};
 use crate::endpoint::rpc::guard::{HelloGuard, NodeGuard};
-use crate::endpoint::rpc::http2::Guarded;
-use crate::endpoint::tls::Tls;
-use crate::endpoint::tls::handshake::{Alpn, Handshake, exporter};
-use crate::endpoint::tls::trust::Trust;
+use crate::endpoint::rpc::http2::GuardedService;
+use crate::endpoint::tls::TlsInputs;
+use crate::endpoint::tls::handshake::{Alpn, CompletedHandshake, exporter};
+use crate::endpoint::tls::trust::ClusterTrust;
 use crate::limits::handshakes::{
     HandshakeDecision, HandshakeLimiter, HandshakePermit, HandshakeRequest,
 };
-use crate::limits::{ConcurrencyLimiter, Permit, RateLimiter, SourceAddress};
+use crate::limits::{ConcurrencyLimiter, ConcurrencyPermit, RateLimiter, SourceAddress};
 
 /// Limits on authenticated hello sessions, in total and per identity.
 const MAX_AUTHENTICATED: usize = 1024;
@@ -53,11 +53,11 @@ enum TaskOutput<A> {
     HandshakeDone {
         permit: HandshakePermit,
         from: SocketAddr,
-        outcome: Result<Handshake, String>,
+        outcome: Result<CompletedHandshake, String>,
     },
     Dialled {
         peer: NodeId,
-        outcome: Result<Handshake, DialError>,
+        outcome: Result<CompletedHandshake, DialError>,
     },
     ProofPhaseDone {
         id: SessionId,
@@ -67,7 +67,7 @@ enum TaskOutput<A> {
     },
     HelloSessionEnded {
         id: SessionId,
-        permit: Option<Permit<NodeId>>,
+        permit: Option<ConcurrencyPermit<NodeId>>,
         why: DisconnectReason,
     },
     NodeSessionEnded {
@@ -86,9 +86,9 @@ struct SessionEntry {
 #[derive(Debug)]
 pub(crate) struct SessionManager<A> {
     quic: quinn::Endpoint,
-    tls: Tls,
+    tls: TlsInputs,
     me: PublicKey,
-    services: Services<A>,
+    services: AlpnServices<A>,
     connections: PeerConnections,
     handshake_limiter: HandshakeLimiter,
     failed_proofs: RateLimiter<SourceAddress>,
@@ -98,16 +98,16 @@ pub(crate) struct SessionManager<A> {
     last_id: u64,
     tasks: JoinSet<TaskOutput<A>>,
     /// Last applied credentials and directory, to detect members that left.
-    known: Arc<Trust>,
+    known: Arc<ClusterTrust>,
     incoming_handshakes: IncomingHandshakes,
 }
 
 impl<A: SessionAuthorizer> SessionManager<A> {
     pub(crate) fn new(
         quic: quinn::Endpoint,
-        tls: Tls,
+        tls: TlsInputs,
         me: PublicKey,
-        services: Services<A>,
+        services: AlpnServices<A>,
     ) -> Self {
         let known = Arc::clone(&services.trust.borrow());
         let mut incoming_handshakes = IncomingHandshakes::default();
@@ -200,7 +200,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             let outcome = async {
                 let connection = race(&quic, &config, &addresses).await?;
                 let address = connection.remote_address();
-                Handshake::of(connection).map_err(|why| DialError::Failed { address, why })
+                CompletedHandshake::of(connection).map_err(|why| DialError::Failed { address, why })
             };
             TaskOutput::Dialled { peer, outcome: outcome.await }
         });
@@ -228,7 +228,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             let handshake = async {
                 let connecting = incoming.accept_with(config).map_err(|e| e.to_string())?;
                 let connection = connecting.await.map_err(|e| e.to_string())?;
-                Handshake::of(connection)
+                CompletedHandshake::of(connection)
             };
             let outcome = timeout(HANDSHAKE_TIMEOUT, handshake).await;
             let outcome = outcome.unwrap_or_else(|_| Err("handshake timed out".to_owned()));
@@ -279,8 +279,8 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     }
 
     /// Starts serving a connection on `muster-node/1`, dialled by either side.
-    fn start_node_session(&mut self, handshake: Handshake, dialled_by_us: bool) {
-        let Handshake { connection, peer, .. } = handshake;
+    fn start_node_session(&mut self, handshake: CompletedHandshake, dialled_by_us: bool) {
+        let CompletedHandshake { connection, peer, .. } = handshake;
         let node_id = peer.node_id;
         if !self.known.directory.contains_key(&node_id) {
             CloseCode::NotAMember.close(&connection);
@@ -298,7 +298,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             rejections: self.services.rejections.clone(),
         };
         let service = self.services.node.clone();
-        let service = Guarded { service, guard, timeout: None };
+        let service = GuardedService { service, guard, timeout: None };
         let served = ServedConnection::node(service, self.services.datagram_sink.clone());
         let id = self.next_id();
         let link = Arc::new(PeerConnection::new(connection.clone(), served.tasks.clone()));
@@ -318,8 +318,8 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     }
 
     /// Starts serving `muster-hello/1`. The session holds its permit until it has proved the token.
-    fn start_hello_session(&mut self, handshake: Handshake, permit: HandshakePermit) {
-        let Handshake { connection, peer, .. } = handshake;
+    fn start_hello_session(&mut self, handshake: CompletedHandshake, permit: HandshakePermit) {
+        let CompletedHandshake { connection, peer, .. } = handshake;
         let source = SourceAddress::from(connection.remote_address());
         let is_blocked = self.failed_proofs.is_limited(&source, Instant::now().into_std());
         let (false, Some(exporter)) = (is_blocked, exporter(&connection)) else {
@@ -337,8 +337,11 @@ impl<A: SessionAuthorizer> SessionManager<A> {
             auth: session.auth.clone(),
             activity: session.activity.clone(),
         };
-        let served =
-            ServedConnection::hello(Guarded { service, guard, timeout: Some(HELLO_CALL_TIMEOUT) });
+        let served = ServedConnection::hello(GuardedService {
+            service,
+            guard,
+            timeout: Some(HELLO_CALL_TIMEOUT),
+        });
         let id = self.next_id();
         self.sessions.insert(id, SessionEntry { peer: node_id, served });
         self.tasks.spawn(async move {
@@ -381,7 +384,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     }
 
     /// Applies new credentials or a new directory and ends every session of a removed member.
-    fn apply_trust(&mut self, trust: Arc<Trust>) {
+    fn apply_trust(&mut self, trust: Arc<ClusterTrust>) {
         self.incoming_handshakes.set_directory(&trust.directory);
         let before = std::mem::replace(&mut self.known, trust);
         let left = |peer: &NodeId| {

@@ -9,12 +9,12 @@ use muster_types::error::chain;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::endpoint::auth::{PreAuthService, Rejection, SessionAuthorizer};
+use crate::endpoint::auth::{PeerRejection, PreAuthService, SessionAuthorizer};
 use crate::endpoint::rpc::guard::{HelloGuard, NodeGuard};
 use crate::endpoint::rpc::http2::{
-    Authorize, Guarded, Http2Executor, Limits, Service, serve, stream,
+    AuthorizeCall, GrpcHandler, GuardedService, Http2Executor, Http2Limits, serve, stream,
 };
-use crate::endpoint::tls::trust::Trust;
+use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Destination of members' datagrams: the sender of the latest receiver that was requested.
 pub(crate) type DatagramSink = watch::Receiver<Option<DatagramSender>>;
@@ -35,20 +35,20 @@ impl ServedConnection {
         Self { connection, tasks, _end: stop.drop_guard() }
     }
 
-    /// Serves a member's connection: calls with [`Limits::NODE`], and datagrams.
-    pub(crate) fn node(service: Guarded<NodeGuard>, datagram_sink: DatagramSink) -> Self {
+    /// Serves a member's connection: calls with [`Http2Limits::NODE`], and datagrams.
+    pub(crate) fn node(service: GuardedService<NodeGuard>, datagram_sink: DatagramSink) -> Self {
         let NodeGuard { peer, connection, .. } = &service.guard;
         let (from, connection) = (peer.node_id, connection.clone());
         let served = Self::new(connection.clone());
         served.run(forward_datagrams(from, connection, datagram_sink));
-        served.run(accept_streams(service, Limits::NODE, served.tasks.clone()));
+        served.run(accept_streams(service, Http2Limits::NODE, served.tasks.clone()));
         served
     }
 
-    /// Serves a hello connection: calls with [`Limits::HELLO`].
-    pub(crate) fn hello<A: SessionAuthorizer>(service: Guarded<HelloGuard<A>>) -> Self {
+    /// Serves a hello connection: calls with [`Http2Limits::HELLO`].
+    pub(crate) fn hello<A: SessionAuthorizer>(service: GuardedService<HelloGuard<A>>) -> Self {
         let served = Self::new(service.guard.connection.clone());
-        served.run(accept_streams(service, Limits::HELLO, served.tasks.clone()));
+        served.run(accept_streams(service, Http2Limits::HELLO, served.tasks.clone()));
         served
     }
 
@@ -58,23 +58,27 @@ impl ServedConnection {
 }
 
 /// Guard that knows its connection.
-pub(crate) trait Connected: Authorize {
+pub(crate) trait ConnectionGuard: AuthorizeCall {
     fn connection(&self) -> &quinn::Connection;
 }
 
-impl Connected for NodeGuard {
+impl ConnectionGuard for NodeGuard {
     fn connection(&self) -> &quinn::Connection {
         &self.connection
     }
 }
 
-impl<A: SessionAuthorizer> Connected for HelloGuard<A> {
+impl<A: SessionAuthorizer> ConnectionGuard for HelloGuard<A> {
     fn connection(&self) -> &quinn::Connection {
         &self.connection
     }
 }
 
-async fn accept_streams<A: Connected>(service: Guarded<A>, limits: Limits, tasks: Http2Executor) {
+async fn accept_streams<A: ConnectionGuard>(
+    service: GuardedService<A>,
+    limits: Http2Limits,
+    tasks: Http2Executor,
+) {
     let connection = service.guard.connection().clone();
     while let Ok((send, receive)) = connection.accept_bi().await {
         let (service, tasks) = (service.clone(), tasks.clone());
@@ -107,13 +111,13 @@ async fn forward_datagrams(
 
 /// Services and channels for connections of either ALPN.
 #[derive(Debug, Clone)]
-pub(crate) struct Services<A> {
+pub(crate) struct AlpnServices<A> {
     pub(crate) hello: PreAuthService<A>,
-    pub(crate) node: Service,
-    pub(crate) trust: watch::Receiver<Arc<Trust>>,
+    pub(crate) node: GrpcHandler,
+    pub(crate) trust: watch::Receiver<Arc<ClusterTrust>>,
     pub(crate) datagram_sink: DatagramSink,
     /// Receives each member that this node has dialled, with the round trip time of the handshake.
     pub(crate) round_trips: broadcast::Sender<(NodeId, Duration)>,
     /// Receives rejected calls of members.
-    pub(crate) rejections: Option<mpsc::Sender<Rejection>>,
+    pub(crate) rejections: Option<mpsc::Sender<PeerRejection>>,
 }

@@ -23,13 +23,13 @@ pub(crate) enum Alpn {
 
 /// A finished handshake.
 #[derive(Debug)]
-pub(crate) struct Handshake {
+pub(crate) struct CompletedHandshake {
     pub(crate) connection: quinn::Connection,
     pub(crate) alpn: Alpn,
     pub(crate) peer: PeerKey,
 }
 
-impl Handshake {
+impl CompletedHandshake {
     /// Reads the result of the TLS handshake. The verifiers have checked it already.
     pub(crate) fn of(connection: quinn::Connection) -> Result<Self, String> {
         let data = connection.handshake_data().and_then(|data| data.downcast().ok());

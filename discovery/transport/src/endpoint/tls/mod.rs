@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use muster_pki::identity::Identity;
+use muster_pki::identity::IdentityKey;
 use muster_pki::tls::{self as pki, TrustSource};
 use muster_types::NodeId;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -16,28 +16,28 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
 use super::parameters::transport;
-use redact::RedactReasons;
-use trust::{Trust, WatchedTrust};
+use redact::RedactingServerConfig;
+use trust::{ClusterTrust, WatchedTrust};
 
 /// Server name to dial. It is neither sent nor checked: peers are authenticated by their keys.
 pub(crate) const SERVER_NAME: &str = "muster.internal";
 
 /// Inputs of the TLS configurations.
 #[derive(Clone)]
-pub(crate) struct Tls {
+pub(crate) struct TlsInputs {
     own: Arc<CertifiedKey>,
     trust_source: Arc<dyn TrustSource>,
     transport: Arc<quinn::TransportConfig>,
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for TlsInputs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").finish_non_exhaustive()
+        f.debug_struct("TlsInputs").finish_non_exhaustive()
     }
 }
 
-impl Tls {
-    pub(crate) fn new(identity: &Identity, trust: watch::Receiver<Arc<Trust>>) -> Self {
+impl TlsInputs {
+    pub(crate) fn new(identity: &IdentityKey, trust: watch::Receiver<Arc<ClusterTrust>>) -> Self {
         #[expect(
             clippy::disallowed_methods,
             reason = "sets the validity of a certificate whose validity is never checked"
@@ -54,7 +54,8 @@ impl Tls {
     pub(crate) fn server(&self) -> quinn::ServerConfig {
         let config = pki::quic_server_config(&self.own, &self.trust_source);
         let config = QuicServerConfig::try_from(config).expect("pki offers QUIC's first suite");
-        let mut config = quinn::ServerConfig::with_crypto(Arc::new(RedactReasons::new(config)));
+        let mut config =
+            quinn::ServerConfig::with_crypto(Arc::new(RedactingServerConfig::new(config)));
         config
             .transport_config(Arc::clone(&self.transport))
             .migration(true)

@@ -12,15 +12,15 @@ use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError};
 
 /// Server configuration whose sessions redact error reasons.
-pub(crate) struct RedactReasons(Arc<QuicServerConfig>);
+pub(crate) struct RedactingServerConfig(Arc<QuicServerConfig>);
 
-impl RedactReasons {
+impl RedactingServerConfig {
     pub(crate) fn new(config: QuicServerConfig) -> Self {
         Self(Arc::new(config))
     }
 }
 
-impl ServerConfig for RedactReasons {
+impl ServerConfig for RedactingServerConfig {
     fn initial_keys(&self, version: u32, to: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
         self.0.initial_keys(version, to)
     }

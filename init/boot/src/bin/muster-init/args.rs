@@ -20,15 +20,15 @@ Options:
 
 /// Request of the command line.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Invocation {
+pub(crate) enum InitInvocation {
     Help,
     Version,
-    Run(Args),
+    Run(GuardArgs),
 }
 
 /// The program to start.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Args {
+pub(crate) struct GuardArgs {
     /// Absolute, because `musterd` may run elsewhere.
     pub(crate) state_dir: PathBuf,
     /// The installed program; absolute.
@@ -49,7 +49,7 @@ pub(crate) enum ArgsError {
     Path { path: PathBuf, source: io::Error },
 }
 
-impl Invocation {
+impl InitInvocation {
     /// Parses the arguments after the name of this program.
     pub(crate) fn parse(mut arguments: impl Iterator<Item = OsString>) -> Result<Self, ArgsError> {
         let mut state_dir = PathBuf::from(STATE_DIR);
@@ -67,7 +67,7 @@ impl Invocation {
         }
         let program = PathBuf::from(arguments.next().ok_or(ArgsError::NoProgram)?);
         let (state_dir, program) = (absolute(&state_dir)?, absolute(&program)?);
-        Ok(Self::Run(Args { state_dir, program, arguments: arguments.collect() }))
+        Ok(Self::Run(GuardArgs { state_dir, program, arguments: arguments.collect() }))
     }
 }
 
@@ -79,21 +79,21 @@ fn absolute(path: &Path) -> Result<PathBuf, ArgsError> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Invocation, String> {
+    fn parse(line: &str) -> Result<InitInvocation, String> {
         let words = line.split_whitespace().map(OsString::from);
-        Invocation::parse(words).map_err(|error| error.to_string())
+        InitInvocation::parse(words).map_err(|error| error.to_string())
     }
 
     #[test]
     fn options_of_musterd_come_after_the_dashes() {
-        let Ok(Invocation::Run(args)) =
+        let Ok(InitInvocation::Run(args)) =
             parse("--state-dir /s -- /bin/musterd --state-dir /s --help")
         else {
             panic!("a valid line was rejected");
         };
         assert_eq!((args.state_dir, args.program), ("/s".into(), "/bin/musterd".into()));
         assert_eq!(args.arguments, ["--state-dir", "/s", "--help"]);
-        assert_eq!(parse("--version"), Ok(Invocation::Version));
+        assert_eq!(parse("--version"), Ok(InitInvocation::Version));
         assert!(parse("/bin/musterd").unwrap_err().contains("comes after `--`"));
         for line in ["", "--state-dir", "--state-dir /s --"] {
             assert!(parse(line).is_err(), "{line}");

@@ -10,7 +10,7 @@ use muster_boot::{BootEvent, BootSlot, PLANNED_RESTART};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::signals::Signals;
+use crate::signals::SignalHandlers;
 
 /// Time between SIGTERM and SIGKILL for a program that was not confirmed.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const NOT_STARTED: u8 = 75;
 
 /// End of a run.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ChildExit {
     /// `muster-init` was asked to stop, and the program has stopped.
     Requested { code: u8 },
     /// The program wants to be started again.
@@ -35,7 +35,7 @@ pub(crate) enum End {
     Failed { code: u8, event: BootEvent },
 }
 
-impl End {
+impl ChildExit {
     /// The system cannot execute the program in the slot.
     pub(crate) fn unusable(slot: BootSlot, reason: String) -> Self {
         Self::Failed { code: NOT_STARTED, event: BootEvent::Unusable { slot, reason } }
@@ -46,9 +46,9 @@ impl End {
 pub(crate) fn run(
     command: &mut Command,
     (slot, limit): (BootSlot, Option<Duration>),
-    signals: &mut Signals,
+    signals: &mut SignalHandlers,
     is_confirmed: impl Fn() -> bool,
-) -> io::Result<End> {
+) -> io::Result<ChildExit> {
     let started = Instant::now();
     let mut child = match command.spawn() {
         Ok(child) => child,
@@ -66,7 +66,7 @@ pub(crate) fn run(
                 let ran = started.elapsed();
                 let is_requested = stop(&mut child, signals)?;
                 return Ok(if is_requested {
-                    End::Requested { code: 0 }
+                    ChildExit::Requested { code: 0 }
                 } else {
                     timed_out(slot, ran)
                 });
@@ -81,7 +81,7 @@ pub(crate) fn run(
 }
 
 /// Stops a program whose time is up. Returns true if `muster-init` was asked to stop meanwhile.
-fn stop(child: &mut Child, signals: &mut Signals) -> io::Result<bool> {
+fn stop(child: &mut Child, signals: &mut SignalHandlers) -> io::Result<bool> {
     let until = Instant::now() + GRACE_PERIOD;
     let mut is_requested = false;
     send(child, Signal::TERM);
@@ -103,40 +103,40 @@ fn send(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).ok();
 }
 
-fn timed_out(slot: BootSlot, ran: Duration) -> End {
+fn timed_out(slot: BootSlot, ran: Duration) -> ChildExit {
     let reason = "the cluster did not confirm it in time".to_owned();
-    End::Failed { code: 0, event: BootEvent::Ended { slot, ran, reason, is_final: true } }
+    ChildExit::Failed { code: 0, event: BootEvent::Ended { slot, ran, reason, is_final: true } }
 }
 
-fn not_started(slot: BootSlot, command: &Command, error: &io::Error) -> End {
+fn not_started(slot: BootSlot, command: &Command, error: &io::Error) -> ChildExit {
     let program = Path::new(command.get_program());
     let reason = format!("cannot start {}: {error}", program.display());
     let errno = Errno::from_io_error(error);
     let is_unusable = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
         || matches!(errno, Some(Errno::ISDIR | Errno::NOTDIR | Errno::LOOP));
     if is_unusable {
-        return End::unusable(slot, reason);
+        return ChildExit::unusable(slot, reason);
     }
     let event = BootEvent::Ended { slot, ran: Duration::ZERO, reason, is_final: false };
-    End::Failed { code: NOT_STARTED, event }
+    ChildExit::Failed { code: NOT_STARTED, event }
 }
 
-fn end_of(slot: BootSlot, status: ExitStatus, is_requested: bool, ran: Duration) -> End {
+fn end_of(slot: BootSlot, status: ExitStatus, is_requested: bool, ran: Duration) -> ChildExit {
     let signal = status.signal();
     let code = status.code().unwrap_or_else(|| KILLED + signal.unwrap_or_default());
     let is_final = code == UNFIT;
     let code = u8::try_from(code).unwrap_or(u8::MAX);
     if is_requested {
         // The signal may arrive before the program handles it.
-        return End::Requested { code: if signal.is_some() { 0 } else { code } };
+        return ChildExit::Requested { code: if signal.is_some() { 0 } else { code } };
     }
     if code == PLANNED_RESTART {
-        return End::Restart;
+        return ChildExit::Restart;
     }
     let how = match signal {
         Some(signal) => format!("signal {signal}"),
         None => format!("exit code {code}"),
     };
     let reason = format!("it ended with {how} after {} s", ran.as_secs());
-    End::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final } }
+    ChildExit::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final } }
 }

@@ -5,32 +5,32 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    BootAction, BootEvent, BootSlot, Digest, Environment, Facts, MUSTERD, SlotDirectory,
+    BootAction, BootEvent, BootFacts, BootSlot, Digest, InitEnvironment, MUSTERD, SlotDirectory,
     kill_with_parent, state_format, step,
 };
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
-use crate::args::Args;
-use crate::child::{self, End};
+use crate::args::GuardArgs;
+use crate::child::{self, ChildExit};
 use crate::report::report;
-use crate::signals::Signals;
+use crate::signals::SignalHandlers;
 
 /// Pause before the next start after a failed one: a port or a disk may need a moment.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The guard of one `musterd`.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    args: Args,
+pub(crate) struct BootGuard {
+    args: GuardArgs,
     slots: SlotDirectory,
-    signals: Signals,
+    signals: SignalHandlers,
 }
 
-impl Guard {
-    pub(crate) fn new(args: Args) -> io::Result<Self> {
+impl BootGuard {
+    pub(crate) fn new(args: GuardArgs) -> io::Result<Self> {
         let slots = SlotDirectory::of(&args.state_dir);
-        Ok(Self { args, slots, signals: Signals::install()? })
+        Ok(Self { args, slots, signals: SignalHandlers::install()? })
     }
 
     /// Runs programs until one ends that is not on trial, or until a signal asks to stop. Returns the exit
@@ -40,9 +40,9 @@ impl Guard {
         let mut code = 0;
         while let BootAction::Run { slot, limit } = action {
             action = match self.run_slot(slot, limit)? {
-                End::Requested { code } => return Ok(code),
-                End::Restart => self.decide(BootEvent::Start, true),
-                End::Failed { code: its_code, event } => {
+                ChildExit::Requested { code } => return Ok(code),
+                ChildExit::Restart => self.decide(BootEvent::Start, true),
+                ChildExit::Failed { code: its_code, event } => {
                     code = its_code;
                     let failure = format!("musterd in slot {slot}: {event}");
                     let is_unusable = matches!(event, BootEvent::Unusable { .. });
@@ -76,27 +76,27 @@ impl Guard {
         }
     }
 
-    fn facts(&self) -> Facts {
+    fn facts(&self) -> BootFacts {
         #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
         let now = SystemTime::now().into();
         // Read only if it is compared: the file is large.
         let is_known = self.slots.read().is_ok_and(|record| record.knows_installed());
         let installed = is_known.then(|| Digest::of_file(&self.args.program).ok()).flatten();
         let data_level = state_format::read_feature_level(&self.args.state_dir);
-        Facts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
+        BootFacts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
     }
 
-    fn run_slot(&mut self, slot: BootSlot, limit: Option<Duration>) -> io::Result<End> {
+    fn run_slot(&mut self, slot: BootSlot, limit: Option<Duration>) -> io::Result<ChildExit> {
         let program = match slot {
             BootSlot::Installed => self.args.program.clone(),
             slot => {
                 if let Err(error) = self.slots.check_musterd(slot) {
-                    return Ok(End::unusable(slot, chain(&error)));
+                    return Ok(ChildExit::unusable(slot, chain(&error)));
                 }
                 self.slots.program(slot, MUSTERD)
             }
         };
-        let environment = Environment {
+        let environment = InitEnvironment {
             state_dir: self.args.state_dir.clone(),
             slot,
             installed: self.args.program.clone(),

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 
 use muster_types::error::chain;
 
-use crate::args::{HELP, Invocation};
-use crate::guard::Guard;
+use crate::args::{HELP, InitInvocation};
+use crate::guard::BootGuard;
 use crate::report::report;
 
 /// Exit code of a wrong command line, as that of `musterd`.
@@ -23,16 +23,18 @@ const USAGE: u8 = 2;
 const SYSTEM: u8 = 71;
 
 fn main() -> ExitCode {
-    let args = match Invocation::parse(std::env::args_os().skip(1)) {
-        Ok(Invocation::Run(args)) => args,
-        Ok(Invocation::Help) => return print(HELP),
-        Ok(Invocation::Version) => return print(&format!("muster-init {}", muster_types::VERSION)),
+    let args = match InitInvocation::parse(std::env::args_os().skip(1)) {
+        Ok(InitInvocation::Run(args)) => args,
+        Ok(InitInvocation::Help) => return print(HELP),
+        Ok(InitInvocation::Version) => {
+            return print(&format!("muster-init {}", muster_types::VERSION));
+        }
         Err(error) => {
             report(&chain(&error));
             return ExitCode::from(USAGE);
         }
     };
-    match Guard::new(args).and_then(Guard::run) {
+    match BootGuard::new(args).and_then(BootGuard::run) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             report(&format!("cannot watch musterd: {error}"));

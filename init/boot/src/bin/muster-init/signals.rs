@@ -12,11 +12,11 @@ use signal_hook::low_level::pipe;
 
 /// Installed handlers. Each writes to a socket of its own, which `poll` can wait for.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub(crate) struct SignalHandlers {
     sockets: [(Option<Signal>, UnixStream); 3],
 }
 
-impl Signals {
+impl SignalHandlers {
     pub(crate) fn install() -> io::Result<Self> {
         let socket = |number| {
             let (ours, handler) = UnixStream::pair()?;

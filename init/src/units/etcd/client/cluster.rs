@@ -6,7 +6,7 @@ use muster_types::etcd::{EtcdMember, EtcdMemberId};
 
 use super::connect::EtcdTls;
 use super::error::{CallErrorKind, EtcdCallError};
-use super::member::{Alarm, Deadlines, MemberClient};
+use super::member::{EtcdCallTimeouts, MemberClient, RaisedEtcdAlarm};
 
 /// Client that uses the first member that answers. A call may be executed twice. etcd reports a
 /// repeated add, promote or remove ([`CallErrorKind::MemberExists`], [`CallErrorKind::NotLearner`],
@@ -34,7 +34,11 @@ macro_rules! try_each {
 impl EtcdClient {
     /// Client of these endpoints, in this order; `None` if the list is empty. Must be called within
     /// a tokio runtime. Create a new client when the credentials are renewed.
-    pub fn new(endpoints: &[SocketAddr], tls: &EtcdTls, deadlines: Deadlines) -> Option<Self> {
+    pub fn new(
+        endpoints: &[SocketAddr],
+        tls: &EtcdTls,
+        deadlines: EtcdCallTimeouts,
+    ) -> Option<Self> {
         let members: Vec<_> =
             endpoints.iter().map(|endpoint| MemberClient::new(*endpoint, tls, deadlines)).collect();
         (!members.is_empty()).then_some(Self { members })
@@ -94,12 +98,12 @@ impl EtcdClient {
     }
 
     /// [`MemberClient::alarms`] from the first member that answers.
-    pub async fn alarms(&self) -> Result<Vec<Alarm>, EtcdCallError> {
+    pub async fn alarms(&self) -> Result<Vec<RaisedEtcdAlarm>, EtcdCallError> {
         try_each!(self, member => member.alarms())
     }
 
     /// [`MemberClient::disarm`] through the first member that answers.
-    pub async fn disarm(&self, alarm: Alarm) -> Result<(), EtcdCallError> {
+    pub async fn disarm(&self, alarm: RaisedEtcdAlarm) -> Result<(), EtcdCallError> {
         try_each!(self, member => member.disarm(alarm))
     }
 

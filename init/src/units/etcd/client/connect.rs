@@ -18,7 +18,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use crate::units::etcd::credentials::{Credential, TrustedAuthorities};
+use crate::units::etcd::credentials::{CertificateWithKey, TrustedAuthorities};
 
 /// Timeout for the TCP connection and the TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,7 +46,10 @@ pub struct EtcdTls(Arc<ClientConfig>);
 
 impl EtcdTls {
     /// Configuration that trusts these authorities and presents this certificate.
-    pub fn new(authorities: &TrustedAuthorities, own: &Credential) -> Result<Self, EtcdTlsError> {
+    pub fn new(
+        authorities: &TrustedAuthorities,
+        own: &CertificateWithKey,
+    ) -> Result<Self, EtcdTlsError> {
         let mut roots = RootCertStore::empty();
         for authority in authorities.certificates() {
             roots.add(authority.clone()).map_err(EtcdTlsError::Authority)?;

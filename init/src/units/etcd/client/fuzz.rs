@@ -1,6 +1,6 @@
 //! Fuzz targets of etcd's responses and snapshots. `muster_fuzz` defines a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::etcd::EtcdMember;
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
@@ -47,7 +47,7 @@ fn etcd_answer() {
             _ => wire::SnapshotResponse::decode(body).map(|_| ()),
         };
         match read {
-            Ok(()) => Verdict::Accepted,
+            Ok(()) => FuzzVerdict::Accepted,
             Err(error) => refused(error),
         }
     });
@@ -63,7 +63,7 @@ fn etcd_snapshot() {
             std::str::from_utf8(bytes).ok().and_then(|t| t.parse::<SnapshotDigest>().ok())
         {
             assert_eq!(found.to_string().parse(), Ok(found));
-            return Verdict::Accepted;
+            return FuzzVerdict::Accepted;
         }
         let check = |piece: usize| {
             let mut check = SnapshotVerifier::default();
@@ -78,7 +78,7 @@ fn etcd_snapshot() {
                 let (data, said) = bytes.split_at(bytes.len() - 32);
                 assert_eq!(digest(&SHA256, data).as_ref(), said);
                 assert_eq!(verified.size, bytes.len() as u64);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Err(error) => refused(error),
         }

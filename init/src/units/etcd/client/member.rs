@@ -52,7 +52,7 @@ pub struct MemberStatus {
 
 /// An alarm and the member that raised it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Alarm {
+pub struct RaisedEtcdAlarm {
     pub member: EtcdMemberId,
     pub kind: AlarmKind,
 }
@@ -89,7 +89,7 @@ pub enum MemberHealth {
 
 /// Timeouts of calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deadlines {
+pub struct EtcdCallTimeouts {
     /// Reads, writes, status and alarms.
     pub call: Duration,
     /// Membership and leader changes: etcd may take 7 s to report a failure.
@@ -98,7 +98,7 @@ pub struct Deadlines {
     pub heavy: Duration,
 }
 
-impl Default for Deadlines {
+impl Default for EtcdCallTimeouts {
     fn default() -> Self {
         Self {
             call: Duration::from_secs(3),
@@ -114,12 +114,12 @@ pub struct MemberClient {
     endpoint: SocketAddr,
     channel: Channel,
     connections: Connections,
-    deadlines: Deadlines,
+    deadlines: EtcdCallTimeouts,
 }
 
 impl MemberClient {
     /// Client of `endpoint`. Must be called within a tokio runtime.
-    pub fn new(endpoint: SocketAddr, tls: &EtcdTls, deadlines: Deadlines) -> Self {
+    pub fn new(endpoint: SocketAddr, tls: &EtcdTls, deadlines: EtcdCallTimeouts) -> Self {
         let (channel, connections) = tls.channel(endpoint);
         Self { endpoint, channel, connections, deadlines }
     }
@@ -267,12 +267,12 @@ impl MemberClient {
     }
 
     /// Lists the alarms of all members.
-    pub async fn alarms(&self) -> Result<Vec<Alarm>, EtcdCallError> {
+    pub async fn alarms(&self) -> Result<Vec<RaisedEtcdAlarm>, EtcdCallError> {
         self.alarm(wire::alarm_request::AlarmAction::Get, 0, wire::AlarmType::None as i32).await
     }
 
     /// Clears one alarm; an unknown one cannot be cleared. Fix its cause first.
-    pub async fn disarm(&self, alarm: Alarm) -> Result<(), EtcdCallError> {
+    pub async fn disarm(&self, alarm: RaisedEtcdAlarm) -> Result<(), EtcdCallError> {
         let kind = match alarm.kind {
             AlarmKind::NoSpace => wire::AlarmType::Nospace as i32,
             AlarmKind::Corrupt => wire::AlarmType::Corrupt as i32,
@@ -320,7 +320,7 @@ impl MemberClient {
         action: wire::alarm_request::AlarmAction,
         member: u64,
         alarm: i32,
-    ) -> Result<Vec<Alarm>, EtcdCallError> {
+    ) -> Result<Vec<RaisedEtcdAlarm>, EtcdCallError> {
         let request = wire::AlarmRequest { action: action.into(), member_id: member, alarm };
         let mut maintenance = self.maintenance();
         let reply = self.call("Alarm", self.deadlines.call, maintenance.alarm(request)).await?;
@@ -331,7 +331,7 @@ impl MemberClient {
         };
         let alarms = reply.alarms.into_iter();
         Ok(alarms
-            .map(|a| Alarm { member: EtcdMemberId(a.member_id), kind: known(a.alarm) })
+            .map(|a| RaisedEtcdAlarm { member: EtcdMemberId(a.member_id), kind: known(a.alarm) })
             .collect())
     }
 

@@ -12,7 +12,9 @@ pub mod snapshot;
 pub use cluster::EtcdClient;
 pub use connect::{EtcdTls, EtcdTlsError};
 pub use error::{CallErrorKind, EtcdCallError};
-pub use member::{Alarm, AlarmKind, Deadlines, MemberClient, MemberHealth, MemberStatus};
+pub use member::{
+    AlarmKind, EtcdCallTimeouts, MemberClient, MemberHealth, MemberStatus, RaisedEtcdAlarm,
+};
 
 /// Generated from Muster's subset of etcd's API.
 mod wire {

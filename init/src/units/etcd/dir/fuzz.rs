@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::NodeName;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 
@@ -36,7 +36,7 @@ fn etcd_record() {
                     panic!("{again:?}")
                 };
                 assert_eq!(found, record);
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Ok(other) => panic!("a record that is there counts as {other:?}"),
             Err(error) => refused(error),

@@ -1,11 +1,11 @@
 //! Fuzz target of etcd's printed output. `muster_fuzz` defines a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::etcd::EtcdMemberId;
 
 use super::last_error;
 use crate::logs::LastLines;
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 /// etcd's printed output: version, log, last error.
 #[test]
@@ -26,10 +26,10 @@ fn etcd_output() {
         if let Ok(id) = text.parse::<EtcdMemberId>() {
             assert_eq!(id.to_string().parse(), Ok(id));
         }
-        if let Ok(version) = text.parse::<Version>() {
+        if let Ok(version) = text.parse::<ProgramVersion>() {
             assert_eq!(version.to_string().parse(), Ok(version));
-            return Verdict::Accepted;
+            return FuzzVerdict::Accepted;
         }
-        if said.is_some() { Verdict::Accepted } else { refused("no version and no complaint") }
+        if said.is_some() { FuzzVerdict::Accepted } else { refused("no version and no complaint") }
     });
 }

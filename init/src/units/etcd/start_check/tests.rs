@@ -3,23 +3,23 @@ use std::fs;
 use muster_types::NodeName;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 
-use super::super::binary::Binary;
-use super::super::credentials::{Credential, EtcdCredentials, TrustedAuthorities};
-use super::super::spec::Tuning;
+use super::super::binary::InstalledEtcdProgram;
+use super::super::credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
+use super::super::spec::EtcdTuning;
 use super::super::start_record::InitialCluster;
 use super::*;
-use crate::units::Version;
+use crate::units::ProgramVersion;
 
 pub(crate) fn spec(generation: u32) -> EtcdSpec {
-    let credential = Credential::new(Vec::new(), zeroize::Zeroizing::default());
+    let credential = CertificateWithKey::new(Vec::new(), zeroize::Zeroizing::default());
     let certificate = rustls_pki_types::CertificateDer::from(vec![0]);
     let name: NodeName = "cp-1".parse().unwrap();
     let peer = "127.0.0.1:2380".parse().unwrap();
     let own = EtcdPeer { name: name.clone(), url: url(peer) };
     EtcdSpec {
-        binary: Binary {
+        binary: InstalledEtcdProgram {
             path: "/usr/bin/etcd".into(),
-            version: Version { major: 3, minor: 4, patch: 23 },
+            version: ProgramVersion { major: 3, minor: 4, patch: 23 },
         },
         agreed_version: None,
         generation: EtcdGeneration(generation),
@@ -33,7 +33,7 @@ pub(crate) fn spec(generation: u32) -> EtcdSpec {
         recovery: None,
         peer,
         client: "127.0.0.1:2379".parse().unwrap(),
-        tuning: Tuning::default(),
+        tuning: EtcdTuning::default(),
         credentials: EtcdCredentials {
             authorities: TrustedAuthorities::new(vec![certificate]).unwrap(),
             server: credential.clone(),
@@ -135,7 +135,7 @@ fn an_etcd_that_skips_a_minor_version_leaves_the_data_alone() {
     let before = dir.generation_state(spec.generation).unwrap();
     let last = |dir: &EtcdDir| dir.newest_record().unwrap().and_then(|record| record.version);
     assert_eq!(last(&dir), Some(spec.binary.version));
-    spec.binary.version = Version { major: 3, minor: 6, patch: 0 };
+    spec.binary.version = ProgramVersion { major: 3, minor: 6, patch: 0 };
     let refused = dir.check_start(&spec).unwrap_err();
     assert!(matches!(refused, StartCheckError::Version(_)), "{refused}");
     assert_eq!(dir.generation_state(spec.generation).unwrap(), before);

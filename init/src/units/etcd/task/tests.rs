@@ -3,13 +3,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::SystemTime;
 
 use muster_pki::authority::{Authority, AuthorityKind};
-use muster_pki::leaf::{self, KeyPair, Profile};
+use muster_pki::leaf::{self, CertificateProfile, KeyPair};
 use muster_types::ClusterId;
 use muster_types::etcd::EtcdGeneration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
-use super::super::{Credential, EtcdCredentials, TrustedAuthorities, start_check};
+use super::super::{CertificateWithKey, EtcdCredentials, TrustedAuthorities, start_check};
 use super::*;
 
 /// A member at addresses without a listener, with valid credentials.
@@ -19,10 +19,10 @@ fn spec(generation: u32, port: u16) -> EtcdSpec {
     let cluster = ClusterId::from_bytes([7; 32]);
     let authority = Authority::create(AuthorityKind::Etcd, "test", &cluster, now);
     let lifetime = Duration::from_hours(1);
-    let profile = Profile::EtcdClient { common_name: "muster".to_owned(), lifetime };
+    let profile = CertificateProfile::EtcdClient { common_name: "muster".to_owned(), lifetime };
     let key = KeyPair::generate();
     let own = leaf::issue(&authority, &profile, &key.public(), now).unwrap();
-    let own = Credential::new(own.chain, key.to_pkcs8());
+    let own = CertificateWithKey::new(own.chain, key.to_pkcs8());
     EtcdSpec {
         peer: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
         credentials: EtcdCredentials {

@@ -1,6 +1,6 @@
 //! Tests with files that are made here. tests/e2e/etcd/recovery.rs has those of etcd itself.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::*;
 
@@ -68,7 +68,7 @@ fn etcd_wal() {
     target("etcd_wal").seed(file()).run(|bytes| match Records::read(bytes) {
         Ok(records) => {
             assert!(records.length <= bytes.len() as u64);
-            Verdict::Accepted
+            FuzzVerdict::Accepted
         }
         Err(error) => refused(error),
     });

@@ -1,6 +1,6 @@
 //! Fuzz target of requests to the relay. `muster_fuzz` defines a target.
 
-use muster_fuzz::{Verdict, refused, target};
+use muster_fuzz::{FuzzVerdict, refused, target};
 
 use zeroize::Zeroizing;
 
@@ -17,7 +17,7 @@ fn peer_relay_request() {
             Ok(Some(peer)) => {
                 let again = request(&peer.to_string(), &password);
                 assert_eq!(parse(again.as_bytes(), &password).unwrap(), Some(peer));
-                Verdict::Accepted
+                FuzzVerdict::Accepted
             }
             Ok(None) => refused("incomplete"),
             Err(error) => refused(error),
