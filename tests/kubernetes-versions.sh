@@ -37,8 +37,8 @@ build_oldest() (
   for value in {component-base,client-go/pkg}/version.git{Version=v1.20.2,Major=1,Minor=20}; do
     flags+=(-X "k8s.io/kubernetes/vendor/k8s.io/$value")
   done
-  # Without inlining and debug information it takes less time.
-  GOGC=400 go build -gcflags 'all=-l -dwarf=false' -ldflags "${flags[*]}" -o "$work/bin/" \
+  # Without cloud providers, inlining and debug information it takes less time.
+  GOGC=400 go build -tags providerless -gcflags 'all=-l -dwarf=false' -ldflags "${flags[*]}" -o "$work/bin/" \
     ./cmd/kube{let,adm,ctl,-apiserver,-controller-manager,-scheduler,-proxy}
   mv "$work/bin" "$programs"
 )
