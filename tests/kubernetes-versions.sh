@@ -49,10 +49,9 @@ if [[ ${1-} == build ]]; then
   [[ -d $programs ]] || build_oldest
   exit
 fi
-unset MUSTER_KUBERNETES
+unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
-deploy/kubernetes/prepare.sh
-usual=$(<target/kubernetes/source)
+usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
 case ${1-} in
   oldest)
     [[ -d $programs ]] || build_oldest
@@ -71,6 +70,6 @@ case ${1-} in
     ;;
   *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
 esac
-trap deploy/kubernetes/prepare.sh EXIT
+export MUSTER_PREPARED=$PWD/target/kubernetes-other
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
 in_memory cargo nextest run --locked --workspace --profile ci --no-capture -E 'binary(kubernetes)' "${@:2}"

@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
 # Prepares Kubernetes for the demo and the tests: Debian's packages, the programs in target/kubernetes, and an
 # image of BusyBox next to them. MUSTER_KUBERNETES=DIR takes the programs, with kubectl and kubeadm, from DIR.
+# MUSTER_PREPARED=DIR replaces target/kubernetes, here and in the tests.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-version=1.34.3 to=target/kubernetes
+version=1.34.3 to=${MUSTER_PREPARED:-target/kubernetes}
 packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-static curl ca-certificates)
 # Debian's would replace the one of Docker's own packages.
 command -v containerd >/dev/null || packages+=(containerd)
 deploy/prerequisites.sh "${packages[@]}"
 source=${MUSTER_KUBERNETES:-$version}
-[[ $(cat $to/source 2>/dev/null) != "$source" || ! -e $to/kubeadm ]] || exit 0
-rm -rf $to
-install -d -m 0755 $to $to/images
+[[ $(cat "$to/source" 2>/dev/null) != "$source" || ! -e "$to/kubeadm" ]] || exit 0
+rm -rf "$to"
+install -d -m 0755 "$to" "$to/images"
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
-  find -L "$MUSTER_KUBERNETES" -maxdepth 1 -type f -executable -exec install -m 0755 -t $to {} +
+  find -L "$MUSTER_KUBERNETES" -maxdepth 1 -type f -executable -exec install -m 0755 -t "$to" {} +
 else
   ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
-  deploy/kubernetes/download.sh $version $to kubeadm
+  deploy/kubernetes/download.sh $version "$to" kubeadm
 fi
 
 work=$(mktemp -d)
@@ -29,5 +30,5 @@ printf '{"architecture": "%s", "os": "linux", "rootfs": {"type": "layers", "diff
   "$(uname -m)" "$digest" >"$work/config.json"
 echo '[{"Config": "config.json", "RepoTags": ["muster.internal/busybox:1"], "Layers": ["layer.tar"]}]' \
   >"$work/manifest.json"
-tar -C "$work" -cf $to/images/busybox.tar layer.tar config.json manifest.json
-echo "$source" >$to/source
+tar -C "$work" -cf "$to/images/busybox.tar" layer.tar config.json manifest.json
+echo "$source" >"$to/source"

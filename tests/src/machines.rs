@@ -15,6 +15,12 @@ pub fn in_workspace(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
 }
 
+/// Returns the directory that deploy/kubernetes/prepare.sh has filled: `MUSTER_PREPARED`, or its default.
+pub fn prepared() -> PathBuf {
+    std::env::var_os("MUSTER_PREPARED")
+        .map_or_else(|| in_workspace("target/kubernetes"), PathBuf::from)
+}
+
 /// Starts machines. Drop removes the cgroups of those that have ended.
 #[derive(Debug)]
 pub struct MachineLauncher {
@@ -24,7 +30,7 @@ pub struct MachineLauncher {
 
 impl MachineLauncher {
     pub fn new() -> Result<Self> {
-        let programs = in_workspace("target/kubernetes");
+        let programs = prepared();
         ensure!(
             programs.join("source").exists(),
             "{} is missing: run deploy/kubernetes/prepare.sh",

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::lab::Lab;
-use muster_tests::machines::in_workspace;
+use muster_tests::machines::prepared;
 use muster_tests::{LabCluster, LabHost, eventually};
 use serde_json::{Value, json};
 
@@ -34,8 +34,7 @@ const AS_OCI: &str = "tar -cf ../image.tar oci-layout index.json blobs";
 fn with_image(host: &LabHost, name: &str, script: &str) -> Result<String> {
     let mut command = host.command("sh");
     command.arg("-ec").arg(format!("cd {}\n{UNPACK}\n{script}", host.dir().display()));
-    output_of(command.arg(in_workspace("target/kubernetes/images/busybox.tar")).arg(name))?
-        .success()?;
+    output_of(command.arg(prepared().join("images/busybox.tar")).arg(name))?.success()?;
     Ok(host.dir().join("image.tar").display().to_string())
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::machines::in_workspace;
+use muster_tests::machines::{in_workspace, prepared};
 use muster_tests::{LabCluster, LabHost, eventually};
 
 /// Waits until a command's output has a text.
@@ -84,11 +84,7 @@ impl Kubectl {
     /// Runs it with the words of `line`, in the directory of the workload.
     pub(super) fn run(&self, line: &str) -> Result<CommandOutput> {
         let mut command = self.host.command("timeout");
-        command
-            .arg("60")
-            .arg(in_workspace("target/kubernetes/kubectl"))
-            .args(&self.options)
-            .args(line.split(' '));
+        command.arg("60").arg(prepared().join("kubectl")).args(&self.options).args(line.split(' '));
         output_of(
             command.env("HOME", self.host.dir()).current_dir(in_workspace("deploy/kubernetes")),
         )

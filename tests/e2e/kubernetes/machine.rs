@@ -5,11 +5,11 @@ use std::fs;
 use anyhow::{Context as _, Result};
 use muster_tests::LabHost;
 use muster_tests::ctl::{CommandOutput, output_of};
-use muster_tests::machines::in_workspace;
+use muster_tests::machines::prepared;
 
 /// Returns the minor version of the installed programs of Kubernetes.
 pub(super) fn minor() -> Result<u32> {
-    let mut kubelet = std::process::Command::new(in_workspace("target/kubernetes/kubelet"));
+    let mut kubelet = std::process::Command::new(prepared().join("kubelet"));
     let printed = output_of(kubelet.arg("--version"))?.success()?;
     Ok(printed.split('.').nth(1).context("no version")?.parse()?)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use muster_tests::machines::{PROGRAMS, in_workspace};
+use muster_tests::machines::{PROGRAMS, prepared};
 use muster_tests::releases::{import_script, start_with_slots};
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, exclusive_scenario, lab};
 use muster_types::kubernetes::{KUBELET, PROGRAMS as NAMES, UpgradeStage};
@@ -25,7 +25,7 @@ const NEWEST_MINOR: u32 = 37;
 /// kubelet writes its version into its Node, so a script cannot change that. The version is a plain string in the
 /// program. One of the same length moves nothing else.
 fn relabel_kubelet(cluster: &LabCluster, minor: u32) -> Result<(String, String)> {
-    let installed = in_workspace("target/kubernetes/kubelet").display().to_string();
+    let installed = prepared().join("kubelet").display().to_string();
     let printed = lab::run(&installed, &["--version"])?;
     let own = printed.split([' ', '-', '+', '\n']).nth(1).context("no version")?;
     let label = format!("v1.{minor}.{}", own.rsplit('.').next().context("no patch version")?);
