@@ -10,7 +10,8 @@ packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-s
 command -v containerd >/dev/null || packages+=(containerd)
 deploy/prerequisites.sh "${packages[@]}"
 source=${MUSTER_KUBERNETES:-$version}
-[[ $(cat "$to/source" 2>/dev/null) != "$source" || ! -e "$to/kubeadm" ]] || exit 0
+# The programs in a directory may have changed.
+[[ ${MUSTER_KUBERNETES:-} || $(cat "$to/source" 2>/dev/null) != "$source" || ! -e "$to/kubeadm" ]] || exit 0
 rm -rf "$to"
 install -d -m 0755 "$to" "$to/images"
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
