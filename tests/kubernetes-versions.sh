@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the tests of Kubernetes on the parts that run.sh leaves out, after a build of the workspace:
+# Runs the tests of Kubernetes on other parts than the usual ones, after a build of the workspace:
 #
-#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20.2, built from Debian's source package; its upgrade is under load
+#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20.2, built from Debian's source package
 #   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
 #   tests/kubernetes-versions.sh build      only builds 1.20.2
@@ -53,10 +53,7 @@ unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
 usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
 case ${1-} in
-  oldest)
-    [[ -d $programs ]] || build_oldest
-    export MUSTER_UPGRADE_UNDER_LOAD=1
-    ;;
+  oldest) [[ -d $programs ]] || build_oldest ;;
   newest)
     unpack_packages testing "$cache/testing" containerd kubectl
     deploy/kubernetes/download.sh "$usual" "$programs" kubeadm

@@ -1,6 +1,6 @@
 //! `upgrade --kubernetes`. The next minor version is the present one with another label, unless
-//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. With that or with `MUSTER_UPGRADE_UNDER_LOAD`, three
-//! control-plane nodes are upgraded while a client writes, and the longest gap is printed.
+//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. Three control-plane nodes are upgraded while a client
+//! writes, and the longest gap is printed. With `MUSTER_FALLBACK` there is one, and later upgrades fail.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -119,8 +119,8 @@ fn ensure_refused(cluster: &LabCluster, options: &str, reason: &str) -> Result<(
 fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
     exclusive_scenario("kubernetes-upgrade", |lab| {
         let real = std::env::var_os("MUSTER_KUBERNETES_NEXT");
-        let has_load = real.is_some() || std::env::var_os("MUSTER_UPGRADE_UNDER_LOAD").is_some();
-        let control_planes = if has_load { 3 } else { 1 };
+        let has_fallback = std::env::var_os("MUSTER_FALLBACK").is_some();
+        let control_planes = if has_fallback { 1 } else { 3 };
         let mut cluster =
             LabCluster::plan(lab, &ClusterPlan::of(control_planes).workers(1).kubernetes())?;
         start_with_slots(&mut cluster)?;
@@ -142,14 +142,17 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         } else {
             wrong_plans_are_refused(&cluster, next)?;
         }
-        if has_load {
-            in_order(&cluster, next, || under_load(&cluster, &kubectl, &upgrade)?.success())?;
+        if has_fallback {
+            in_order(&cluster, next, || {
+                cluster.run(&format!("{upgrade} --allow-outage"))?.success()
+            })?;
         } else {
-            cluster.run(&format!("{upgrade} --allow-outage --canary 1"))?.success()?;
+            let watch = |command: &str| under_load(&cluster, &kubectl, command)?.success();
+            watch(&format!("{upgrade} --canary 1"))?;
             // The new release has started twice by now, so the stage is on the node's disk.
-            until_minors(&cluster, [&[next], &[present], &[present]])?;
+            until_minors(&cluster, [&[present, next], &[present], &[present]])?;
             cluster.run("rollout resume")?.success()?;
-            in_order(&cluster, next, || cluster.run("rollout status --watch")?.success())?;
+            in_order(&cluster, next, || watch("rollout status --watch"))?;
         }
         until_minors(&cluster, [&[next]; 3])?;
         until_nodes_report(&kubectl, next)?;
@@ -167,7 +170,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         import_script(&cluster, "0.3.0", "", DaemonVersion::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
-        if std::env::var_os("MUSTER_FALLBACK").is_some() {
+        if has_fallback {
             if is_relabelled {
                 a_rollback_has_stages(&cluster, next)?;
                 cluster.run(&format!("{upgrade} --allow-outage"))?.success()?;
