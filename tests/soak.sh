@@ -36,8 +36,6 @@ tests/other-versions.sh --with-musterctl
 # Always the whole workspace, as it was built; see run.sh.
 step 'Kubernetes until its first certificates have expired' \
   in_memory env MUSTER_CERTIFICATES_EXPIRE=1 cargo test --locked --workspace --test kubernetes one_node
-step 'renewal of the server certificate of kubelet' \
-  in_memory env MUSTER_CERTIFICATES_EXPIRE=1 cargo test --locked --workspace --test kubernetes other_network
 step "birth, one more of every fault, each search at most $model s" \
   env MUSTER_MODEL_DEPTH=1 MUSTER_MODEL_SECONDS=$model timeout 3h \
   cargo test --locked --workspace --lib birth::model -- --nocapture

@@ -284,7 +284,7 @@ pub(super) fn under_load(
 }
 
 /// Makes a write. A read would prove less: kubectl repeats it if its connection is cut.
-fn write(kubectl: &Kubectl) -> Result<CommandOutput> {
+pub(super) fn write(kubectl: &Kubectl) -> Result<CommandOutput> {
     kubectl.run(&format!("create secret generic write-{}", UNIX_EPOCH.elapsed()?.as_micros()))
 }
 

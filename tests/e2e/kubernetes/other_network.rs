@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use muster_tests::{ClusterPlan, LabCluster, exclusive_scenario};
 use serde_json::json;
 
+use super::availability::{repeat_during, write};
 use super::kubectl::{Kubectl, until_shown};
 use super::kubelet_certificate;
 use super::machine::shell;
@@ -16,11 +17,8 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
         let off = json!({"disabled": true});
         document["cluster"]["network"] = json!({"cni": {"name": "none"}, "dns": off, "proxy": off});
         cluster.write_config(&cluster.config, &document)?;
-        // That step takes more than 30 s, so only tests/soak.sh adds it.
-        let must_renew = std::env::var_os("MUSTER_CERTIFICATES_EXPIRE").is_some();
-        if must_renew {
-            cluster.node("cp-1").host.set_clock(0)?;
-        }
+        // Only a node that starts with a clock of its own can get another time later.
+        cluster.node("cp-1").host.set_clock(0)?;
         cluster.start_all()?;
         let kubectl = Kubectl::new(&cluster, &[])?;
         kubectl.until_nodes("False")?;
@@ -47,10 +45,11 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
             "{own}"
         );
         a_credential_is_renewed_after_its_certificate_has_expired(&cluster)?;
-        if must_renew {
-            kubelet_certificate::is_served_after_its_renewal(&cluster)?;
-        }
-        Ok(())
+        let embedded = Kubectl::new(&cluster, &["--embed"])?;
+        repeat_during(
+            || write(&embedded)?.success().map(drop),
+            || kubelet_certificate::is_served_after_its_renewal(&cluster),
+        )
     });
 }
 
