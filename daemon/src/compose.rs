@@ -156,9 +156,8 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         rejections: rejections.clone(),
         joins: JoinLimiter::default(),
     });
-    let hello_service =
-        hello::AuthenticatingHelloServer::new(Arc::clone(&hello_handler) as Arc<dyn HelloHandler>)
-            .service();
+    let handler = Arc::clone(&hello_handler) as Arc<dyn HelloHandler>;
+    let hello_service = hello::AuthenticatingHelloServer::new(handler).service();
     let node_service = node_server(&node_calls);
     let quic = quic.with_rejections(rejections);
     endpoint_tasks

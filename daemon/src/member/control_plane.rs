@@ -45,8 +45,7 @@ impl MemberRuntime {
         cluster: ClusterId,
         gossip: &Gossip,
     ) -> Result<(), FatalError> {
-        let PreparedNode { identity, state, etcd: binary, restore_etcd, config, .. } =
-            self.prepared;
+        let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
         let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
         let (founding, founders) = match joined_as {
             JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
@@ -90,7 +89,7 @@ impl MemberRuntime {
         let (liveness, trust_store) = (gossip.liveness(), self.trust_store.clone());
         let run = directory::run(group.clone(), liveness, trust_store, stop.clone());
         tasks.spawn("directory", run);
-        let binary = binary.ok_or(FatalError::TaskExited("etcd"))?;
+        let binary = etcd.ok_or(FatalError::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node_calls)?;

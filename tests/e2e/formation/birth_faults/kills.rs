@@ -112,7 +112,7 @@ fn a_founder_killed_for_good_is_done_without() {
         ("birth.persist.born.before", SECOND),
     ];
     for_each_case("killed for good", &cases, |place, rank| {
-        kill(place, rank, RestartTime::AfterBirth)
+        kill(place, rank, RestartTime::AfterBirth);
     });
 }
 
