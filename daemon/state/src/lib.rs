@@ -129,7 +129,7 @@ struct ApplyContext {
 
 impl ClusterState {
     /// Applies one committed command. Total and deterministic: the same state, index and command
-    /// give the same result on every node. Every error is an [`CommandOutcome::Refused`].
+    /// give the same result on every node. Every error is a [`CommandOutcome::Refused`].
     ///
     /// Ignores an index that is not above the last one: that entry was applied before.
     pub fn apply(&mut self, index: LogIndex, stamped: &TimestampedCommand) -> CommandOutcome {

@@ -101,7 +101,7 @@ impl TestNode {
         }
     }
 
-    /// Returns a client of the peer's [`EchoService`] service.
+    /// Returns a client of the peer's [`EchoService`].
     pub fn client(&self, peer: &Self) -> NodeClient<NodeChannel> {
         NodeClient::new(self.endpoint.channel(peer.id()))
     }

@@ -1,4 +1,4 @@
-//! Invariants of a [`OperationHistory`], one file each, with the claim at its head. They are pure: no clock,
+//! Invariants of an [`OperationHistory`], one file each, with the claim at its head. They are pure: no clock,
 //! no I/O, and no knowledge of Muster beyond the history.
 //!
 //! A history of a grow-only set is linearizable exactly if all of [`no_phantom_value`],
