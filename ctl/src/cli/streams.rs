@@ -16,7 +16,7 @@ use crate::output::{Printer, Render, print_notice};
 /// Longest line that is put together, in bytes. A longer one is shown in parts.
 const MAX_LINE: usize = 64 << 10;
 
-/// Shows the items of all streams until each has ended. `what` completes "could not …".
+/// Shows the items of all streams until each has ended. `what` completes "cannot …".
 pub(crate) async fn show_streams<T>(
     opened: NodeAnswers<Streaming<T>>,
     what: &'static str,

@@ -133,7 +133,7 @@ impl ApiClient {
         self.context.learn(addresses).ok();
     }
 
-    /// Calls the first node that answers. `what` completes "could not …". An answer "not now" is the
+    /// Calls the first node that answers. `what` completes "cannot …". An answer "not now" is the
     /// result if the time is over before another one comes.
     pub(crate) async fn call<Q: Clone, R>(
         &mut self,

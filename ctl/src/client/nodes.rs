@@ -39,7 +39,7 @@ impl ApiClient {
     }
 
     /// Returns the names of the nodes that `--node` selects; `None` without `--node`. `what` completes
-    /// "could not …".
+    /// "cannot …".
     pub(crate) async fn selected_nodes(
         &mut self,
         what: &'static str,

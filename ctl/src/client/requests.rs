@@ -16,7 +16,7 @@ impl ApiClient {
         self.list_members_for("list the members").await
     }
 
-    /// Lists the members as a part of another action. `what` completes "could not …".
+    /// Lists the members as a part of another action. `what` completes "cannot …".
     pub(super) async fn list_members_for(
         &mut self,
         what: &'static str,
@@ -27,7 +27,7 @@ impl ApiClient {
         .await
     }
 
-    /// Returns the version and the name of the node that answers. `what` completes "could not …".
+    /// Returns the version and the name of the node that answers. `what` completes "cannot …".
     pub(crate) async fn fetch_version(
         &mut self,
         what: &'static str,
@@ -47,7 +47,7 @@ impl ApiClient {
         .await
     }
 
-    /// Asks each node that `--node` selects for its status. `what` completes "could not …".
+    /// Asks each node that `--node` selects for its status. `what` completes "cannot …".
     pub(crate) async fn node_status(
         &mut self,
         what: &'static str,
@@ -94,7 +94,7 @@ impl ApiClient {
 
     /// Fixes the target node of the next calls: the one that `--node` selects, otherwise the one that
     /// answers now. Later calls name it, even if another node takes them. Returns its name. `what`
-    /// completes "could not …".
+    /// completes "cannot …".
     pub(crate) async fn fix_target_node(
         &mut self,
         what: &'static str,

@@ -20,7 +20,7 @@ impl Secrets {
     }
 }
 
-/// Fetches a version with its files; 0 for the current one. `what` completes "could not …".
+/// Fetches a version with its files; 0 for the current one. `what` completes "cannot …".
 pub(super) async fn fetch(
     api: &mut ApiClient,
     what: &'static str,
