@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{MAX_DNS_NAME, MAX_NAME};
+use super::text::quoted;
 
 /// A node's name, unique among members; a taken name is rejected. A lower-case RFC 1123 DNS label,
 /// because Kubernetes and certificates will use it.
@@ -16,11 +17,11 @@ pub struct NodeName(String);
 /// Error of parsing a [`NodeName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{found:?} is not a node name: 1 to 63 lower-case letters, digits or '-', neither first nor \
+    "{quoted} is not a node name: 1 to 63 lower-case letters, digits or '-', neither first nor \
      last a '-'"
 )]
 pub struct NodeNameError {
-    found: String,
+    quoted: String,
 }
 
 impl NodeName {
@@ -37,11 +38,7 @@ impl FromStr for NodeName {
             && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
             && !text.starts_with('-')
             && !text.ends_with('-');
-        if fits {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(NodeNameError { found: text.chars().take(80).collect() })
-        }
+        if fits { Ok(Self(text.to_owned())) } else { Err(NodeNameError { quoted: quoted(text) }) }
     }
 }
 
@@ -107,6 +104,12 @@ mod tests {
         for bad in ["", "-a", "a-", "A", "a.b", "a_b", "ä", &"x".repeat(64)] {
             assert!(bad.parse::<NodeName>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn an_error_shows_that_a_long_name_is_cut() {
+        let error = "x".repeat(100).parse::<NodeName>().unwrap_err().to_string();
+        assert!(error.contains("x\"… is not a node name"), "{error}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::text::quoted;
 use super::{NodeName, Role};
 
 /// The text before a role.
@@ -20,9 +21,9 @@ pub enum NodeSelector {
 
 /// Error of parsing a [`NodeSelector`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{found:?} selects no node: give a node name, role=control-plane or role=worker")]
+#[error("{quoted} selects no node: give a node name, role=control-plane or role=worker")]
 pub struct NodeSelectorError {
-    found: String,
+    quoted: String,
 }
 
 impl NodeSelector {
@@ -43,7 +44,7 @@ impl FromStr for NodeSelector {
             Some(role) => role.parse().ok().map(Self::Role),
             None => text.parse().ok().map(Self::Name),
         };
-        parsed.ok_or_else(|| NodeSelectorError { found: text.chars().take(80).collect() })
+        parsed.ok_or_else(|| NodeSelectorError { quoted: quoted(text) })
     }
 }
 

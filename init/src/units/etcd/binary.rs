@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_types::text::quoted;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -79,8 +80,8 @@ pub enum LocateError {
     Run { path: PathBuf, source: io::Error },
     #[error("{} did not print its version within {VERSION_TIMEOUT:?}", path.display())]
     VersionTimeout { path: PathBuf },
-    #[error("{} printed no etcd version: {printed:?}; is it etcd?", path.display())]
-    NotEtcd { path: PathBuf, printed: String },
+    #[error("{} printed no etcd version: {quoted}; is it etcd?", path.display())]
+    NotEtcd { path: PathBuf, quoted: String },
     #[error(
         "{} is etcd {found}, Muster needs {OLDEST} or newer: install a newer one (Debian: apt \
          install {package}) or set machine.etcd.binary", path.display()
@@ -173,10 +174,7 @@ async fn read_version(tool: EtcdProgram, path: &Path) -> Result<ProgramVersion, 
         .split_once(':')
         .filter(|(what, _)| what.to_ascii_lowercase() == format!("{} version", tool.program()))
         .and_then(|(_, version)| version.trim().parse().ok());
-    version.ok_or_else(|| LocateError::NotEtcd {
-        path: path.to_owned(),
-        printed: line.chars().take(80).collect(),
-    })
+    version.ok_or_else(|| LocateError::NotEtcd { path: path.to_owned(), quoted: quoted(line) })
 }
 
 #[cfg(test)]
