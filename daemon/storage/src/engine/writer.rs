@@ -61,7 +61,7 @@ impl StoreWriter {
     pub(crate) fn open(directory: StoreDirectory) -> Result<Self, StoreError> {
         let StoreDirectory { data: path, store, mark, acknowledged, lock } = directory;
         let stall = DiskStall::default();
-        let mut task = WriterTask {
+        let mut task = StoreWriterTask {
             sequence: 0,
             failed: None,
             store: Arc::clone(&store),
@@ -193,7 +193,7 @@ fn unseal(
 }
 
 /// The writer's thread.
-struct WriterTask {
+struct StoreWriterTask {
     sequence: u64,
     failed: Option<String>,
     store: Arc<dyn KeyValueStore>,
@@ -201,7 +201,7 @@ struct WriterTask {
     mark: HighWaterMark,
 }
 
-impl WriterTask {
+impl StoreWriterTask {
     async fn run(&mut self, mut inbox: mpsc::Receiver<Request>) {
         let mut waiting: Vec<Request> = Vec::new();
         loop {
