@@ -123,12 +123,12 @@ impl PodNetwork {
             for pods in &self.all {
                 add_filter_rules(host, *pods).await?;
             }
-        }
-        // Pods work without this rule, so a kernel that rejects it holds back nothing.
-        if let Some(dns) = self.dns
-            && let Err(error) = drop_refusals(host, dns).await
-        {
-            debug!(%error, "DNS queries are refused while musterd restarts");
+            // Pods work without this rule, so a kernel that rejects it holds back nothing.
+            if let Some(dns) = self.dns
+                && let Err(error) = drop_refusals(host, dns).await
+            {
+                debug!(%error, "DNS queries are refused while musterd restarts");
+            }
         }
         let (this, dir) = (self.clone(), host.cni_config_dir());
         spawn_blocking(move || {
