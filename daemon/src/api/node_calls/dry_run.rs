@@ -46,10 +46,11 @@ impl NodeCalls {
                     let started = node.kubernetes.started_flags.get(&unit.name);
                     agreed.into_iter().chain(started).cloned().collect()
                 });
+                let name = &self.status.name;
                 for (flag, port) in unit.busy_ports(flags, &present) {
                     problems.insert(
                         format!("{} --{flag}", unit.name),
-                        format!("TCP port {port} is in use; see `musterctl netstat --listening`"),
+                        format!("TCP port {port} is in use; see `musterctl netstat --listening -n {name}`"),
                     );
                 }
                 if let Err(error) = unit.check_flags(&host, flags).await {

@@ -105,7 +105,7 @@ impl HealthInputs {
             ));
             checks.push(warning(
                 "every node takes pods",
-                "rollout status",
+                "kubernetes status",
                 self.cordoned
                     .iter()
                     .map(|node| format!("{node} is cordoned (`musterctl uncordon {node}`)")),
