@@ -39,7 +39,7 @@ pub fn common_name(name: &str) -> String {
 
 /// Error of creating a client for etcd.
 #[derive(Debug, thiserror::Error)]
-pub enum EtcdClientError {
+pub enum CreateEtcdClientError {
     #[error("the cluster has no etcd authority yet")]
     NoAuthority,
     #[error("no node runs etcd yet")]
@@ -73,7 +73,7 @@ impl EtcdClients {
         &mut self,
         state: &ClusterState,
         now: SystemTime,
-    ) -> Result<EtcdClient, EtcdClientError> {
+    ) -> Result<EtcdClient, CreateEtcdClientError> {
         let endpoints: Vec<_> = members(state).map(|(_, address)| address).collect();
         let tls = self.tls(state, now)?;
         if let Some((known, client)) = &self.client
@@ -82,7 +82,7 @@ impl EtcdClients {
             return Ok(client.clone());
         }
         let client = EtcdClient::new(&endpoints, &tls, EtcdCallTimeouts::default());
-        let client = client.ok_or(EtcdClientError::NoMember)?;
+        let client = client.ok_or(CreateEtcdClientError::NoMember)?;
         self.client = Some((endpoints, client.clone()));
         Ok(client)
     }
@@ -93,8 +93,9 @@ impl EtcdClients {
         state: &ClusterState,
         node: &NodeId,
         now: SystemTime,
-    ) -> Result<MemberClient, EtcdClientError> {
-        let address = members(state).find(|(id, _)| id == node).ok_or(EtcdClientError::NoMember)?.1;
+    ) -> Result<MemberClient, CreateEtcdClientError> {
+        let address =
+            members(state).find(|(id, _)| id == node).ok_or(CreateEtcdClientError::NoMember)?.1;
         Ok(MemberClient::new(address, &self.tls(state, now)?, EtcdCallTimeouts::default()))
     }
 
@@ -103,7 +104,7 @@ impl EtcdClients {
         &mut self,
         state: &ClusterState,
         now: SystemTime,
-    ) -> Result<EtcdTls, EtcdClientError> {
+    ) -> Result<EtcdTls, CreateEtcdClientError> {
         let trusted = state.trusted(AuthorityKind::Etcd);
         if let Some((tls, leaf)) = &self.tls
             && !leaf.is_due(now)
@@ -111,7 +112,7 @@ impl EtcdClients {
         {
             return Ok(tls.clone());
         }
-        let authority = &state.authorities().ok_or(EtcdClientError::NoAuthority)?.etcd;
+        let authority = &state.authorities().ok_or(CreateEtcdClientError::NoAuthority)?.etcd;
         let profile = CertificateProfile::EtcdClient {
             common_name: COMMON_NAME.to_owned(),
             lifetime: LIFETIME,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use muster_init::units::etcd::client::snapshot::{self, SaveError, VerifiedSnapshot};
 use muster_init::units::etcd::client::{EtcdCallError, MemberClient};
 
-use crate::etcd_clients::EtcdClientError;
+use crate::etcd_clients::CreateEtcdClientError;
 
 /// Free space that a snapshot must leave on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +23,7 @@ pub const ROLLOUT_RESERVE: MinFreeSpace = MinFreeSpace { copies: 2, bytes: 0 };
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error(transparent)]
-    Client(#[from] EtcdClientError),
+    Client(#[from] CreateEtcdClientError),
     #[error(transparent)]
     Call(#[from] EtcdCallError),
     #[error("etcd has a CORRUPT alarm; see `musterctl etcd alarms`")]

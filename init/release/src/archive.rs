@@ -12,7 +12,7 @@ use tar::{EntryType, Header};
 use crate::chunks::ChunkHasher;
 use crate::manifest::{MAX_MANIFEST, ManifestError, ReleaseChunk, ReleaseComponent};
 use crate::signature::{MAX_KEYS, MAX_SIGNATURE, MinisignSignature, SignatureError};
-use crate::{KeyId, SignedManifest};
+use crate::{MinisignKeyId, SignedManifest};
 
 /// Bytes of a block: a header is one, and contents are filled up to whole ones.
 const BLOCK: usize = 512;
@@ -62,7 +62,7 @@ pub enum ArchiveError {
     HiddenData,
 }
 
-fn signature_name(key: KeyId) -> String {
+fn signature_name(key: MinisignKeyId) -> String {
     format!("{MANIFEST}.{key}.minisig")
 }
 

@@ -28,6 +28,6 @@ pub use manifest::{
 };
 pub use semver::Version;
 pub use signature::{
-    KeyId, MAX_KEYS, MinisignKey, MinisignSignature, PublicKeyError, SignatureError,
+    MAX_KEYS, MinisignKey, MinisignKeyId, MinisignSignature, PublicKeyError, SignatureError,
 };
 pub use signed::{SignedManifest, TrustedKeys, TrustedKeysError, VerifyError};

@@ -27,14 +27,14 @@ const PREHASHED: &[u8] = b"ED";
 
 /// The number by which minisign names a key. It proves nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyId(u64);
+pub struct MinisignKeyId(u64);
 
 /// A public key: the second line of `minisign.pub`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MinisignKey {
     text: String,
-    id: KeyId,
+    id: MinisignKeyId,
 }
 
 /// Error of parsing a [`MinisignKey`].
@@ -46,7 +46,7 @@ pub struct PublicKeyError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MinisignSignature {
     text: String,
-    key: KeyId,
+    key: MinisignKeyId,
 }
 
 /// Reason why text is no signature.
@@ -64,20 +64,20 @@ pub enum SignatureError {
     Legacy,
 }
 
-impl KeyId {
+impl MinisignKeyId {
     fn from_bytes(bytes: &[u8]) -> Self {
         Self(bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 }
 
-impl fmt::Display for KeyId {
+impl fmt::Display for MinisignKeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016X}", self.0)
     }
 }
 
 impl MinisignKey {
-    pub fn id(&self) -> KeyId {
+    pub fn id(&self) -> MinisignKeyId {
         self.id
     }
 
@@ -108,7 +108,7 @@ impl FromStr for MinisignKey {
         if bytes.len() != KEY_LEN || !bytes.starts_with(ED25519) {
             return Err(PublicKeyError);
         }
-        Ok(Self { text: text.to_owned(), id: KeyId::from_bytes(&bytes[2..10]) })
+        Ok(Self { text: text.to_owned(), id: MinisignKeyId::from_bytes(&bytes[2..10]) })
     }
 }
 
@@ -154,11 +154,11 @@ impl MinisignSignature {
             _ => return Err(malformed),
         }
         minisign_verify::Signature::decode(text).map_err(|_| malformed)?;
-        Ok(Self { text: text.to_owned(), key: KeyId::from_bytes(&bytes[2..10]) })
+        Ok(Self { text: text.to_owned(), key: MinisignKeyId::from_bytes(&bytes[2..10]) })
     }
 
     /// Returns the id of the key that it claims.
-    pub fn key(&self) -> KeyId {
+    pub fn key(&self) -> MinisignKeyId {
         self.key
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::manifest::{ManifestError, ReleaseManifest};
-use crate::signature::{KeyId, MAX_KEYS, MinisignKey, MinisignSignature};
+use crate::signature::{MAX_KEYS, MinisignKey, MinisignKeyId, MinisignSignature};
 use crate::{Digest, SignatureError};
 
 /// A manifest as it was signed, with at most one signature for each key. Nothing says yet that they are
@@ -44,15 +44,20 @@ pub enum VerifyError {
         list(signed),
         list(trusted)
     )]
-    TooFew { valid: usize, threshold: usize, signed: Vec<KeyId>, trusted: Vec<KeyId> },
+    TooFew {
+        valid: usize,
+        threshold: usize,
+        signed: Vec<MinisignKeyId>,
+        trusted: Vec<MinisignKeyId>,
+    },
     #[error(
         "the signature of key {0} is wrong: the manifest was changed after it was signed, or another key \
          signed it"
     )]
-    WrongSignature(KeyId),
+    WrongSignature(MinisignKeyId),
 }
 
-fn list(keys: &[KeyId]) -> String {
+fn list(keys: &[MinisignKeyId]) -> String {
     keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

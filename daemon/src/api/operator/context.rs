@@ -15,7 +15,7 @@ use tonic::metadata::MetadataValue;
 use crate::api::node_calls::NodeCalls;
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
-use crate::etcd_clients::{EtcdClientError, EtcdClients};
+use crate::etcd_clients::{CreateEtcdClientError, EtcdClients};
 use crate::raft::RaftGroup;
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
@@ -102,7 +102,7 @@ impl OperatorContext {
     /// Runs `work` with the etcd clients locked. `work` is synchronous, so no await holds the lock.
     pub(super) fn with_etcd<T>(
         &self,
-        work: impl FnOnce(&mut EtcdClients) -> Result<T, EtcdClientError>,
+        work: impl FnOnce(&mut EtcdClients) -> Result<T, CreateEtcdClientError>,
     ) -> Result<T, Status> {
         let mut clients = self.etcd.lock().unwrap_or_else(PoisonError::into_inner);
         work(&mut clients).map_err(|error| Status::unavailable(muster_types::error::chain(&error)))
