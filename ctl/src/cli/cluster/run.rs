@@ -9,6 +9,7 @@ use muster_messages::operator::member::State;
 use muster_messages::operator::{KubernetesNode, KubernetesStatusRequest, Member};
 use muster_types::Role;
 use muster_types::error::chain;
+use muster_types::text::sanitize_within;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -29,6 +30,9 @@ const KUBERNETES_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Timeout of one health check. Short, so that a node that exited is noticed soon.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Bytes of a problem in a line of progress: two lines of a terminal. The error at the time limit has all of it.
+const MAX_PROGRESS: usize = 200;
 
 /// Interval between two health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
@@ -166,7 +170,7 @@ async fn bring_up(
         let subjects: Vec<&str> = problems.iter().map(|p| p.subject.as_str()).collect();
         progress.keep_only(&subjects);
         for Problem { subject, change_key, text } in &problems {
-            progress.update_keyed(subject, change_key, text);
+            progress.update_keyed(subject, change_key, &shortened(text));
         }
         if Instant::now() > deadline {
             let all: Vec<String> =
@@ -174,6 +178,11 @@ async fn bring_up(
             return Err(format!("not healthy in time: {}", all.join("; ")));
         }
     }
+}
+
+fn shortened(text: &str) -> String {
+    let end = if text.len() > MAX_PROGRESS { " …" } else { "" };
+    sanitize_within(text, MAX_PROGRESS) + end
 }
 
 /// Returns a node that has exited although it is a member. One that was removed exits after every start.
@@ -269,6 +278,13 @@ fn node_problem(node: KubernetesNode) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The bug: while Kubernetes started, `cluster create` printed a dozen lines of 2,000 characters.
+    #[test]
+    fn a_line_of_progress_is_short() {
+        assert_eq!(shortened("waits"), "waits");
+        assert_eq!(shortened(&"x".repeat(2000)), format!("{} …", "x".repeat(MAX_PROGRESS)));
+    }
 
     /// The bug: `cluster start` failed, because a removed node exits and never is a member again.
     #[test]
