@@ -67,4 +67,5 @@ esac
 export MUSTER_PREPARED=$PWD/target/kubernetes-$parts
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
 [[ $1 != build ]] || exit 0
+export MUSTER_THREE_SERVERS=1
 in_memory cargo nextest run --locked --workspace --profile ci --no-capture -E 'binary(kubernetes)' "${@:2}"

@@ -251,23 +251,25 @@ fn no_request_fails_during_a_rotation(cluster: &mut LabCluster) -> Result<()> {
     kubectl.until_served()
 }
 
-/// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail.
+/// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail, unless the line allows
+/// an outage.
 pub(super) fn under_load(
     cluster: &LabCluster,
     kubectl: &Kubectl,
     line: &str,
 ) -> Result<CommandOutput> {
     let local = kubectl.on(&cluster.node("worker-1").host);
+    let has_outage = line.contains("--allow-outage");
     std::thread::scope(|scope| {
         let rollout = scope.spawn(|| cluster.run(line));
         let (mut requests, mut longest) = (0, Duration::ZERO);
         let mut last_success = Instant::now();
         while !rollout.is_finished() {
-            let was_disrupted = is_worker_disrupted(cluster);
+            let may_fail = has_outage || is_worker_disrupted(cluster);
             let written = write(&local)?;
             // The endpoint is a part of the worker's `musterd`, which a rotation restarts.
             ensure!(
-                written.code == Some(0) || was_disrupted || is_worker_disrupted(cluster),
+                written.code == Some(0) || may_fail || is_worker_disrupted(cluster),
                 "{written:?}"
             );
             (requests, longest) = (requests + 1, longest.max(last_success.elapsed()));
@@ -278,7 +280,7 @@ pub(super) fn under_load(
         report(format_args!(
             "{requests} writes during the restarts; the longest gap was {longest:?}"
         ));
-        ensure!(requests >= 10, "only {requests} requests were made");
+        ensure!(has_outage || requests >= 10, "only {requests} requests were made");
         rollout.join().map_err(|_| anyhow!("musterctl panicked"))?
     })
 }

@@ -1,6 +1,6 @@
 //! `upgrade --kubernetes`. The next minor version is the present one with another label, unless
-//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. Three control-plane nodes are upgraded while a client
-//! writes, and the longest gap is printed. With `MUSTER_FALLBACK` there is one, and later upgrades fail.
+//! `MUSTER_KUBERNETES_NEXT` is a directory with its programs. A client writes meanwhile, and the longest gap is
+//! printed. With that variable or with `MUSTER_THREE_SERVERS` there are three control-plane nodes, and no write may fail.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -119,8 +119,8 @@ fn ensure_refused(cluster: &LabCluster, options: &str, reason: &str) -> Result<(
 fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
     exclusive_scenario("kubernetes-upgrade", |lab| {
         let real = std::env::var_os("MUSTER_KUBERNETES_NEXT");
-        let has_fallback = std::env::var_os("MUSTER_FALLBACK").is_some();
-        let control_planes = if has_fallback { 1 } else { 3 };
+        let is_redundant = real.is_some() || std::env::var_os("MUSTER_THREE_SERVERS").is_some();
+        let control_planes = if is_redundant { 3 } else { 1 };
         let mut cluster =
             LabCluster::plan(lab, &ClusterPlan::of(control_planes).workers(1).kubernetes())?;
         start_with_slots(&mut cluster)?;
@@ -142,18 +142,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         } else {
             wrong_plans_are_refused(&cluster, next)?;
         }
-        if has_fallback {
-            in_order(&cluster, next, || {
-                cluster.run(&format!("{upgrade} --allow-outage"))?.success()
-            })?;
-        } else {
-            let watch = |command: &str| under_load(&cluster, &kubectl, command)?.success();
-            watch(&format!("{upgrade} --canary 1"))?;
-            // The new release has started twice by now, so the stage is on the node's disk.
-            until_minors(&cluster, [&[present, next], &[present], &[present]])?;
-            cluster.run("rollout resume")?.success()?;
-            in_order(&cluster, next, || watch("rollout status --watch"))?;
-        }
+        upgrade_after_a_canary(&cluster, &kubectl, &upgrade, is_redundant)?;
         until_minors(&cluster, [&[next]; 3])?;
         until_nodes_report(&kubectl, next)?;
         images::until_released(&cluster)?;
@@ -170,7 +159,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         import_script(&cluster, "0.3.0", "", DaemonVersion::default())?;
         ensure_refused(&cluster, "--release 0.3.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
-        if has_fallback {
+        if std::env::var_os("MUSTER_FALLBACK").is_some() {
             if is_relabelled {
                 a_rollback_has_stages(&cluster, next)?;
                 cluster.run(&format!("{upgrade} --allow-outage"))?.success()?;
@@ -181,6 +170,29 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         kubectl.until(line, &containers)?;
         a_new_package_leaves_kubernetes_as_it_is(&mut cluster, next)
     });
+}
+
+fn upgrade_after_a_canary(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+    upgrade: &str,
+    is_redundant: bool,
+) -> Result<()> {
+    let present = minor()?;
+    let next = present + 1;
+    let (outage, servers) =
+        if is_redundant { ("", vec![present, next]) } else { (" --allow-outage", vec![next]) };
+    under_load(cluster, kubectl, &format!("{upgrade} --canary 1{outage}"))?.success()?;
+    // The new release has started twice by now, so the stage is on the node's disk.
+    until_minors(cluster, [&servers, &[present], &[present]])?;
+    cluster.run("rollout resume")?.success()?;
+    in_order(cluster, next, || {
+        let watch = "rollout status --watch";
+        // The only API server has had its turn.
+        let output =
+            if is_redundant { under_load(cluster, kubectl, watch) } else { cluster.run(watch) };
+        output?.success()
+    })
 }
 
 /// The bug: the rollback began, and the older kubelet did not start.
