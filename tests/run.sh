@@ -47,10 +47,11 @@ step 'build of Kubernetes 1.20.2' finish_background target/background.log
 
 in_background target/background.log tests/other-versions.sh
 MUSTER_PREPARED=$oldest step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)' --no-capture
+step 'unit, model and store tests' run_tests 'not package(muster-tests)'
 step 'other versions' finish_background target/background.log
 
 in_background target/background.log sh -ec \
   'tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh; tests/download.sh'
-step 'unit, model, store and lab tests' run_tests 'not binary(kubernetes)'
+step 'lab tests' run_tests 'package(muster-tests) & not binary(kubernetes)'
 step 'two defects of the past, drivers' finish_background target/background.log
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
