@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Runs every check of the project but rustdoc, which check.sh has. Needs a Debian machine with Rust, and root
-# for network namespaces.
+# Runs every check of the project but rustdoc, which check.sh has, on a Debian machine with Rust, as root (for network namespaces).
 # Never writes to the tree. A missing prerequisite is a failure; nothing is skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -33,25 +32,16 @@ cargo nextest list --locked --workspace --list-type binaries-only --message-form
 # Each test in a process of its own, with a time limit. Every failure is shown, not only the first.
 run_tests() {
   in_memory cargo nextest run --cargo-metadata target/packages.json --binaries-metadata target/tests.json \
-    --profile ci -E "$@"
+    --profile ci -E "$1"
 }
 
-# Clusters leave the processors idle for much of the time. What later steps need is built meanwhile.
-build_oldest=(tests/kubernetes-versions.sh build) oldest=$PWD/target/kubernetes-oldest
-[[ ! ${MUSTER_KUBERNETES:-} ]] || build_oldest=(true) oldest=$PWD/target/kubernetes
-in_background target/background.log "${build_oldest[@]}"
-step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
+# Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
+in_background target/background.log sh -ec \
+  'tests/other-versions.sh; tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh
+  tests/download.sh'
+step 'tests of Kubernetes' run_tests 'binary(kubernetes)'
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 step 'demo' in_memory deploy/demo.sh --upgrade --check
-step 'build of Kubernetes 1.20.2' finish_background target/background.log
-
-in_background target/background.log tests/other-versions.sh
-MUSTER_PREPARED=$oldest step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)' --no-capture
-step 'unit, model and store tests' run_tests 'not package(muster-tests)'
-step 'other versions' finish_background target/background.log
-
-in_background target/background.log sh -ec \
-  'tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh; tests/download.sh'
-step 'lab tests' run_tests 'package(muster-tests) & not binary(kubernetes)'
-step 'two defects of the past, drivers' finish_background target/background.log
+step 'other versions, two defects of the past, drivers' finish_background target/background.log
+step 'unit, model, store and lab tests' run_tests 'not binary(kubernetes)'
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
