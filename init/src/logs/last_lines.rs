@@ -11,11 +11,13 @@ pub struct LastLines {
     keep: usize,
     lines: VecDeque<String>,
     open: Vec<u8>,
+    /// The present line belongs to a usage text after an error.
+    is_in_usage: bool,
 }
 
 impl LastLines {
     pub fn new(keep: usize) -> Self {
-        Self { keep, lines: VecDeque::with_capacity(keep), open: Vec::new() }
+        Self { keep, lines: VecDeque::with_capacity(keep), open: Vec::new(), is_in_usage: false }
     }
 
     /// Adds the next chunk of the output. A chunk may end in the middle of a line or a character.
@@ -48,6 +50,15 @@ impl LastLines {
         if text.is_empty() || text.starts_with("goroutine ") {
             return;
         }
+        // Go's library Cobra prints the usage after a rejected flag: headings, and indented lines.
+        self.is_in_usage = if self.is_in_usage {
+            text.starts_with([' ', '\t']) || text.ends_with(':')
+        } else {
+            text == "Usage:" && self.lines.back().is_some_and(|last| last.starts_with("Error: "))
+        };
+        if self.is_in_usage {
+            return;
+        }
         if self.lines.len() == self.keep {
             self.lines.pop_front();
         }
@@ -67,6 +78,20 @@ mod tests {
             "goroutine 1 [running]:\nmain.main()\n\t/src/main.go:7 +0x57\n\n".repeat(9).as_bytes(),
         );
         assert_eq!(lines.finish(), ["unknown flag"]);
+    }
+
+    /// The bug: Kubernetes 1.20 rejected a flag, and the operator got the last lines of the usage.
+    #[test]
+    fn the_error_of_a_program_is_not_the_usage_after_it() {
+        let last = |printed: &str| {
+            let mut lines = LastLines::new(1);
+            lines.feed(printed.as_bytes());
+            lines.finish()
+        };
+        assert_eq!(last("Error: wrong\nUsage:\n  --flag  text\n\n"), ["Error: wrong"]);
+        assert_eq!(last("Error: wrong\nUsage:\n  a\n\nMisc flags:\n  --b\n"), ["Error: wrong"]);
+        assert_eq!(last("warning\nUsage:\n  --flag  text\nwrong\n"), ["wrong"]);
+        assert_eq!(last("Error: wrong\nUsage:\n  a\nlater\n  detail\n"), ["  detail"]);
     }
 
     #[test]
