@@ -4,7 +4,7 @@
 #   tests/kubernetes-versions.sh oldest     Kubernetes 1.20.2, built from Debian's source package
 #   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
-#   tests/kubernetes-versions.sh build      only builds 1.20.2, and prepares it in target/kubernetes-oldest
+#   tests/kubernetes-versions.sh build      only builds 1.20.2
 #
 # The programs are kept in ~/.cache/muster. Further arguments select tests.
 set -euo pipefail
@@ -12,9 +12,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/muster
-parts=${1-}
-[[ $parts != build ]] || parts=oldest
-programs=$cache/kubernetes-$parts
+programs=$cache/kubernetes-${1-}
 
 # Takes some minutes.
 build_oldest() (
@@ -46,10 +44,15 @@ build_oldest() (
 )
 
 need_root
+if [[ ${1-} == build ]]; then
+  programs=$cache/kubernetes-oldest
+  [[ -d $programs ]] || build_oldest
+  exit
+fi
 unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
 usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
-case $parts in
+case ${1-} in
   oldest) [[ -d $programs ]] || build_oldest ;;
   newest)
     unpack_packages testing "$cache/testing" containerd kubectl
@@ -64,8 +67,7 @@ case $parts in
     ;;
   *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
 esac
-export MUSTER_PREPARED=$PWD/target/kubernetes-$parts
+export MUSTER_PREPARED=kubernetes-$1
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
-[[ $1 != build ]] || exit 0
 export MUSTER_THREE_SERVERS=1
 in_memory cargo nextest run --locked --workspace --profile ci --no-capture -E 'binary(kubernetes)' "${@:2}"

@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
 # Prepares Kubernetes for the demo and the tests: Debian's packages, the programs in target/kubernetes, and an
 # image of BusyBox next to them. MUSTER_KUBERNETES=DIR takes the programs, with kubectl and kubeadm, from DIR.
-# MUSTER_PREPARED=DIR replaces target/kubernetes, here and in the tests.
+# MUSTER_PREPARED=NAME uses target/NAME instead, here and in the tests.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-version=1.34.3 to=${MUSTER_PREPARED:-target/kubernetes}
+version=1.34.3 to=target/${MUSTER_PREPARED:-kubernetes}
+# It is deleted below.
+[[ $to =~ ^target/kubernetes(-[a-z]+)?$ ]] ||
+  { echo "prepare.sh: cannot use $to: set MUSTER_PREPARED to kubernetes-WORD" >&2; exit 64; }
 packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-static curl ca-certificates)
 # Debian's would replace the one of Docker's own packages.
 command -v containerd >/dev/null || packages+=(containerd)

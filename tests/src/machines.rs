@@ -15,10 +15,9 @@ pub fn in_workspace(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
 }
 
-/// Returns the directory that deploy/kubernetes/prepare.sh has filled: `MUSTER_PREPARED`, or its default.
+/// Returns the directory that deploy/kubernetes/prepare.sh has filled. `MUSTER_PREPARED` is its name.
 pub fn prepared() -> PathBuf {
-    std::env::var_os("MUSTER_PREPARED")
-        .map_or_else(|| in_workspace("target/kubernetes"), PathBuf::from)
+    in_workspace("target").join(std::env::var_os("MUSTER_PREPARED").unwrap_or("kubernetes".into()))
 }
 
 /// Starts machines. Drop removes the cgroups of those that have ended.
