@@ -26,7 +26,8 @@ copy_tree() {
   rm -rf "$copy"
   mkdir -p "$copy"
   tar -c --exclude=./target --exclude=./.git . | tar -x -C "$copy"
-  manifest=$(grep -rlx "name = \"$package\"" "$copy" --include=Cargo.toml)
+  # A program of another package may have the same name.
+  manifest=$(grep -rlPz "\[package]\nname = \"$package\"" "$copy" --include=Cargo.toml)
   sed -i "/^name = \"$package\"/{n;s/\"$/+defect\"/}" "$copy/Cargo.lock"
   sed -i "s/^version.workspace = true/version = \"$version+defect\"/" "$manifest"
   printf '\n[[test]]\nname = "defect"\npath = "src/lib.rs"\n' >>"$manifest"
