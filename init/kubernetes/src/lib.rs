@@ -10,6 +10,7 @@ pub mod host;
 mod images;
 pub mod last_network;
 pub mod manifests;
+mod minors;
 pub mod network;
 pub mod preflight;
 mod program;

@@ -13,6 +13,7 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::host::{CNI_CONFIG, KubernetesHost};
+use crate::minors::DUAL_STACK;
 use crate::network::{BRIDGE, filter_of};
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT, NodeSpec};
 use crate::{program, units};
@@ -273,9 +274,9 @@ async fn program_problems(
     }
     found.extend(units::skew_problems(&versions));
     if network.secondary.is_some()
-        && versions.get(KUBELET).is_some_and(|version| version.minor < 21)
+        && versions.get(KUBELET).is_some_and(|version| !DUAL_STACK.is_in(version.minor))
     {
-        found.push("dual stack needs Kubernetes 1.21 or newer".to_owned());
+        found.push(format!("dual stack needs Kubernetes 1.{} or newer", DUAL_STACK.minor()));
     }
     let tools = RUNTIME_TOOLS.iter().filter(|_| host.runs(CONTAINERD));
     let tools =

@@ -8,6 +8,7 @@ use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
 use serde_json::json;
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
+use crate::minors;
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
     ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKeys, EtcdAuthority,
@@ -72,9 +73,9 @@ fn render(unit: &mut Renderer<'_>) {
     unit.flag("shutdown-delay-duration", "3s");
     // Without one of these, open watches delay its exit by a minute. The second refuses the next request of each open
     // connection, and client-go then waits for 5 s.
-    if unit.minor >= 27 {
+    if unit.has(minors::WATCH_TERMINATION) {
         unit.flag("shutdown-watch-termination-grace-period", "1s");
-    } else if unit.minor >= 23 {
+    } else if unit.has(minors::SHUTDOWN_RETRY_AFTER) {
         unit.flag("shutdown-send-retry-after", true);
     }
     render_storage(unit);
@@ -82,16 +83,16 @@ fn render(unit: &mut Renderer<'_>) {
 }
 
 /// Allows anonymous requests for its health, as an outside balancer makes them, and no others. That needs a file which
-/// is read since 1.32, and which excludes an operator's own file and the flags for OIDC.
+/// excludes an operator's own file and the flags for OIDC.
 fn render_anonymous(unit: &mut Renderer<'_>) {
     let mut flags = unit.spec.flags.get(API_SERVER).into_iter().flat_map(CommandLineFlags::keys);
-    if unit.minor < 32
+    if !unit.has(minors::ANONYMOUS_PATHS)
         || flags.any(|flag| flag == "authentication-config" || flag.starts_with("oidc-"))
     {
         unit.flag("anonymous-auth", false);
         return;
     }
-    let version = if unit.minor < 34 { "v1beta1" } else { "v1" };
+    let version = if unit.has(minors::AUTHENTICATION_CONFIG_V1) { "v1" } else { "v1beta1" };
     let paths = ["/healthz", "/livez", "/readyz"].map(|path| json!({"path": path}));
     let config = json!({
         "apiVersion": format!("apiserver.config.k8s.io/{version}"),

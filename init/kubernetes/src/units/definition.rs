@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::{validation, version};
 use crate::host::{KubernetesHost, RUN_DIR};
+use crate::minors::{self, KubernetesFeature};
 use crate::program;
 use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec};
 
@@ -186,7 +187,7 @@ pub(super) struct Renderer<'a> {
     unit: &'a UnitDefinition,
     pub(super) host: &'a KubernetesHost,
     pub(super) spec: &'a NodeSpec,
-    pub(super) minor: u32,
+    minor: u32,
     pub(super) flags: CommandLineFlags,
     /// Content by path.
     pub(super) files: BTreeMap<String, Zeroizing<String>>,
@@ -195,6 +196,11 @@ pub(super) struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
+    /// Returns true if the unit's program has the feature. containerd has other version numbers, and must not ask.
+    pub(super) fn has(&self, feature: KubernetesFeature) -> bool {
+        feature.is_in(self.minor)
+    }
+
     pub(super) fn flag(&mut self, name: &str, value: impl Display) {
         self.flags.insert(name.to_owned(), value.to_string());
     }
@@ -260,7 +266,7 @@ impl Renderer<'_> {
         );
         // The authority of clients is given, so the start need not wait for the API server to publish it.
         self.flag("authentication-skip-lookup", true);
-        if self.minor < 23 {
+        if self.has(minors::INSECURE_PORT) {
             // Otherwise it serves plain HTTP on all addresses.
             self.flag("port", 0);
         }

@@ -7,6 +7,7 @@ use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use serde_json::json;
 
 use super::definition::{CIPHER_SUITES, Renderer, StartDependency, UnitDefinition, UnitProbe};
+use crate::minors;
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
 use crate::spec::NodeSpec;
 
@@ -22,14 +23,13 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
 };
 
 /// Returns true if a kubelet that was started with the first spec needs a restart for the server certificate of the
-/// second. Before 1.36 it serves a new one at most to clients that connect by name, and the API server connects by
-/// address (<https://github.com/kubernetes/kubernetes/pull/133654>).
+/// second.
 pub(super) fn needs_restart(minor: u32, started: &NodeSpec, current: &NodeSpec) -> bool {
     let gates = started.flags.get(KUBELET).and_then(|flags| flags.get("feature-gates"));
     // An operator may have turned the reload off.
     let is_default =
         gates.is_none_or(|gates| !gates.contains("ReloadKubelet") && !gates.contains("AllBeta"));
-    let reloads = minor >= 36 && is_default;
+    let reloads = minors::SERVER_CERTIFICATE_RELOAD.is_in(minor) && is_default;
     !reloads && started.keys.get(KubeletServer) != current.keys.get(KubeletServer)
 }
 
@@ -67,17 +67,21 @@ fn render(unit: &mut Renderer<'_>) {
         "volumePluginDir": "/var/lib/kubelet/volumeplugins",
     });
     let runtime = format!("unix://{}", host.runtime_socket());
-    if unit.minor < 27 {
+    if unit.has(minors::CONTAINER_RUNTIME_FLAG) {
         unit.flag("container-runtime", "remote");
-        unit.flag("container-runtime-endpoint", runtime);
-    } else {
+    }
+    if unit.has(minors::RUNTIME_ENDPOINT_FIELD) {
         config["containerRuntimeEndpoint"] = runtime.into();
+    } else {
+        unit.flag("container-runtime-endpoint", runtime);
+    }
+    if unit.has(minors::SECCOMP_DEFAULT_FIELD) {
         config["seccompDefault"] = true.into();
     }
-    if unit.minor >= 21 {
+    if unit.has(minors::PROFILING_HANDLER_FIELD) {
         config["enableProfilingHandler"] = false.into();
     }
-    if unit.minor >= 31 {
+    if unit.has(minors::FAIL_CGROUP_V1_FIELD) {
         config["failCgroupV1"] = false.into();
     }
     unit.file(&["config"], "config.json", config);

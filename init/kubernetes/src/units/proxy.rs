@@ -13,13 +13,10 @@ use muster_types::kubernetes::{CommandLineFlags, PROXY, UnitDescriptor};
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};
 use crate::host::{KubernetesHost, failed};
-use crate::program;
 use crate::spec::KeyFile::{Authority, ProxyClient};
+use crate::{minors, program};
 
-/// The minor version since which the mode nftables is stable.
-const NFTABLES_SINCE: u32 = 33;
-
-/// The oldest kernel and `nft` that the mode supports (KEP-3866).
+/// The oldest kernel and `nft` that the mode nftables supports (KEP-3866).
 const OLDEST_KERNEL: ProgramVersion = ProgramVersion { major: 5, minor: 13, patch: 0 };
 const OLDEST_NFT: ProgramVersion = ProgramVersion { major: 1, minor: 0, patch: 1 };
 
@@ -55,7 +52,7 @@ fn render(unit: &mut Renderer<'_>) {
     unit.flag("bind-address", spec.address);
     unit.list("cluster-cidr", spec.network.pod_subnets());
     // Another pod network may have to be configured for the mode, as Calico is.
-    if unit.minor >= NFTABLES_SINCE && unit.host.has_nftables && spec.network.has_bridge {
+    if unit.has(minors::NFTABLES_MODE) && unit.host.has_nftables && spec.network.has_bridge {
         unit.flag("proxy-mode", "nftables");
         // As with iptables: a floating address serves node ports too.
         let any = |pods: Subnet| if pods.is_ipv6() { "::/0" } else { "0.0.0.0/0" };

@@ -6,10 +6,10 @@ use muster_types::kubernetes::{
 };
 
 use super::version::{
-    MINORS, RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems,
-    skew_warnings,
+    RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems, skew_warnings,
 };
 use crate::host::KubernetesHost;
+use crate::minors::MINORS;
 use crate::spec::{KeyFile, NodeSpec};
 
 /// Returns every flag and every line of a file, of all units.

@@ -2,14 +2,12 @@
 //! (<https://kubernetes.io/releases/version-skew-policy/>).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
 use muster_types::text::quoted;
 
-/// Minor versions of Kubernetes whose flags this build knows.
-pub(super) const MINORS: RangeInclusive<u32> = 20..=37;
+use crate::minors::{self, MINORS};
 
 /// Reads the output of `--version`, and rejects a version that is not supported.
 pub(super) fn parse(unit: &str, printed: &str) -> Result<ProgramVersion, String> {
@@ -36,7 +34,7 @@ pub(super) fn parse(unit: &str, printed: &str) -> Result<ProgramVersion, String>
 pub(crate) fn skew_problems(versions: &BTreeMap<&str, ProgramVersion>) -> Vec<String> {
     let mut found = Vec::new();
     if let (Some(kubelet), Some(containerd)) = (versions.get(KUBELET), versions.get(CONTAINERD))
-        && kubelet.minor < 23
+        && !minors::CRI_V1.is_in(kubelet.minor)
         && containerd.major > 1
     {
         found.push(format!(
@@ -73,7 +71,7 @@ pub fn skew_warnings(units: &[RunningUnit<'_>]) -> Vec<String> {
         let (minor, this) = (unit.version.minor, shown(unit));
         let allowed = match unit.name {
             CONTAINERD => return None,
-            KUBELET | PROXY if minor >= 25 => 3,
+            KUBELET | PROXY if minors::SKEW_OF_THREE.is_in(minor) => 3,
             KUBELET | PROXY => 2,
             _ => 1,
         };
