@@ -1,5 +1,7 @@
 use std::fmt::Write as _;
+use std::fs;
 
+use muster_compat::BLESS;
 use muster_types::Role;
 use muster_types::kubernetes::{
     API_SERVER, CONTAINERD, CommandLineFlags, KUBELET, PROXY, SCHEDULER, UNITS,
@@ -53,21 +55,34 @@ fn every_row_has_its_definition_and_workers_run_no_unit_of_the_control_plane() {
     assert_eq!(names, [CONTAINERD, KUBELET, PROXY]);
 }
 
-/// The snapshot has the oldest version in full, then what each one adds and removes.
+/// Returns the lines of [`rendered`] under a heading for each unit and file. `./` is the unit's directory.
+fn golden_text(minor: u32) -> String {
+    let lines = rendered(&NodeSpec::example(), minor);
+    let (mut text, mut last) = (String::new(), "");
+    for line in &lines {
+        let (heading, rest) = line.split_once(' ').unwrap();
+        if heading != last {
+            writeln!(text, "# {}", heading.trim_end_matches(':')).unwrap();
+            last = heading;
+        }
+        let unit = heading.split('/').next().unwrap();
+        writeln!(text, "{}", rest.replace(&format!("/run/muster/{unit}/"), "./")).unwrap();
+    }
+    text
+}
+
 #[test]
 fn each_minor_version_gets_its_flags() {
-    let (mut text, mut before) = (String::new(), Vec::new());
     for minor in MINORS {
-        let now = rendered(&NodeSpec::example(), minor);
-        writeln!(text, "# 1.{minor}").unwrap();
-        for (sign, these, others) in [('-', &before, &now), ('+', &now, &before)] {
-            for line in these.iter().filter(|line| !others.contains(line)) {
-                writeln!(text, "{sign} {line}").unwrap();
-            }
+        let path = format!("{}/src/units/golden/1.{minor}.txt", env!("CARGO_MANIFEST_DIR"));
+        let text = golden_text(minor);
+        if std::env::var_os(BLESS).is_some() {
+            fs::write(&path, &text).unwrap();
         }
-        before = now;
+        let golden = fs::read_to_string(&path).unwrap_or_default();
+        let difference = golden.lines().zip(text.lines()).find(|(old, new)| old != new);
+        assert!(golden == text, "{path} differs at {difference:?}; run this test with {BLESS}=1");
     }
-    insta::assert_snapshot!(text);
 }
 
 #[test]
