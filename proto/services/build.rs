@@ -9,6 +9,7 @@ use protox::prost_reflect::prost_types::FileDescriptorSet;
 
 const OPERATOR: &str = "muster.operator.v1.Operator";
 const FORWARDED: &str = "muster.operator.v1.forwarded";
+const NODE_HANDLER: &str = "muster.operator.v1.node_handler";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../messages/proto");
@@ -21,7 +22,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_imports(true).open_files(files)?;
     let operator = compiler.descriptor_pool().get_service_by_name(OPERATOR).ok_or("no service")?;
     let calls = Path::new(&std::env::var("OUT_DIR")?).join("operator_calls.rs");
-    std::fs::write(calls, [operator_calls(&operator)?, forwarded_calls(&operator)?].concat())?;
+    let macros = [
+        operator_calls(&operator)?,
+        calls_with(&operator, &[FORWARDED], "for_each_forwarded_call")?,
+        calls_with(&operator, &[FORWARDED, NODE_HANDLER], "for_each_node_call")?,
+    ];
+    std::fs::write(calls, macros.concat())?;
     let mut described = protox::Compiler::new(["../messages/proto"])?;
     described.include_imports(true).include_source_info(true).open_file(files[2])?;
     let descriptors = Path::new(&std::env::var("OUT_DIR")?).join("operator.bin");
@@ -71,25 +77,38 @@ fn operator_calls(service: &ServiceDescriptor) -> Result<String, std::fmt::Error
     Ok(text)
 }
 
-/// Returns the macro `for_each_forwarded_call`, for the calls with the option `forwarded`. The type of a reply is
-/// that of one message.
-fn forwarded_calls(service: &ServiceDescriptor) -> Result<String, Box<dyn std::error::Error>> {
-    let option =
-        service.parent_pool().get_extension_by_name(FORWARDED).ok_or("no option `forwarded`")?;
+/// Returns the macro `macro_name`, for the calls with one of `options`. The type of a reply is that of one
+/// message. Only a forwarded call has types: a node's part of another call may have other messages.
+fn calls_with(
+    service: &ServiceDescriptor,
+    options: &[&str],
+    macro_name: &str,
+) -> Result<String, Box<dyn std::error::Error>> {
     let (mut unary, mut streamed) = (String::new(), String::new());
     for method in service.methods() {
-        if method.options().get_extension(&option).as_bool() == Some(true) {
+        let stated = method.options();
+        let has = |wanted: &str| {
+            stated.extensions().any(|(option, value)| {
+                option.full_name() == wanted && value.as_bool() == Some(true)
+            })
+        };
+        if options.iter().copied().any(has) {
             let rows = if method.is_server_streaming() { &mut streamed } else { &mut unary };
-            let [request, reply] = [method.input(), method.output()]
-                .map(|message| format!("::muster_messages::operator::{}", message.name()));
+            let [request, reply] = [method.input(), method.output()].map(|message| {
+                if has(FORWARDED) {
+                    format!("::muster_messages::operator::{}", message.name())
+                } else {
+                    "_".to_owned()
+                }
+            });
             let name = method.name();
             writeln!(rows, "{name} {} {request}, {reply};", snake_case(name))?;
         }
     }
     Ok(format!(
-        "/// Passes the forwarded calls to the macro `$callback`: call, method, request, reply.\n\
+        "/// Passes some calls to the macro `$callback`: call, method, request, reply.\n\
          #[macro_export]\n\
-         macro_rules! for_each_forwarded_call {{\n\
+         macro_rules! {macro_name} {{\n\
          ($callback:ident) => {{ $callback! {{ unary {{\n{unary}}} streamed {{\n{streamed}}} }} }};\n\
          }}\n"
     ))

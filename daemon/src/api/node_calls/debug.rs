@@ -14,7 +14,8 @@ use super::NodeCalls;
 use super::images::failure;
 
 impl NodeCalls {
-    pub(super) fn run_debug_container(
+    #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
+    pub(super) async fn run_debug_container(
         &self,
         request: wire::RunDebugContainerRequest,
     ) -> Result<impl Stream<Item = Result<wire::RunDebugContainerReply, Status>> + use<>, Status>

@@ -16,7 +16,8 @@ use crate::state_dir::StateDir;
 use crate::{agreed_config, manifest_files};
 
 impl NodeCalls {
-    pub(super) async fn dry_run(
+    /// Only checks the configuration. A node applies it from the replicated state.
+    pub(super) async fn apply_config(
         &self,
         request: wire::ApplyConfigRequest,
     ) -> Result<wire::NodeConfigStatus, Status> {

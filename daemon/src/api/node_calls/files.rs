@@ -9,14 +9,15 @@ use tonic::Status;
 use super::NodeCalls;
 use super::reply::blocking;
 
-/// Lists a directory.
-pub(super) async fn list_files(
-    request: wire::ListFilesRequest,
-) -> Result<wire::ListFilesReply, Status> {
-    blocking(move || list(&request.path)).await?.map_err(|error| file_status(&error))
-}
-
 impl NodeCalls {
+    /// Lists a directory.
+    pub(super) async fn list_files(
+        &self,
+        request: wire::ListFilesRequest,
+    ) -> Result<wire::ListFilesReply, Status> {
+        blocking(move || list(&request.path)).await?.map_err(|error| file_status(&error))
+    }
+
     /// Reads a file, only as fast as the pieces are taken.
     pub(super) async fn read_file(
         &self,

@@ -61,7 +61,7 @@ impl NodeCalls {
         reply(Box::pin(self.runtime()?.images.pull(&name)).await.map(|image| vec![image]))
     }
 
-    pub(super) async fn store_image_chunk(
+    pub(super) async fn upload_image_chunk(
         &self,
         request: wire::UploadImageChunkRequest,
     ) -> Result<wire::UploadImageChunkReply, Status> {

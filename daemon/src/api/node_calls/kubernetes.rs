@@ -10,6 +10,7 @@ use muster_messages::operator::kubernetes_node::RollbackTarget;
 use muster_release::Digest;
 use muster_types::Role;
 use tokio::time::timeout;
+use tonic::Status;
 
 use super::NodeCalls;
 use crate::api::node_status::unit_message;
@@ -43,7 +44,7 @@ impl NodeCalls {
     pub(super) async fn kubernetes_status(
         &self,
         request: wire::KubernetesStatusRequest,
-    ) -> wire::KubernetesNode {
+    ) -> Result<wire::KubernetesNode, Status> {
         let upgrade_warnings = self.upgrade_warnings(request.next_minor).await;
         let after_rollback = match Digest::from_slice(&request.rollback_of) {
             Some(release) => {
@@ -56,7 +57,7 @@ impl NodeCalls {
             Some(Err(_)) => (RollbackTarget::Unknown, String::new()),
             Some(Ok(version)) => (RollbackTarget::Known, version.to_string()),
         };
-        self.status.status.get(|node| {
+        Ok(self.status.status.get(|node| {
             let units = node.kubernetes.versions.iter().filter_map(|(name, version)| {
                 let unit = node.units.get(name)?;
                 Some(wire::KubernetesUnit {
@@ -80,6 +81,6 @@ impl NodeCalls {
                 rollback_target: rollback_target.into(),
                 ..wire::KubernetesNode::default()
             }
-        })
+        }))
     }
 }

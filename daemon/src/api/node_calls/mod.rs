@@ -88,7 +88,10 @@ impl NodeCalls {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn node_status(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
+    async fn node_status(
+        &self,
+        request: wire::NodeStatusRequest,
+    ) -> Result<wire::NodeStatusReply, Status> {
         let system = rustix::system::sysinfo();
         let resources = rustix::fs::statvfs(&self.disruptions.paths.state_dir).ok().map(|disk| {
             wire::NodeResources {
@@ -97,12 +100,12 @@ impl NodeCalls {
                 disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
             }
         });
-        wire::NodeStatusReply {
+        Ok(wire::NodeStatusReply {
             resources,
             boot: self.boot_status().await,
             machine_warnings: self.machine_warnings().await,
             ..self.status.answer(request).await
-        }
+        })
     }
 
     /// Inspects the machine for each call, so that a warning ends with its cause.
@@ -113,6 +116,14 @@ impl NodeCalls {
         let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
         let current = specs.map(|specs| Arc::clone(&specs.borrow()));
         blocking(move || preflight::warnings(current.as_deref())).await.unwrap_or_default()
+    }
+
+    async fn describe_machine(
+        &self,
+        request: wire::DescribeMachineRequest,
+    ) -> Result<wire::DescribeMachineReply, Status> {
+        let described = blocking(move || muster_machine::describe(&request)).await?;
+        described.map_err(|error| Status::failed_precondition(chain(&error)))
     }
 
     async fn probe(
@@ -139,63 +150,19 @@ impl NodeCalls {
         request: &[u8],
     ) -> Result<ReplyStream, Status> {
         let known = OperatorMethod::ALL.iter().find(|call| call.as_str() == method);
-        match known {
-            Some(OperatorMethod::NodeStatus) => {
-                unary(request, async |request| Ok(self.node_status(request).await)).await
-            }
-            Some(OperatorMethod::ApplyConfig) => {
-                unary(request, async |request| self.dry_run(request).await).await
-            }
-            Some(OperatorMethod::PlanRecovery) => {
-                unary(request, async |request| self.inventory(request).await).await
-            }
-            Some(OperatorMethod::Recover) => {
-                unary(request, async |request| self.take_over(request).await).await
-            }
-            Some(OperatorMethod::ControlUnit) => {
-                unary(request, async |request| self.control_unit(request).await).await
-            }
-            Some(OperatorMethod::DescribeMachine) => unary(request, describe_machine).await,
-            Some(OperatorMethod::ListFiles) => unary(request, files::list_files).await,
-            Some(OperatorMethod::ReadFile) => {
-                streamed(request, async |request| self.read_file(request).await).await
-            }
-            Some(OperatorMethod::KubernetesStatus) => {
-                unary(request, async |request| Ok(self.kubernetes_status(request).await)).await
-            }
-            Some(OperatorMethod::ListImages) => {
-                unary(request, async |request| self.list_images(request).await).await
-            }
-            Some(OperatorMethod::PullImage) => {
-                unary(request, async |request| self.pull_image(request).await).await
-            }
-            Some(OperatorMethod::UploadImageChunk) => {
-                unary(request, async |request| self.store_image_chunk(request).await).await
-            }
-            Some(OperatorMethod::ImportImages) => {
-                unary(request, async |request| self.import_images(request).await).await
-            }
-            Some(OperatorMethod::RunDebugContainer) => {
-                streamed(request, async |request| self.run_debug_container(request)).await
-            }
-            Some(OperatorMethod::WriteDebugInput) => {
-                unary(request, async |request| self.write_debug_input(request).await).await
-            }
-            Some(other) => self.answer_forwarded(*other, request).await,
-            None => Err(not_answered(method)),
-        }
+        self.answer(*known.ok_or_else(|| not_answered(method))?, request).await
     }
 }
 
-/// Answers each call with the option `forwarded` by the method of [`NodeCalls`] that has its name. A call without
-/// such a method does not compile.
-macro_rules! answer_forwarded_calls {
+/// Answers each call with the option `forwarded` or `node_handler` by the method of [`NodeCalls`] that has its
+/// name. A call without such a method does not compile.
+macro_rules! answer_node_calls {
     (
         unary { $($call:ident $method:ident $request:ty, $reply:ty;)* }
         streamed { $($stream_call:ident $stream_method:ident $stream_request:ty, $item:ty;)* }
     ) => {
         impl NodeCalls {
-            async fn answer_forwarded(
+            async fn answer(
                 self: &Arc<Self>,
                 call: OperatorMethod,
                 request: &[u8],
@@ -220,17 +187,10 @@ macro_rules! answer_forwarded_calls {
     };
 }
 
-muster_services::for_each_forwarded_call!(answer_forwarded_calls);
+muster_services::for_each_node_call!(answer_node_calls);
 
 fn not_answered(method: &str) -> Status {
     Status::unimplemented(format!(
         "this node's musterd does not answer {method}; it may be older than the one that asks"
     ))
-}
-
-async fn describe_machine(
-    request: wire::DescribeMachineRequest,
-) -> Result<wire::DescribeMachineReply, Status> {
-    let described = blocking(move || muster_machine::describe(&request)).await?;
-    described.map_err(|error| Status::failed_precondition(chain(&error)))
 }

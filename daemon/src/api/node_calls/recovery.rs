@@ -34,7 +34,8 @@ impl NodeCalls {
         group.ok_or_else(|| Status::failed_precondition("its Raft has not started yet"))
     }
 
-    pub(super) async fn inventory(
+    /// Returns the inventory of this node's logs.
+    pub(super) async fn plan_recovery(
         &self,
         _: wire::PlanRecoveryRequest,
     ) -> Result<wire::NodeInventory, Status> {
@@ -64,10 +65,8 @@ impl NodeCalls {
         })
     }
 
-    pub(super) async fn take_over(
-        &self,
-        request: TakeOverRequest,
-    ) -> Result<TakeOverReply, Status> {
+    /// Takes over the group on this node.
+    pub(super) async fn recover(&self, request: TakeOverRequest) -> Result<TakeOverReply, Status> {
         let group = self.group()?;
         let recover: muster_state::command::RecoverCluster = decode(&request.command, "recovery")?;
         let end = wire::LogEnd { term: request.term, leader: request.leader, index: request.index };
