@@ -1,5 +1,6 @@
 //! Compiles the messages without a `protoc`: protox parses, prost generates. Also generates the table
-//! of operator calls from the option `access` of each method, and a table of all messages for tests.
+//! of operator calls and their audit actions from the options of each method, and a table of all messages
+//! for tests.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -9,6 +10,7 @@ use protox::prost_reflect::{DescriptorPool, ExtensionDescriptor, MethodDescripto
 const SERVICE: &str = "muster.operator.v1.Operator";
 const ACCESS: &str = "muster.operator.v1.access";
 const SCOPE: &str = "muster.operator.v1.scope";
+const AUDIT: &str = "muster.operator.v1.audit";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -29,6 +31,7 @@ fn main() -> Result<()> {
     prost_build::Config::new().include_file("messages.rs").compile_fds(contract)?;
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(Path::new(&out).join("calls.rs"), call_table(&pool)?)?;
+    std::fs::write(Path::new(&out).join("call_actions.rs"), call_actions(&pool)?)?;
     Ok(std::fs::write(Path::new(&out).join("reencode.rs"), reencode_table(&pool)?)?)
 }
 
@@ -63,6 +66,33 @@ fn call_table(pool: &DescriptorPool) -> Result<String> {
     }
     table.push_str("}\n");
     Ok(table)
+}
+
+/// Returns the macro `with_call_actions`. It passes its rows to `actions!`, and one more for each option `audit`.
+fn call_actions(pool: &DescriptorPool) -> Result<String> {
+    let service = pool.get_service_by_name(SERVICE).ok_or("no service")?;
+    let audit = pool.get_extension_by_name(AUDIT).ok_or("no option `audit`")?;
+    let mut rows = String::new();
+    for method in service.methods() {
+        let options = method.options();
+        let actions = options.get_extension(&audit);
+        for action in actions.as_list().unwrap_or_default() {
+            let text = |field: &str| {
+                let value = action.as_message()?.get_field_by_name(field)?;
+                value.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+            };
+            let (name, meaning) = text("name").zip(text("meaning")).ok_or_else(|| {
+                format!("{}: the option `audit` needs a name and a meaning", method.full_name())
+            })?;
+            let variant: String = name.split('-').map(camel_case).collect();
+            writeln!(rows, "{variant} {name:?} {meaning:?};")?;
+        }
+    }
+    Ok(format!(
+        "macro_rules! with_call_actions {{\n\
+         ($($row:tt)+) => {{ actions! {{ $($row)+\n{rows}}} }};\n\
+         }}\n"
+    ))
 }
 
 /// Returns the scope of a call, in CamelCase.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use muster_messages::AuditAction;
 use muster_messages::operator::{AuditEntry, ListAuditReply, ListAuditRequest};
+use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
-use muster_types::{AuditAction, UnixMillis};
 use serde::Serialize;
 
 use super::failure::CommandFailure;

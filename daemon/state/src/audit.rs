@@ -23,7 +23,7 @@ use super::{
 };
 pub use entries::AuditEntry;
 pub use export::AuditExport;
-pub use muster_types::AuditAction;
+pub use muster_messages::AuditAction;
 
 /// The level from which the entry of a revert has its reason.
 const REVERT_REASON: FeatureLevel = FeatureLevel(3);

@@ -11,6 +11,7 @@
     reason = "generated code"
 )]
 
+mod audit_action;
 mod calls;
 #[cfg(test)]
 mod compat;
@@ -18,6 +19,7 @@ mod enums;
 
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 
+pub use audit_action::AuditAction;
 pub use calls::OperatorMethod;
 pub use muster::gossip::v1 as gossip;
 pub use muster::hello::v1 as hello;

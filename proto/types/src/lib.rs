@@ -2,7 +2,6 @@
 //! of an etcd member, and the bounds of what crosses the network. Plain data: no I/O, no clock, no runtime.
 
 pub mod address;
-mod audit_action;
 pub mod backoff;
 pub mod concurrency;
 pub mod error;
@@ -23,7 +22,6 @@ pub mod time;
 pub mod version;
 pub mod wire;
 
-pub use audit_action::AuditAction;
 pub use id::{ClusterId, NodeId, PublicKey};
 pub use name::NodeName;
 pub use node_map::NodeMap;

@@ -11,7 +11,7 @@ use prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet,
     ServiceDescriptorProto,
 };
-use protox::prost_reflect::DescriptorPool;
+use protox::prost_reflect::{DescriptorPool, Value};
 
 /// A contract, one statement a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,13 +142,23 @@ fn add_service(lines: &mut BTreeSet<String>, package: &str, service: &ServiceDes
     }
 }
 
+/// Returns the released parts of an option's value. A list of audit actions may grow, and only their names are fixed.
+fn released_parts(value: &Value) -> Vec<String> {
+    let Some(items) = value.as_list() else { return vec![value.to_string()] };
+    let name = |item: &Value| Some(item.as_message()?.get_field_by_name("name")?.to_string());
+    items.iter().map(|item| name(item).unwrap_or_else(|| item.to_string())).collect()
+}
+
 /// The options that our files define, such as the roles that may make a call.
 fn add_call_options(lines: &mut BTreeSet<String>, pool: &DescriptorPool) {
     for service in pool.services().filter(|service| service.full_name().starts_with("muster.")) {
         for call in service.methods() {
             for (option, value) in call.options().extensions() {
                 let (service, call) = (service.full_name(), call.name());
-                lines.insert(format!("option {service}/{call} {}: {value}", option.full_name()));
+                for value in released_parts(value) {
+                    lines
+                        .insert(format!("option {service}/{call} {}: {value}", option.full_name()));
+                }
             }
         }
     }

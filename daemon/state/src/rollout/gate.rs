@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_types::{AuditAction, NodeId, UnixMillis};
+use muster_messages::AuditAction;
+use muster_types::{NodeId, UnixMillis};
 
 use crate::etcd::EtcdMemberPhase;
 use crate::quorum::Voters;

@@ -1,4 +1,5 @@
-//! The actions of the audit log: every name that an entry can have, in one place.
+//! The actions of the audit log: every name that an entry can have. Those of commands and of the cluster
+//! are listed here. Those that a call records itself come from its option `audit` in `operator.proto`.
 
 use std::fmt;
 
@@ -31,7 +32,9 @@ macro_rules! actions {
     };
 }
 
-actions! {
+include!(concat!(env!("OUT_DIR"), "/call_actions.rs"));
+
+with_call_actions! {
     AddOperator "add-operator" "an operator was added";
     ChangeOperator "change-operator" "the role, the nodes or the lifetime of an operator was changed";
     RemoveOperator "remove-operator" "an operator was removed";
@@ -45,7 +48,6 @@ actions! {
     ApplyConfig "apply-config" "a new version of the configuration was made";
     ConfirmConfig "confirm-config" "a version on trial was confirmed";
     RevertConfig "revert-config" "a version on trial was not confirmed in time";
-    ReadConfig "read-config" "the configuration was requested with its secrets";
     ImportRelease "import-release" "a release was added to those that all nodes keep";
     RemoveRelease "remove-release" "a release was removed from all nodes";
     RaiseFeatureLevel "raise-feature-level" "an upgrade was finished";
@@ -56,24 +58,8 @@ actions! {
     AbortRollout "abort-rollout" "a rollout was ended";
     DisruptNode "disrupt-node" "a rollout restarted or upgraded a node, or restarted a unit";
     FailNode "fail-node" "a node works again, but what a rollout did to it had no effect";
-    StartUnit "start-unit" "a unit of a node was to be started";
-    StopUnit "stop-unit" "a unit of a node was to be stopped";
-    RestartUnit "restart-unit" "a unit of a node was to be restarted";
-    ReadFile "read-file" "a file of a node that only admins may read was requested";
-    EtcdSnapshot "etcd-snapshot" "a snapshot of etcd was requested";
-    EtcdDisarmAlarm "etcd-disarm-alarm" "an alarm of etcd was to be disarmed";
-    EtcdDefragment "etcd-defragment" "an etcd was to be defragmented";
-    EtcdForfeitLeadership "etcd-forfeit-leadership" "etcd's leadership was to be moved";
-    EtcdClientCertificate "etcd-client-certificate" "a client certificate for etcd was requested";
-    KubernetesCertificate "kubernetes-certificate" "a client certificate for Kubernetes was requested";
-    CordonNode "cordon-node" "a node was to take no new pods";
-    UncordonNode "uncordon-node" "a node was to take new pods again";
-    DrainNode "drain-node" "a node was to be cordoned, and its pods evicted";
-    PullImage "pull-image" "a node was to pull an image";
-    ImportImages "import-images" "a node was to import an archive of images, which is named by its SHA-256";
     AddImageArchive "add-image-archive" "an archive of images was added to those that all nodes keep";
     RemoveImageArchive "remove-image-archive" "an archive of images was removed from all nodes";
-    DebugNode "debug-node" "a privileged container was to run on a node; the entry has its image and program";
     FoundCluster "found-cluster" "the cluster was founded";
     InstallAuthorities "install-authorities" "the first leader generated the authorities";
     EnableKubernetes "enable-kubernetes" "the networks and the encryption key of Kubernetes were set";
