@@ -1,6 +1,6 @@
 //! `ls` and `read`: files of nodes.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use muster_messages::operator::file::Kind;
 use muster_messages::operator::{File, ListFilesReply, ListFilesRequest};
 use muster_messages::operator::{ReadFileReply, ReadFileRequest};
@@ -12,6 +12,26 @@ use super::streams::LinePrinter;
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::rfc3339;
 use crate::output::{Printer, Render, format_size, is_terminal, non_empty, table};
+
+/// Commands about the files of nodes.
+#[derive(Debug, Subcommand)]
+pub(crate) enum FileCommand {
+    Ls(Ls),
+    Read(Read),
+}
+
+impl FileCommand {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        match self {
+            Self::Ls(ls) => ls.run(api, out).await,
+            Self::Read(read) => read.run(api, out).await,
+        }
+    }
+}
 
 /// List a directory of nodes
 #[derive(Debug, Args)]
@@ -36,11 +56,7 @@ pub(crate) struct Read {
 }
 
 impl Ls {
-    pub(crate) async fn run(
-        self,
-        api: &mut ApiClient,
-        out: &mut Printer<'_>,
-    ) -> Result<(), CommandFailure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let what = "list the directory";
         let request = ListFilesRequest { path: self.path };
         let answered = api
@@ -59,11 +75,7 @@ impl Ls {
 }
 
 impl Read {
-    pub(crate) async fn run(
-        self,
-        api: &mut ApiClient,
-        out: &mut Printer<'_>,
-    ) -> Result<(), CommandFailure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let what = "read the file";
         let node = api.fix_target_node(what).await?;
         let request = ReadFileRequest { path: self.path };

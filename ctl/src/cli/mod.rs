@@ -64,7 +64,7 @@ use self::etcd::EtcdCommand;
 use self::events::Events;
 use self::failure::CommandError;
 pub(crate) use self::failure::{CommandFailure, ExitCode};
-use self::files::{Ls, Read};
+use self::files::FileCommand;
 use self::get::GetCommand;
 use self::health::Health;
 use self::image::ImageCommand;
@@ -77,7 +77,7 @@ use self::members::Members;
 use self::node::NodeCommand;
 use self::operator::OperatorCommand;
 use self::pki::PkiCommand;
-use self::probe::{Ping, Probe};
+use self::probe::ProbeCommand;
 use self::recover::Recover;
 use self::release::ReleaseCommand;
 use self::rollout::{PowerCommand, Restart, Rollback, RolloutCommand};
@@ -152,10 +152,10 @@ enum Command {
     Logs(Logs),
     #[command(flatten)]
     Machine(MachineCommand),
-    Ls(Ls),
-    Read(Read),
-    Ping(Ping),
-    Probe(Probe),
+    #[command(flatten)]
+    Files(FileCommand),
+    #[command(flatten)]
+    Probe(ProbeCommand),
     #[command(subcommand)]
     Config(ConfigCommand),
     #[command(subcommand)]
@@ -215,9 +215,7 @@ impl Command {
             | Self::Service(_)
             | Self::Logs(_)
             | Self::Machine(_)
-            | Self::Ls(_)
-            | Self::Read(_)
-            | Self::Ping(_)
+            | Self::Files(_)
             | Self::Probe(_)
             | Self::Version(_)
             | Self::Restart(_)
@@ -325,9 +323,7 @@ async fn execute(
         Command::Service(service) => service.run(&mut api()?, out).await,
         Command::Logs(logs) => logs.run(&mut api()?, out).await,
         Command::Machine(machine) => machine.run(&mut api()?, out).await,
-        Command::Ls(ls) => ls.run(&mut api()?, out).await,
-        Command::Read(read) => read.run(&mut api()?, out).await,
-        Command::Ping(ping) => ping.run(&mut api()?, out).await,
+        Command::Files(files) => files.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
         Command::Config(config) => config.run(api, &global.endpoints, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, Subcommand};
 use muster_messages::operator::probe_reply::Outcome;
 use muster_messages::operator::probe_request::Kind;
 use muster_messages::operator::{ProbeReply, ProbeRequest};
@@ -15,6 +15,26 @@ use super::parse;
 use super::streams::show_streams;
 use crate::client::{ApiClient, CallIdempotency};
 use crate::output::{Printer, Render};
+
+/// Commands that probe other machines from nodes.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ProbeCommand {
+    Ping(Ping),
+    Probe(Probe),
+}
+
+impl ProbeCommand {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        match self {
+            Self::Ping(ping) => ping.run(api, out).await,
+            Self::Probe(probe) => probe.run(api, out).await,
+        }
+    }
+}
 
 /// Send ICMP echo requests from nodes to another machine, one each second
 #[derive(Debug, Args)]
@@ -96,22 +116,14 @@ impl CommandError for ProbeError {
 }
 
 impl Ping {
-    pub(crate) async fn run(
-        self,
-        api: &mut ApiClient,
-        out: &mut Printer<'_>,
-    ) -> Result<(), CommandFailure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { host, count } = self;
         run(api, out, ProbeRequest { kind: Kind::Ping.into(), host, port: 0, count }).await
     }
 }
 
 impl Probe {
-    pub(crate) async fn run(
-        self,
-        api: &mut ApiClient,
-        out: &mut Printer<'_>,
-    ) -> Result<(), CommandFailure> {
+    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { target: Target { host, port }, udp, mtu, dns } = self;
         let kind = match (mtu, dns, udp) {
             (true, ..) => Kind::PathMtu,
