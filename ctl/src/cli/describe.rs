@@ -99,17 +99,22 @@ struct NodeDetails {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct ConfigView {
     version: u64,
     /// Settings that the node could not make.
     problems: Vec<String>,
+    /// Units that run with the flags of an earlier version.
+    pending_restarts: Vec<String>,
 }
 
 impl From<NodeConfigStatus> for ConfigView {
     fn from(status: NodeConfigStatus) -> Self {
-        let problems =
-            status.problems.into_iter().map(|one| format!("{}: {}", one.path, one.message));
-        Self { version: status.version, problems: problems.collect() }
+        let NodeConfigStatus { version, mut problems, outdated_units, .. } = status;
+        // A node lists its outdated units among the problems too.
+        problems.retain(|problem| !outdated_units.contains(&problem.path));
+        let problems = problems.into_iter().map(|one| format!("{}: {}", one.path, one.message));
+        Self { version, problems: problems.collect(), pending_restarts: outdated_units }
     }
 }
 
@@ -120,7 +125,11 @@ impl NodeDetails {
         let raft = member.raft.role.as_ref().map(|role| format!("{role}, {voter}"));
         let config = self.config.as_ref().map(|config| {
             let problems = config.problems.iter().map(|problem| format!("; {problem}"));
-            format!("version {}{}", config.version, problems.collect::<String>())
+            let pending = config
+                .pending_restarts
+                .iter()
+                .map(|unit| format!("; {unit} needs `musterctl config rollout`"));
+            format!("version {}{}", config.version, problems.chain(pending).collect::<String>())
         });
         let clock = status.clock_offset_ms.map(|offset| format!("{offset:+} ms"));
         let facts = [
@@ -170,7 +179,7 @@ impl Render for NodeDetails {
 #[cfg(test)]
 mod tests {
     use muster_messages::hello::NodeRole;
-    use muster_messages::operator::{Leaf, Member, Unit, member, unit};
+    use muster_messages::operator::{ConfigProblem, Leaf, Member, Unit, member, unit};
 
     use super::*;
     use crate::output::testing::all_formats;
@@ -221,9 +230,19 @@ mod tests {
             now: SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000),
             member: member.into(),
             status: status.into(),
-            config: Some(ConfigView { version: 2, problems: Vec::new() }),
+            config: Some(NodeConfigStatus { version: 2, ..NodeConfigStatus::default() }.into()),
             changes: vec![entry.into()],
         }));
+    }
+
+    #[test]
+    fn a_pending_restart_is_not_listed_as_a_problem() {
+        let view = ConfigView::from(NodeConfigStatus {
+            problems: vec![ConfigProblem { path: "kubelet".to_owned(), message: String::new() }],
+            outdated_units: vec!["kubelet".to_owned()],
+            ..NodeConfigStatus::default()
+        });
+        assert_eq!((view.problems.len(), view.pending_restarts.len()), (0, 1));
     }
 
     #[test]

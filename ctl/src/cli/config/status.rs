@@ -10,6 +10,9 @@ use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, table};
 
+/// Remark on a unit that waits for its restart.
+const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
+
 /// Show which nodes have applied the current version, and which settings they could not make
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl config status --watch")]
@@ -59,24 +62,38 @@ struct NodeView {
     node: String,
     version: u64,
     digest: String,
-    /// `applied`, `behind`, `problems` or `unreachable`.
+    /// `applied`, `restart-pending`, `behind`, `problems` or `unreachable`.
     state: &'static str,
     problems: Vec<String>,
+    /// Units that run with the flags of an earlier version.
+    pending_restarts: Vec<String>,
     /// Settings that something else changed, and that the node restored.
     restored: Vec<String>,
 }
 
 impl NodeView {
     fn new(status: NodeConfigStatus, current: u64) -> Self {
-        let NodeConfigStatus { node, version, problems, drift, unreachable, digest, .. } = status;
+        let NodeConfigStatus {
+            node,
+            version,
+            mut problems,
+            drift,
+            unreachable,
+            digest,
+            outdated_units,
+        } = status;
+        // A node lists its outdated units among the problems too.
+        problems.retain(|problem| !outdated_units.contains(&problem.path));
         let state = if !unreachable.is_empty() {
             "unreachable"
         } else if version != current {
             "behind"
-        } else if problems.is_empty() {
+        } else if !problems.is_empty() {
+            "problems"
+        } else if outdated_units.is_empty() {
             "applied"
         } else {
-            "problems"
+            "restart-pending"
         };
         let problem = |path: String, why: String| {
             if path.is_empty() { why } else { format!("{path}: {why}") }
@@ -87,7 +104,15 @@ impl NodeView {
         let restored = drift.into_iter().map(|drift| {
             format!("{} at {}", drift.path, rfc3339(drift.time_ms).unwrap_or_default())
         });
-        Self { node, version, digest, state, problems, restored: restored.collect() }
+        Self {
+            node,
+            version,
+            digest,
+            state,
+            problems,
+            pending_restarts: outdated_units,
+            restored: restored.collect(),
+        }
     }
 }
 
@@ -95,7 +120,10 @@ impl Render for StatusView {
     fn text(&self) -> String {
         let rows = self.nodes.iter().map(|node| {
             let restored = node.restored.iter().map(|one| format!("restored: {one}"));
-            let remarks: Vec<_> = node.problems.iter().cloned().chain(restored).collect();
+            let pending =
+                node.pending_restarts.iter().map(|unit| format!("{unit}: {RESTART_PENDING}"));
+            let remarks: Vec<_> =
+                node.problems.iter().cloned().chain(pending).chain(restored).collect();
             let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };
             [
                 node.node.clone(),
@@ -114,5 +142,33 @@ impl Render for StatusView {
             let left = format_span(left);
             format!("Version {version} is reverted in {left} unless you run `musterctl config confirm {version}`.")
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_messages::operator::ConfigProblem;
+
+    use super::*;
+
+    /// The bug: the state was `problems` after every correct change of `extraArgs`.
+    #[test]
+    fn a_pending_restart_is_no_problem_and_hides_none() {
+        let view = |paths: &[&str]| {
+            let problem =
+                |path: &&str| ConfigProblem { path: (*path).to_owned(), message: "why".to_owned() };
+            let status = NodeConfigStatus {
+                version: 2,
+                problems: paths.iter().map(problem).collect(),
+                outdated_units: vec!["kubelet".to_owned()],
+                ..NodeConfigStatus::default()
+            };
+            NodeView::new(status, 2)
+        };
+        let (pending, broken) = (view(&["kubelet"]), view(&["kubelet", "machine.files"]));
+        assert_eq!((pending.state, broken.state), ("restart-pending", "problems"));
+        assert_eq!(broken.problems, ["machine.files: why"]);
+        let text = StatusView { version: 2, reverted_in_ms: None, nodes: vec![pending] }.text();
+        assert_eq!(text.matches("kubelet").count(), 1, "{text}");
     }
 }
