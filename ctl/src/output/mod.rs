@@ -171,11 +171,21 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
+    /// Returns true if a repetition replaces the last output, instead of following it.
+    pub(crate) fn can_replace(&self) -> bool {
+        self.screen_height().is_some()
+    }
+
+    /// Height of the terminal that shows tables. `None` for a pipe, and for other formats.
+    fn screen_height(&self) -> Option<usize> {
+        let (_, Height(height)) = terminal_size_of(io::stdout())?;
+        self.is_table().then_some(height.into())
+    }
+
     /// Erases the terminal if the next output replaces the last one. Returns the terminal's height for an
     /// output that is repeated there.
     fn replace_last(&mut self) -> io::Result<Option<usize>> {
-        let height = terminal_size_of(io::stdout()).map(|(_, Height(height))| height.into());
-        let height = height.filter(|_| self.format == OutputFormat::Table);
+        let height = self.screen_height();
         match (self.repetition, height) {
             (Repetition::Never, _) | (_, None) => return Ok(None),
             (Repetition::Replaces, _) => self.out.write_all(ERASE)?,

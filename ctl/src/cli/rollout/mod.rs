@@ -1,6 +1,7 @@
 //! `rollout`: what the cluster does to one node after the other. `restart` starts one.
 
 mod can_go;
+mod changes;
 mod power;
 mod restart;
 mod rollback;
@@ -52,7 +53,7 @@ pub(crate) enum RolloutCommand {
     musterctl rollout status              the state now\n  \
     musterctl rollout status --watch      until the rollout is over or paused")]
 pub(crate) struct Status {
-    /// Show it again each second, until it is over or paused; then exit with 0 if all nodes are done
+    /// Show its changes until it is over or paused; then exit with 0 if all nodes are done
     #[arg(long, short)]
     watch: bool,
 }

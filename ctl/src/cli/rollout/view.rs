@@ -231,6 +231,18 @@ impl RolloutView {
     pub(super) fn new(rollout: Option<Rollout>, waiting_for: Vec<String>, now: i64) -> Self {
         Self { rollout: rollout.map(RolloutData::from), waiting_for, now }
     }
+
+    /// Returns the last change of each node as a line, oldest first.
+    pub(super) fn events(&self) -> Vec<String> {
+        let mut nodes: Vec<_> = self.rollout.iter().flat_map(|rollout| &rollout.nodes).collect();
+        nodes.sort_by_key(|node| node.since);
+        let line = |NodeData { name, progress, failure, since }: &NodeData| {
+            let time = or_dash(rfc3339(*since).unwrap_or_default());
+            let failure = failure.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+            format!("{time} {name} {progress}{failure}").replace('\n', " ")
+        };
+        nodes.into_iter().map(line).collect()
+    }
 }
 
 impl Render for RolloutView {

@@ -6,6 +6,7 @@ use muster_messages::operator::rollout::{Phase, Progress};
 use muster_messages::operator::{ListRolloutsReply, ListRolloutsRequest, Rollout};
 use tokio::time::{Instant, sleep};
 
+use super::changes::RolloutChangeFilter;
 use super::view::RolloutView;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
 use crate::client::{ApiClient, CallError, CallIdempotency};
@@ -62,6 +63,7 @@ pub(super) async fn follow(
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
     let (mut failing_since, mut silent_looks) = (None, 0);
+    let mut filter = RolloutChangeFilter::default();
     loop {
         let reply = match list_rollouts(api).await {
             Err(error)
@@ -88,7 +90,12 @@ pub(super) async fn follow(
         let watched = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS);
         let end = watched.map_or(Some(Ok(())), |rollout| end(rollout, goal));
         out.begin_repetition();
-        out.show(&RolloutView::new(last, waiting_for, now_ms))?;
+        let view = RolloutView::new(last, waiting_for, now_ms);
+        if out.can_replace() {
+            out.show(&view)?;
+        } else if let Some(changes) = filter.changes(&view) {
+            out.show(&changes)?;
+        }
         if let Some(end) = end {
             return Ok(end?);
         }
