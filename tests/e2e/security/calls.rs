@@ -71,7 +71,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::ControlRollout, "rollout resume", 1, &[1]),
     row(OperatorMethod::ControlRollout, "rollout retry", 1, &[1]),
     row(OperatorMethod::ControlRollout, "rollout skip cp-1", 1, &[1]),
-    row(OperatorMethod::ControlRollout, "rollout abort", 1, &[1]),
+    row(OperatorMethod::ControlRollout, "rollout abort", 0, &[0]),
     row(OperatorMethod::ListRollouts, "rollout status", 0, &[0]),
     row(OperatorMethod::ListRollouts, "rollout list", 0, &[0]),
     // A cluster of one needs its only node.

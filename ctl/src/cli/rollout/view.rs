@@ -257,7 +257,7 @@ impl Render for RolloutView {
     }
 
     fn prose(&self) -> String {
-        let Some(rollout) = &self.rollout else { return "There was no rollout yet.".to_owned() };
+        let Some(rollout) = &self.rollout else { return "No rollout is in progress.".to_owned() };
         let RolloutData { id, phase, reason, .. } = rollout;
         let action = rollout.title();
         let reason = reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));

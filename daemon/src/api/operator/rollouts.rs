@@ -143,6 +143,7 @@ impl OperatorContext {
     ) -> Result<wire::ControlRolloutReply, Status> {
         let state = self.current().await?;
         let control = parse_control(&state, caller.actor, &request).map_err(refusal_status)?;
+        let Some(control) = control else { return Ok(wire::ControlRolloutReply::default()) };
         let id = control.rollout;
         self.propose(Command::ControlRollout(control)).await?;
         let state = self.current().await?;
@@ -250,12 +251,20 @@ fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservatio
     }
 }
 
+/// Converts a request to the command. `None` for an abort while no rollout is in progress: it may be a repetition,
+/// and the state keeps no restart of a kubelet that would show it.
 fn parse_control(
     state: &ClusterState,
     by: AuditActor,
     request: &wire::ControlRolloutRequest,
-) -> Result<ControlRollout, CommandRefusal> {
+) -> Result<Option<ControlRollout>, CommandRefusal> {
     let current = state.rollout().map(|rollout| rollout.id);
+    // The state answers the repetition of an abort that it knows with that rollout.
+    let is_aborted =
+        state.rollouts().any(|one| one.id.0 == request.id && one.phase == RolloutPhase::Aborted);
+    if current.is_none() && request.action() == Action::Abort && !is_aborted {
+        return Ok(None);
+    }
     let rollout = match request.id {
         0 => current.ok_or_else(|| {
             CommandRefusal::new(
@@ -275,5 +284,27 @@ fn parse_control(
         Action::Skip => RolloutAction::Skip { node: state.find(&request.node)?.id },
         Action::Abort => RolloutAction::Abort { force: request.force },
     };
-    Ok(ControlRollout { rollout, action, by })
+    Ok(Some(ControlRollout { rollout, action, by }))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::fixtures::TestReplica;
+
+    use super::*;
+
+    /// The bug: the second abort of a kubelet's restart failed, with the id of that rollout or of an earlier one.
+    #[test]
+    fn an_abort_succeeds_while_no_rollout_is_in_progress() {
+        let replica = TestReplica::founded(1);
+        let parse = |id, action: Action| {
+            let request =
+                wire::ControlRolloutRequest { id, action: action.into(), ..Default::default() };
+            parse_control(&replica.state, AuditActor::Cluster, &request)
+        };
+        for id in [0, 7] {
+            assert_eq!(parse(id, Action::Abort).unwrap(), None, "rollout {id}");
+        }
+        assert_eq!(parse(0, Action::Pause).unwrap_err().kind, RefusalKind::Stale);
+    }
 }
