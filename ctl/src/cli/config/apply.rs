@@ -264,7 +264,7 @@ pub(super) struct Applied {
     changes: Vec<ChangesView>,
     unused_patches: Vec<String>,
     problems: Vec<String>,
-    /// The reasons why nodes have not checked a dry run.
+    /// The reasons why nodes have not checked a dry run, or new flags.
     unchecked: Vec<String>,
 }
 

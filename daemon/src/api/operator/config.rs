@@ -113,7 +113,8 @@ impl OperatorContext {
         if state.kubernetes().is_none() {
             reply.problems = without_kubernetes(&reply.changes);
         }
-        self.check_flags(caller, &reply.changes, &request).await?;
+        let unchecked = self.check_flags(caller, &reply.changes, &request).await?;
+        reply.problems.extend(unchecked);
         let files = apply.files.clone();
         reply.changed =
             self.propose(Command::ApplyConfig(Box::new(apply))).await? == CommandOutcome::Done;
@@ -123,14 +124,13 @@ impl OperatorContext {
         Ok(reply)
     }
 
-    /// Refuses new flags that the program of their unit rejects. Nodes that do not answer refuse nothing: the
-    /// change may be their repair.
+    /// Lets some nodes try new flags. See [`flag_verdict`] for the result.
     async fn check_flags(
         &self,
         caller: &CallContext,
         changes: &[wire::ConfigChanges],
         request: &wire::ApplyConfigRequest,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<wire::NodeConfigStatus>, Status> {
         let (mut units, mut names) = (Vec::new(), Vec::new());
         for group in changes {
             let set = group.changes.iter().filter(|change| change.after.is_some());
@@ -142,8 +142,7 @@ impl OperatorContext {
             units.extend(own);
         }
         let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
-        let nodes = self.ask_machines(caller, names, &request).await;
-        nodes.iter().find_map(|node| flag_refusal(&units, node)).map_or(Ok(()), Err)
+        flag_verdict(&units, self.ask_machines(caller, names, &request).await)
     }
 
     /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
@@ -224,6 +223,22 @@ impl OperatorContext {
             nodes: nodes.into_iter().map(of_node).collect(),
         })
     }
+}
+
+/// Refuses new flags that the program of their unit rejects. Returns the nodes that have not checked them, for a
+/// warning. These refuse nothing: the change may be their repair.
+fn flag_verdict(
+    units: &[&str],
+    mut nodes: Vec<wire::NodeConfigStatus>,
+) -> Result<Vec<wire::NodeConfigStatus>, Status> {
+    if let Some(refusal) = nodes.iter().find_map(|node| flag_refusal(units, node)) {
+        return Err(refusal);
+    }
+    nodes.retain(|node| !node.unreachable.is_empty());
+    for node in &mut nodes {
+        node.unreachable = format!("the new flags on {}: {}", node.node, node.unreachable);
+    }
+    Ok(nodes)
 }
 
 /// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag.
@@ -384,6 +399,25 @@ mod tests {
             let node = wire::NodeConfigStatus { problems: vec![problem], ..Default::default() };
             assert_eq!(flag_refusal(&["kubelet"], &node).is_some(), is_refused, "{path}");
         }
+    }
+
+    /// The bug: a node that needed more than 6 s checked nothing, and the reply did not say so.
+    #[test]
+    fn a_node_that_has_not_checked_new_flags_is_named_in_the_reply() {
+        let slow = wire::NodeConfigStatus {
+            node: "cp-1".to_owned(),
+            unreachable: "no answer".to_owned(),
+            ..Default::default()
+        };
+        let with_problem = |path: &str| wire::NodeConfigStatus {
+            problems: vec![wire::ConfigProblem { path: path.to_owned(), message: String::new() }],
+            ..Default::default()
+        };
+        let verdict = |path| flag_verdict(&["kubelet"], vec![slow.clone(), with_problem(path)]);
+        let unchecked = verdict("machine.files").unwrap();
+        let warnings: Vec<_> = unchecked.into_iter().map(|node| node.unreachable).collect();
+        assert_eq!(warnings, ["the new flags on cp-1: no answer"]);
+        verdict("kubelet").unwrap_err();
     }
 
     #[test]
