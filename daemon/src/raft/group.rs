@@ -104,7 +104,7 @@ impl RaftGroup {
 
     /// Waits until this node leads, and then for `pause`. A loop that acts only on the leader thus has no
     /// timer on other nodes. Only pauses once Raft has stopped.
-    pub(crate) async fn sleep_as_leader(&self, pause: Duration) {
+    pub async fn sleep_as_leader(&self, pause: Duration) {
         // Unlike the other metrics, these do not change with each heartbeat.
         let mut server = self.raft.server_metrics();
         server.wait_for(|metrics| metrics.current_leader == Some(self.me)).await.ok();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
-use muster_kit::until;
+use muster_kit::{bounded, until};
 use muster_state::command::RemoveMember;
 use muster_state::{AuditActor, Command, CommandOutcome, RefusalKind};
 use muster_types::NodeId;
@@ -40,6 +40,33 @@ async fn three_nodes_agree_and_a_proposal_through_any_of_them_reaches_the_leader
         }
     }
     lab.assert_equal(&[0, 1, 2]).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sleep_of_a_leader_ends_on_a_follower_only_once_it_leads_or_has_stopped() -> Test {
+    const PAUSE: Duration = Duration::from_millis(50);
+    let mut lab = Lab::founded(LabOptions::default()).await;
+    let leader = lab.leader().await;
+    let (others, mut sleeps) = (lab.others(leader), tokio::task::JoinSet::new());
+    for at in others.iter().copied() {
+        let group = lab.group(at);
+        sleeps.spawn(async move {
+            group.sleep_as_leader(PAUSE).await;
+            at
+        });
+    }
+    let begun = Instant::now();
+    bounded("the leader wakes", lab.group(leader).sleep_as_leader(PAUSE * 5)).await;
+    assert!(begun.elapsed() >= PAUSE * 5, "the leader has not paused");
+    assert!(sleeps.try_join_next().is_none(), "a follower has woken");
+
+    lab.isolate(leader);
+    bounded("the next leader wakes", sleeps.join_next()).await.expect("it was spawned")?;
+    for at in others {
+        lab.nodes[at].kill();
+    }
+    bounded("a stopped follower wakes", sleeps.join_next()).await.expect("it was spawned")?;
     Ok(())
 }
 
