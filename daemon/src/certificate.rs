@@ -8,6 +8,7 @@ use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
 use muster_pki::leaf::{self, CertificateProfile, SubjectKey};
 use muster_pki::tls::ServerCertificate;
 use muster_types::ClusterId;
+use muster_types::error::chain;
 use muster_types::limits::MAX_ADDRESSES;
 use tracing::warn;
 
@@ -40,7 +41,7 @@ pub fn issue(state: &ClusterState, member: &Member, now: SystemTime) -> Option<N
             authorities: state.trusted(AuthorityKind::Machine),
         }),
         Err(error) => {
-            warn!(%error, node = %member.name, "cannot issue a node certificate");
+            warn!(error = chain(&error), node = %member.name, "cannot issue a node certificate");
             None
         }
     }
@@ -52,7 +53,7 @@ pub fn issue_for_operators(state: &ClusterState, now: SystemTime) -> Option<Serv
     match ServerCertificate::issue(&state.authorities()?.machine, now) {
         Ok(issued) => Some(issued.with_cross_certificates(state.cross_certificates())),
         Err(error) => {
-            warn!(%error, "cannot issue the certificate of the operator API");
+            warn!(error = chain(&error), "cannot issue the certificate of the operator API");
             None
         }
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use muster_types::error::chain;
 use rustix::io::Errno;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -29,7 +30,7 @@ impl ClockStepDetector {
     /// Starts to watch the clock. Falls back to the default value if the kernel refuses.
     pub(crate) fn watch() -> Self {
         open_timer().and_then(Self::reported_by).unwrap_or_else(|error| {
-            info!(%error, "cannot watch for steps of the clock; polling instead");
+            info!(error = chain(&error), "cannot watch for steps of the clock; polling instead");
             Self::default()
         })
     }
@@ -58,7 +59,7 @@ impl ClockStepDetector {
             as_step(rustix::io::read(timer, &mut ticks))
         };
         if let Err(error) = timer.async_io(Interest::READABLE, read).await {
-            info!(%error, "cannot watch for steps of the clock; polling instead");
+            info!(error = chain(&error), "cannot watch for steps of the clock; polling instead");
             pending::<()>().await;
         }
     }

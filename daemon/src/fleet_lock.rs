@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
+use muster_types::error::chain;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -76,7 +77,7 @@ impl FleetLock {
         let mut http = http1::Builder::new();
         let connection = http.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
         if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, connection).await {
-            debug!(%error, "the updater's connection ended early");
+            debug!(error = chain(&error), "the updater's connection ended early");
         }
     }
 
@@ -125,7 +126,9 @@ async fn listen(port: u16) -> TcpListener {
     loop {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
             Ok(listener) => return listener,
-            Err(error) => warn!(port, %error, "cannot listen for an updater; retrying"),
+            Err(error) => {
+                warn!(port, error = chain(&error), "cannot listen for an updater; retrying")
+            }
         }
         sleep(BIND_INTERVAL).await;
     }

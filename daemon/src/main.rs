@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use muster_types::error::chain;
 use musterd::allocator;
 use musterd::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
 use musterd::compose::{self, ShutdownReason};
@@ -77,11 +78,14 @@ fn run(outputs: &Outputs) -> Exit {
     log_to(outputs, format);
     log_panics();
     if let Err(error) = open_files::raise_limit() {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(error = chain(&error), "cannot raise the limit of open files");
     }
     if let Err(error) = core_dump::disable() {
         // Not fatal: a node without this protection is better than no node.
-        tracing::warn!(%error, "cannot disable core dumps; a crash may write keys to disk");
+        tracing::warn!(
+            error = chain(&error),
+            "cannot disable core dumps; a crash may write keys to disk"
+        );
     }
     if let Some(MusterdCommand::Operator(OperatorCommand::Reset(reset))) = &args.command {
         return Exit::Code(reset_operators(reset, &args, outputs));
@@ -136,7 +140,7 @@ fn report(fatal: &FatalError, format: LogFormat, outputs: &Outputs) {
         outputs.stderr.print(&line);
         outputs.kept.print(&line);
     } else {
-        tracing::error!(error = muster_types::error::chain(fatal), "musterd exits");
+        tracing::error!(error = chain(fatal), "musterd exits");
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_transport::endpoint::{BindError, Endpoint, EndpointOptions, EndpointTask};
 use muster_types::backoff::Backoff;
+use muster_types::error::chain;
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
@@ -134,7 +135,7 @@ impl BusyPort {
     fn on_busy(&mut self, error: &dyn std::error::Error) {
         if self.intervals.is_due(Instant::now()) {
             let (Self { protocol, address, .. }, show) = (&*self, show_command(self.address));
-            warn!(%protocol, %address, %error, %show, "port in use; waiting until it is free");
+            warn!(%protocol, %address, error = chain(error), %show, "port in use; waiting until it is free");
         }
     }
 

@@ -230,7 +230,7 @@ impl StateDir {
         if let Err(error) = created {
             warn!(error = chain(&error), "cannot create the directory of musterd's log");
         } else if let Err(error) = output.start_log(&log) {
-            warn!(%error, "cannot keep musterd's log");
+            warn!(error = chain(&error), "cannot keep musterd's log");
         }
         log
     }

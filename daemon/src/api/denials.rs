@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use muster_transport::limits::{RateLimiter, SourceAddress};
 use muster_types::OperatorKey;
+use muster_types::error::chain;
 use tokio::sync::mpsc;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -133,7 +134,7 @@ pub(super) async fn record(
         warn!(subject = record.subject, outcome = record.outcome, "operator call denied");
         let proposed = group.propose(Command::RecordAudit(record));
         if let Some(Err(error)) = stop.run_until_cancelled(proposed).await {
-            warn!(%error, "cannot record a denied call in the audit log");
+            warn!(error = chain(&error), "cannot record a denied call in the audit log");
         }
     }
 }

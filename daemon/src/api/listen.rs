@@ -13,6 +13,7 @@ use muster_pki::operator::operator_key_of;
 use muster_pki::tls::PeerError;
 use muster_state::OperatorOrigin;
 use muster_transport::limits::{ConcurrencyLimiter, ConcurrencyPermit, SourceAddress};
+use muster_types::error::chain;
 use muster_types::{OperatorKey, OperatorRole};
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -144,7 +145,7 @@ pub(super) async fn listen(
                         if let Some(key) = unknown_key(&error) {
                             denials.report_stranger(key, remote);
                         }
-                        return debug!(%remote, %error, "operator handshake failed");
+                        return debug!(%remote, error = chain(&error), "operator handshake failed");
                     }
                     Err(_) => return debug!(%remote, "operator handshake timed out"),
                 },

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_transport::endpoint::ClusterTrust;
 use muster_transport::limits::{ConcurrencyLimiter, SourceAddress};
+use muster_types::error::chain;
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -80,7 +81,9 @@ async fn relay(
             };
             match ended {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => debug!(%remote, %error, "relayed connection failed"),
+                Ok(Err(error)) => {
+                    debug!(%remote, error = chain(&error), "relayed connection failed")
+                }
                 Err(_) => debug!(%remote, "relayed connection timed out"),
             }
         }

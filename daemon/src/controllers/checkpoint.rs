@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId, VERSION};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -34,7 +35,7 @@ pub async fn propose(group: RaftGroup, stop: CancellationToken) {
         match stop.run_until_cancelled(propose_one(&group)).await {
             Some(Ok(true)) => last = Some(Instant::now()),
             Some(Ok(false)) | None => {}
-            Some(Err(error)) => debug!(%error, "checkpoint not committed"),
+            Some(Err(error)) => debug!(error = chain(&error), "checkpoint not committed"),
         }
     }
 }

@@ -8,6 +8,7 @@ use tracing::{debug, info};
 
 use crate::raft::RaftGroup;
 use muster_state::Command;
+use muster_types::error::chain;
 
 /// Interval of the comparison.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ pub async fn run(group: RaftGroup, stop: CancellationToken) {
         }
         match stop.run_until_cancelled(group.propose(Command::Barrier)).await {
             Some(Ok(_)) => info!("the cluster's time was ahead and has been corrected"),
-            Some(Err(error)) => debug!(%error, "cannot correct the cluster's time"),
+            Some(Err(error)) => debug!(error = chain(&error), "cannot correct the cluster's time"),
             None => return,
         }
     }

@@ -10,6 +10,7 @@ use muster_messages::hello::BirthCertificate;
 use muster_pki::authority::Authority;
 use muster_pki::token::Token;
 use muster_types::UnixMillis;
+use muster_types::error::chain;
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -91,7 +92,7 @@ pub async fn run(founding: FoundingInputs, group: RaftGroup, stop: CancellationT
             None => return,
             Some(command) if group.is_leader() => match group.propose(command).await {
                 Ok(outcome) => info!(?outcome, "founding step committed"),
-                Err(error) => warn!(%error, "founding step not committed; retrying"),
+                Err(error) => warn!(error = chain(&error), "founding step not committed; retrying"),
             },
             Some(_) => {}
         }

@@ -26,6 +26,7 @@ use muster_pki::identity::node_id;
 use muster_pki::leaf::LeafCertificate;
 use muster_state::PowerAction;
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, Endpoint, MemberDirectory};
+use muster_types::error::chain as chain_of;
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, PublicKey, Role, Timeline, UnixMillis};
 use rand::seq::IteratorRandom as _;
@@ -121,7 +122,7 @@ impl MembershipCheck {
             None => Ok(()),
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(record).await {
-            warn!(error = muster_types::error::chain(&error), "cannot record the removal");
+            warn!(error = chain_of(&error), "cannot record the removal");
         }
         error!("this node was removed from the cluster; it has stopped serving");
         self.status.set_removed();
@@ -285,7 +286,7 @@ impl MembershipCheck {
         let session = match self.endpoint.dial_hello(address).await {
             Ok(session) => session,
             Err(error) => {
-                debug!(%address, %error, "cannot dial a peer for the membership check");
+                debug!(%address, error = chain_of(&error), "cannot dial a peer for the membership check");
                 return None;
             }
         };
@@ -352,7 +353,7 @@ fn has_certificate(trust: &ClusterTrust, peer: &PublicKey, chain: Vec<Vec<u8>>) 
     match own.check_control_plane(&chain, peer, clock::now()) {
         Ok(()) => true,
         Err(error) => {
-            debug!(peer = %node_id(peer).short(), %error, "an unknown node answers as a member");
+            debug!(peer = %node_id(peer).short(), error = chain_of(&error), "an unknown node answers as a member");
             false
         }
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use muster_transport::endpoint::Endpoint;
 use muster_transport::limits::RateLimiter;
 use muster_types::ClusterId;
+use muster_types::error::chain;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -103,7 +104,9 @@ impl NeighbourGreeter {
             match self.group.propose(Command::RecordAudit(record)).await {
                 Ok(_) => limiter.record((), now),
                 // Tried again at the next greeting.
-                Err(error) => debug!(%error, "cannot record another cluster in the audit log"),
+                Err(error) => {
+                    debug!(error = chain(&error), "cannot record another cluster in the audit log")
+                }
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_messages::node::{ReportReply, ReportRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
+use muster_types::error::chain;
 use muster_types::{NodeId, VERSION};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -53,7 +54,7 @@ pub async fn run(group: RaftGroup, mut own: StatusReader, stop: CancellationToke
             match stop.run_until_cancelled(proposed).await {
                 None => return,
                 Some(Ok(outcome)) => debug!(?outcome, "report committed"),
-                Some(Err(error)) => debug!(%error, "report not committed"),
+                Some(Err(error)) => debug!(error = chain(&error), "report not committed"),
             }
         }
         drop(state);

@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use crate::raft::RaftGroup;
 use crate::raft::voters::next_change;
 use muster_state::{ClusterState, QuorumEvidence};
+use muster_types::error::chain;
 
 /// Interval at which the leader checks the membership.
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +36,9 @@ pub async fn run(group: RaftGroup, stop: CancellationToken) {
         info!(?change, "changing Raft membership");
         match timeout(CHANGE_TIMEOUT, membership_lock.perform(change)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(%error, "Raft membership change failed; retrying"),
+            Ok(Err(error)) => {
+                warn!(error = chain(&error), "Raft membership change failed; retrying")
+            }
             Err(_) => warn!("Raft membership change timed out; retrying"),
         }
     }

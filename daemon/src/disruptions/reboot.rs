@@ -125,7 +125,7 @@ async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgres
     match driver.run(&[action], DRIVER_TIMEOUT).await {
         Ok(()) => {}
         Err(error) if error.is_interrupted => {
-            info!(%error, "the driver was ended, perhaps by the shutdown");
+            info!(error = chain(&error), "the driver was ended, perhaps by the shutdown");
         }
         Err(error) => return DisruptionProgress::Failed(error.to_string()),
     }

@@ -16,6 +16,7 @@ use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
 use muster_sources::DiscoverySources;
 use muster_transport::endpoint::Endpoint;
+use muster_types::error::chain;
 use muster_types::{ClusterId, NodeId, Role};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -190,7 +191,7 @@ impl MemberRuntime {
             match listener.accept().await {
                 Ok((connection, _)) => drop(connection),
                 Err(error) => {
-                    debug!(%error, "cannot accept a connection");
+                    debug!(error = chain(&error), "cannot accept a connection");
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

@@ -10,6 +10,7 @@ use muster_pki::identity::IdentityKey;
 use muster_state::command::ConsentToReset;
 use muster_state::{ClusterState, Command, PendingOperatorReset, RESET_WINDOW, ResetConsent};
 use muster_types::OperatorRole;
+use muster_types::error::chain;
 use rustix::fs::{FlockOperation, flock};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +36,7 @@ pub async fn run(
             Ok(Some(found)) => found,
             Ok(None) => continue,
             Err(error) => {
-                debug!(%error, "cannot read the request of an operator reset");
+                debug!(error = chain(&error), "cannot read the request of an operator reset");
                 continue;
             }
         };
@@ -44,7 +45,7 @@ pub async fn run(
         let Some(answer) = stop.run_until_cancelled(answered).await else { return };
         warn!(answer = answer.message, "operator reset");
         if let Err(error) = write_answer(&mut file, &answer) {
-            warn!(%error, "cannot answer an operator reset");
+            warn!(error = chain(&error), "cannot answer an operator reset");
         }
     }
 }

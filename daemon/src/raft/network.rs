@@ -8,6 +8,7 @@ use std::time::Duration;
 use muster_messages::node::{RaftMessage, SnapshotChunk};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{Endpoint, NodeChannel};
+use muster_types::error::chain;
 use muster_types::wire::MAX_MESSAGE;
 use muster_types::{FeatureLevel, NodeId, UnixMillis};
 use openraft::error::{
@@ -166,7 +167,7 @@ impl PeerClient {
         let changed = self.unreachable_peers.record(self.target, answer.is_ok());
         match answer {
             Ok(_) if changed => info!(peer, "Raft peer is reachable again"),
-            Err(error) if changed => info!(peer, %error, "Raft peer is unreachable"),
+            Err(error) if changed => info!(peer, error = chain(error), "Raft peer is unreachable"),
             Ok(_) | Err(_) => {}
         }
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_transport::endpoint::Endpoint;
+use muster_types::error::chain;
 use muster_types::{ClusterId, LogIndex, NodeId};
 use openraft::error::{InitializeError, RaftError};
 use openraft::storage::RaftLogStorage as _;
@@ -62,7 +63,7 @@ impl RaftTask {
         });
         stop.run_until_cancelled(futures::future::join(watch, group.run_elections())).await;
         if let Err(error) = raft.shutdown().await {
-            tracing::warn!(%error, "Raft's core panicked");
+            tracing::warn!(error = chain(&error), "Raft's core panicked");
         }
     }
 }
@@ -98,7 +99,7 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
             .await
             .map_err(|_| StartError::Panicked)?
             .map_err(StartError::Open)?;
-    let core = |error: &dyn std::error::Error| StartError::Core(muster_types::error::chain(error));
+    let core = |error: &dyn std::error::Error| StartError::Core(chain(error));
     let last = log.get_log_state().await.map_err(|error| core(&error))?.last_log_id;
     let index_at_start = LogIndex(last.map_or(0, |id| id.index));
     let stall = log.stall();

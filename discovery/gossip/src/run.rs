@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use muster_types::error::chain;
 use muster_types::{NodeId, NodeMap};
 use rand::rngs::StdRng;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -159,7 +160,7 @@ impl<D: DatagramTransport> GossipTask<D> {
                 if let Err(error) = engine.receive(now, *from, datagram) {
                     let RejectedDatagrams { malformed, unknown } = engine.rejected();
                     let peer = from.short();
-                    debug!(%peer, %error, malformed, unknown, "gossip datagram rejected");
+                    debug!(%peer, error = chain(&error), malformed, unknown, "gossip datagram rejected");
                 }
             }
         });

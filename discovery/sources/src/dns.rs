@@ -15,6 +15,7 @@ use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use muster_types::backoff::Backoff;
+use muster_types::error::chain;
 use muster_types::text::counted;
 use tracing::{debug, warn};
 
@@ -136,7 +137,7 @@ impl DnsResolver {
                     Ok((ips, ttl)) => {
                         answer.add(ips.into_iter().map(|ip| SocketAddr::new(ip, port)), ttl);
                     }
-                    Err(error) => debug!(%target, %error, "SRV target not resolved"),
+                    Err(error) => debug!(%target, error = chain(&error), "SRV target not resolved"),
                 }
             }
             Ok(answer)
@@ -259,7 +260,7 @@ pub(super) async fn run(domain: String, port: u16, resolver: DnsResolver, mut re
             None => backoff.on_empty(), // keeps the last good answer
         };
         if let Some(error) = lookup_result.failed.filter(|_| !was_failing) {
-            warn!(%error, retry_in = ?pause, "DNS discovery failed");
+            warn!(error = chain(&error), retry_in = ?pause, "DNS discovery failed");
         }
         was_failing = failing;
         reporter.answered = search;

@@ -30,6 +30,7 @@ use mdns_sd::{
 };
 use muster_types::NodeId;
 use muster_types::backoff::Backoff;
+use muster_types::error::chain;
 use muster_types::text::counted;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep_until};
@@ -91,7 +92,7 @@ fn token_tag(token_id: &str) -> String {
 pub(super) async fn run(settings: MdnsSettings, port: u16, mut reporter: Reporter) {
     loop {
         if let Err(error) = run_once(&settings, port, &mut reporter).await {
-            warn!(%error, retry_in = ?RETRY, "mDNS failed");
+            warn!(error = chain(&error), retry_in = ?RETRY, "mDNS failed");
             reporter.answered = reporter.latest_search();
             reporter.report(BTreeSet::new(), format!("mDNS failed: {error}"), true).await;
         }

@@ -11,6 +11,7 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use muster_types::error::chain;
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, NodeName, Role};
@@ -127,14 +128,18 @@ fn load(path: &Path) -> (Vec<RememberedPeer>, Option<ReadError>) {
     match read(path) {
         Ok(peers) => (peers, None),
         Err(error @ ReadError::Newer { .. }) => {
-            warn!(%error, "peers file left as it is");
+            warn!(error = chain(&error), "peers file left as it is");
             (Vec::new(), Some(error))
         }
         Err(error) => {
             let aside = with_suffix(path, "unreadable");
             match fs::rename(path, &aside) {
-                Ok(()) => warn!(%error, kept = %aside.display(), "unreadable peers file renamed"),
-                Err(rename) => warn!(%error, %rename, "cannot read or rename the peers file"),
+                Ok(()) => {
+                    warn!(error = chain(&error), kept = %aside.display(), "unreadable peers file renamed")
+                }
+                Err(rename) => {
+                    warn!(error = chain(&error), %rename, "cannot read or rename the peers file")
+                }
             }
             (Vec::new(), Some(error))
         }

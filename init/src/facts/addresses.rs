@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use if_addrs::IfAddr;
 use muster_types::Subnet;
+use muster_types::error::chain;
 use tokio::sync::watch as channel;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -203,7 +204,7 @@ pub fn watch(
                     publish.send_if_modified(|known| std::mem::replace(known, found) != *known);
                 }
                 Err(error) => {
-                    warn!(error = %error.0, "addresses of this machine cannot be listed");
+                    warn!(error = chain(&error.0), "addresses of this machine cannot be listed");
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_types::ConfigVersion;
+use muster_types::error::chain;
 
 use super::plan::{Observed, on_written, plan};
 use super::record::{Record, RecordReadError};
@@ -79,7 +80,7 @@ impl SettingsStore {
         let writes = plan(settings, &mut self.record, &observed);
         if let Err(error) = self.record.save(&self.path) {
             // Without the record, an original would be lost.
-            let why = muster_types::error::chain(&error);
+            let why = chain(&error);
             found.problems.extend(writes.into_iter().map(|write| (write.resource, why.clone())));
             return found;
         }
@@ -97,7 +98,10 @@ impl SettingsStore {
         }
         if !is_unchanged && let Err(error) = self.record.save(&self.path) {
             // The next pass reads what is there, and writes the record again.
-            tracing::warn!(%error, "the record of this machine's settings was not written");
+            tracing::warn!(
+                error = chain(&error),
+                "the record of this machine's settings was not written"
+            );
         }
         found
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Instant;
 
+use muster_types::error::chain;
 use rustix::process::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -250,7 +251,7 @@ impl SupervisorTask {
             }
             ChildEvent::NotSpawned(error) => self.on_spawn_failed(&error),
             ChildEvent::Refused(refusal) => {
-                warn!(unit = self.name, error = %refusal, "unit not started");
+                warn!(unit = self.name, error = chain(&refusal), "unit not started");
                 self.publish.send_modify(|status| status.refusal = Some(refusal));
                 self.step(ProcessEvent::Refused);
             }
@@ -270,7 +271,7 @@ impl SupervisorTask {
     }
 
     fn on_spawn_failed(&mut self, error: &io::Error) {
-        warn!(unit = self.name, error = %error, "unit start failed");
+        warn!(unit = self.name, error = chain(error), "unit start failed");
         let program = self.desired.as_ref().map(|spec| spec.command.program.display().to_string());
         let problem = format!("cannot start {}: {error}", program.unwrap_or_default());
         self.publish.send_modify(|status| status.problem = Some(problem));

@@ -20,6 +20,7 @@ use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_transport::endpoint::{ClusterTrust, RpcCaller};
 use muster_transport::hello::{AuthenticatedPeer, HelloHandler, PeerRejection, RejectReason};
 use muster_types::address::address_strings;
+use muster_types::error::chain;
 use muster_types::{ClusterId, Role, Timeline, VERSION};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
@@ -170,7 +171,7 @@ impl HelloService {
 /// node: this one may not know which tokens were revoked.
 async fn recent_state(group: &RaftGroup) -> Result<Arc<ClusterState>, Status> {
     group.recent_state().await.map_err(|error| {
-        debug!(%error, "cannot check a token");
+        debug!(error = chain(&error), "cannot check a token");
         Status::unavailable("")
     })
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use muster_pki::identity::node_id;
 use muster_transport::hello::{PeerRejection, RejectReason};
 use muster_transport::limits::{RateLimiter, SourceAddress};
+use muster_types::error::chain;
 use muster_types::{NodeId, UnixMillis};
 use tokio::sync::mpsc;
 use tokio::time;
@@ -111,7 +112,7 @@ pub async fn audit(
         skipped = 0;
         let proposed = group.propose(Command::RecordAudit(record));
         if let Some(Err(error)) = stop.run_until_cancelled(proposed).await {
-            warn!(%error, "cannot record a rejection in the audit log");
+            warn!(error = chain(&error), "cannot record a rejection in the audit log");
         }
     }
 }

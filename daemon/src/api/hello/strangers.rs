@@ -8,6 +8,7 @@ use muster_messages::hello::{self, GreetRequest};
 use muster_pki::token::{TokenId, TokenVerifier};
 use muster_transport::endpoint::Endpoint;
 use muster_types::PublicKey;
+use muster_types::error::chain;
 use tracing::{debug, warn};
 
 use super::{HelloService, HelloStage};
@@ -28,7 +29,7 @@ impl HelloService {
         let session = match endpoint.dial_hello(address).await {
             Ok(session) => session,
             Err(error) => {
-                debug!(%address, %error, "cannot dial a neighbour");
+                debug!(%address, error = chain(&error), "cannot dial a neighbour");
                 return false;
             }
         };
@@ -36,7 +37,7 @@ impl HelloService {
             return true;
         }
         if let Err(error) = session.prove_with(&token, &verifier).await {
-            debug!(%address, %error, "a neighbour does not hold the founding token");
+            debug!(%address, error = chain(&error), "a neighbour does not hold the founding token");
             return false;
         }
         let peers = convert::control_plane_hints(&self.trust.borrow());

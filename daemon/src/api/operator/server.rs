@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_pki::tls::{ServerCertificate, operator_server_config};
 use muster_services::operator::operator_server::OperatorServer;
 use muster_state::ClusterState;
+use muster_types::error::chain;
 use muster_types::{OperatorKey, OperatorRole};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,7 +73,7 @@ pub async fn serve(
     let checked = report_health(health, group.clone(), stop.clone());
     let recorded = denials::record(reported, group, stop.clone());
     if let (Err(error), (), (), ()) = tokio::join!(served, accepted, checked, recorded) {
-        error!(%error, "operator API server failed");
+        error!(error = chain(&error), "operator API server failed");
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_state::Command;
 use muster_state::command::EndTrial;
+use muster_types::error::chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -27,7 +28,9 @@ pub async fn run(group: RaftGroup, stop: CancellationToken) {
             Some(Ok(_)) => {
                 info!(%version, "no operator confirmed the configuration; it is reverted");
             }
-            Some(Err(error)) => debug!(%error, "cannot end the trial of the configuration"),
+            Some(Err(error)) => {
+                debug!(error = chain(&error), "cannot end the trial of the configuration")
+            }
             None => return,
         }
     }

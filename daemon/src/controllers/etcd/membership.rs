@@ -60,7 +60,7 @@ pub async fn run(group: RaftGroup, status: StatusWriter, stop: CancellationToken
         let rejection = reconciled.unwrap_or_default();
         status.set_etcd_rejection(rejection.as_ref().map(ToString::to_string));
         if let Some(error) = rejection {
-            warn!(%error, "etcd rejected the change; retrying");
+            warn!(error = chain(&error), "etcd rejected the change; retrying");
             stop.run_until_cancelled(sleep(REJECTION_DELAY)).await;
         }
     }
@@ -97,7 +97,7 @@ async fn reconcile(
     let change = match perform(&client, step).await {
         Ok(change) => change,
         Err(error) if error.is_transient() || error.kind == CallErrorKind::LearnerNotReady => {
-            debug!(%error, "etcd is not ready for the change");
+            debug!(error = chain(&error), "etcd is not ready for the change");
             return Ok(None);
         }
         Err(error) => return Ok(Some(error)),

@@ -28,6 +28,7 @@ use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceive
 use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
+use muster_types::error::chain;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
@@ -112,12 +113,12 @@ impl KubernetesController {
         if let Some(runtime) = runtime
             && let Err(error) = runtime.debug.kill_all().await
         {
-            error!(%error, "a debug container keeps running until the next start");
+            error!(error = chain(&error), "a debug container keeps running until the next start");
         }
         if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
             let spec = Arc::clone(&shared.specs.borrow());
             for error in removal::clean_up(&shared.host, &spec).await {
-                error!(%error, "Kubernetes is not cleaned up; reboot this machine");
+                error!(error = chain(&error), "Kubernetes is not cleaned up; reboot this machine");
             }
         }
     }
@@ -175,7 +176,7 @@ impl KubernetesController {
         let (dir, spec) = (self.state_dir.clone(), Arc::clone(&specs.borrow()));
         let written = spawn_blocking(move || last_network::write(&dir, &spec.network)).await;
         if let Ok(Err(error)) = written {
-            warn!(%error, "cannot record the networks of Kubernetes");
+            warn!(error = chain(&error), "cannot record the networks of Kubernetes");
         }
     }
 

@@ -15,6 +15,7 @@ use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
 use muster_state::rollout::Disruption;
 use muster_state::rotation::RotatedKey;
 use muster_state::{ClusterState, Member};
+use muster_types::error::chain;
 use muster_types::{NodeId, NodeName, UnixMillis};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -67,7 +68,7 @@ pub(super) async fn run(
         if let Err(error) = &result
             && failures == FAST_RETRIES
         {
-            warn!(%error, "cannot update the Nodes of Kubernetes; retrying");
+            warn!(error = chain(&**error), "cannot update the Nodes of Kubernetes; retrying");
         }
         let is_done = (matches!(result, Ok(true)) || failures >= FAST_RETRIES)
             && drains.len() == seen.2.len()

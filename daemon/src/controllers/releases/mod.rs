@@ -74,7 +74,7 @@ impl ReleaseController {
             match tokio::task::spawn_blocking(move || store.load()).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => warn!(error = chain(&error), "cannot read the releases"),
-                Err(error) => warn!(%error, "cannot read the releases"),
+                Err(error) => warn!(error = chain(&error), "cannot read the releases"),
             }
             sleep(LOAD_PAUSE).await;
         }
@@ -120,7 +120,7 @@ impl ReleaseController {
             match tokio::task::spawn_blocking(move || store.remove(&digest)).await {
                 Ok(Ok(())) => info!(release = digest.short(), "deleted a release"),
                 Ok(Err(error)) => warn!(error = chain(&error), "cannot delete a release"),
-                Err(error) => warn!(%error, "cannot delete a release"),
+                Err(error) => warn!(error = chain(&error), "cannot delete a release"),
             }
         }
     }

@@ -11,6 +11,7 @@ use muster_state::rollout::{
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
 use muster_types::NodeId;
+use muster_types::error::chain;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
@@ -63,7 +64,7 @@ pub async fn run(
                 None => return,
                 Some(Ok(true)) => continue,
                 Some(Ok(false)) => {}
-                Some(Err(error)) => debug!(%error, "cannot continue the rollout"),
+                Some(Err(error)) => debug!(error = chain(&error), "cannot continue the rollout"),
             }
         } else {
             observer.forget();

@@ -226,7 +226,7 @@ impl StoreWriterTask {
             }
         }
         if let Err(error) = self.mark.sync() {
-            tracing::warn!(%error, "cannot sync the high-water mark");
+            tracing::warn!(error = chain(&error), "cannot sync the high-water mark");
         }
     }
 

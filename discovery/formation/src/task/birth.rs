@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use muster_messages::hello;
 use muster_pki::identity;
 use muster_types::backoff::Backoff;
+use muster_types::error::chain;
 use muster_types::{NodeId, PublicKey};
 use tracing::{info, warn};
 
@@ -155,7 +156,11 @@ impl<N: PeerDialer> FormationTask<N> {
             }
             Ok(message) => self.on_message(from, message).await,
             Err(error) => {
-                warn!(peer = from.short(), %error, "invalid birth message from a peer");
+                warn!(
+                    peer = from.short(),
+                    error = chain(&error),
+                    "invalid birth message from a peer"
+                );
                 Ok(())
             }
         }

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use muster_types::error::chain;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -39,7 +40,7 @@ pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &Wa
     for path in T::PATHS.iter().cycle() {
         loop {
             let Err(error) = follow(&mut client, path, cache).await;
-            debug!(path, %error, "watch ended");
+            debug!(path, error = chain(&error), "watch ended");
             sleep(RETRY_DELAY.mul_f64(1.0 + rand::random::<f64>())).await;
             if error.is_not_found() {
                 break;

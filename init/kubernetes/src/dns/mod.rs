@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_types::ClusterId;
+use muster_types::error::chain;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch::{Receiver, Sender};
 use tokio::task::spawn_blocking;
@@ -146,7 +147,7 @@ impl DnsServer {
             let file = self.last_zone.clone();
             if let Ok(written) = spawn_blocking(move || file.write(services, slices)).await {
                 if !has_failed && let Err(error) = &written {
-                    warn!(%error, "cannot record the DNS zone for a restart");
+                    warn!(error = chain(error), "cannot record the DNS zone for a restart");
                 }
                 has_failed = written.is_err();
             }

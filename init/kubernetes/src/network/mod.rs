@@ -11,6 +11,7 @@ use std::{fs, io};
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::facts::is_container_interface;
 use muster_types::Subnet;
+use muster_types::error::chain;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tracing::debug;
@@ -127,7 +128,7 @@ impl PodNetwork {
             if let Some(dns) = self.dns
                 && let Err(error) = drop_refusals(host, dns).await
             {
-                debug!(%error, "DNS queries are refused while musterd restarts");
+                debug!(error = chain(&error), "DNS queries are refused while musterd restarts");
             }
         }
         let (this, dir) = (self.clone(), host.cni_config_dir());

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_types::error::chain;
 use muster_types::limits::MAX_DEBUG_PIECE;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{ChildStdin, Command};
@@ -227,7 +228,7 @@ impl DebugContainers {
             let removed = self.kill_abandoned().await.and(self.remove_abandoned().await);
             let interval = removed.map_or_else(
                 |error| {
-                    debug!(%error, "cannot remove debug containers; retrying");
+                    debug!(error = chain(&error), "cannot remove debug containers; retrying");
                     RETRY_INTERVAL
                 },
                 |()| CLEAN_UP_INTERVAL,

@@ -9,6 +9,7 @@ use muster_init::supervisor::{
 };
 use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
+use muster_types::error::chain;
 use muster_types::kubernetes::{CommandLineFlags, KUBELET};
 use muster_types::text::sanitize;
 use rustls_pki_types::CertificateDer;
@@ -133,7 +134,7 @@ impl SupervisedUnit {
         let is_limited = unit.privileges.user().is_some();
         let entered = spawn_blocking(move || cgroup::enter(unit.name.as_str(), pid, is_limited));
         if let Ok(Err(error)) = entered.await {
-            warn!(unit = %unit.name, %error, "a unit stays in the cgroup of musterd");
+            warn!(unit = %unit.name, error = chain(&error), "a unit stays in the cgroup of musterd");
         }
         let (mut prober, mut interval) = (Prober::new(&self.launcher, nodes), FIRST_PROBE_INTERVAL);
         loop {
@@ -159,7 +160,7 @@ impl SupervisedUnit {
             let spec = match async { spawn_blocking(move || launcher.write_keys()).await? }.await {
                 Ok(spec) => spec,
                 Err(error) => {
-                    warn!(unit = %unit.name, %error, "cannot write the keys of a unit");
+                    warn!(unit = %unit.name, error = chain(&error), "cannot write the keys of a unit");
                     continue;
                 }
             };

@@ -21,6 +21,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_types::NodeName;
+use muster_types::error::chain;
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -122,12 +123,12 @@ impl PeerRelayTask {
             let _running = running;
             match runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(self.serve(&stop)),
-                Err(error) => error!(%error, "cannot run the relay of etcd's peers"),
+                Err(error) => error!(error = chain(&error), "cannot run the relay of etcd's peers"),
             }
         };
         match thread::Builder::new().name("etcd-peers".to_owned()).spawn(body) {
             Ok(_) => drop(ended.await),
-            Err(error) => error!(%error, "cannot start the relay of etcd's peers"),
+            Err(error) => error!(error = chain(&error), "cannot start the relay of etcd's peers"),
         }
     }
 
@@ -135,7 +136,7 @@ impl PeerRelayTask {
         let Self { listener, password, routes } = self;
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
-            Err(error) => return error!(%error, "cannot listen for etcd"),
+            Err(error) => return error!(error = chain(&error), "cannot listen for etcd"),
         };
         let mut connections = JoinSet::new();
         loop {
@@ -148,12 +149,12 @@ impl PeerRelayTask {
                         let (password, routes) = (password.clone(), routes.clone());
                         connections.spawn(async move {
                             if let Err(error) = relay(etcd, &password, routes).await {
-                                debug!(%error, "connection to an etcd member failed");
+                                debug!(error = chain(&error), "connection to an etcd member failed");
                             }
                         });
                     }
                     Err(error) => {
-                        debug!(%error, "cannot accept a connection");
+                        debug!(error = chain(&error), "cannot accept a connection");
                         sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }

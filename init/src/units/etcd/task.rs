@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use muster_types::error::chain;
 use muster_types::etcd::EtcdDataState;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -302,7 +303,7 @@ impl EtcdUnitTask {
                 // The start check then refuses to start it again.
                 self.supervisor.restart().await.ok();
             }
-            Err(error) => warn!(error = %error, "cannot read etcd's directory"),
+            Err(error) => warn!(error = chain(&error), "cannot read etcd's directory"),
         }
     }
 
@@ -312,7 +313,7 @@ impl EtcdUnitTask {
         let dir = self.dir.clone();
         self.cleanup.spawn_blocking(move || {
             if let Err(error) = dir.remove_generations_before(generation) {
-                warn!(error = %error, "cannot remove data of a former etcd member");
+                warn!(error = chain(&error), "cannot remove data of a former etcd member");
             }
         });
     }

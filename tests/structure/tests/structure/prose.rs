@@ -1,4 +1,4 @@
-//! Sizes of files and the language of comments.
+//! Sizes of files, the language of comments, and errors in logs.
 
 use std::fs;
 use std::path::PathBuf;
@@ -63,5 +63,20 @@ fn comments_use_the_words_of_the_field() -> Result<()> {
         found.len(),
         found.join("\n  ")
     );
+    Ok(())
+}
+
+/// The text of an error omits its source. Logs once said "cannot write FILE", and not why.
+#[test]
+fn a_logged_error_has_its_causes() -> Result<()> {
+    // In parts, so that this file does not have them.
+    let displayed = [["%", "error"].concat(), ["error = ", "%"].concat()];
+    let mut found = Vec::new();
+    for (file, text) in sources()? {
+        let lines = (1_usize..).zip(text.lines());
+        let lines = lines.filter(|(_, line)| displayed.iter().any(|form| line.contains(form)));
+        found.extend(lines.map(|(number, _)| format!("{}:{number}", shown(&file))));
+    }
+    ensure!(found.is_empty(), "write `error = chain(&error)`:\n  {}", found.join("\n  "));
     Ok(())
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use muster_types::NodeId;
 use muster_types::backoff::Backoff;
+use muster_types::error::chain;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -405,7 +406,7 @@ fn prefer(origins: &[ConnectionOrigin], we_are_lower: bool) -> Option<usize> {
 /// datagrams may be.
 fn send(connection: &quinn::Connection, datagram: Bytes) {
     if let Err(error) = connection.send_datagram(datagram) {
-        tracing::trace!(%error, "datagram dropped");
+        tracing::trace!(error = chain(&error), "datagram dropped");
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_pki::identity::node_id;
+use muster_types::error::chain;
 use muster_types::{NodeId, PublicKey, Role};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -257,7 +258,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
                 self.start_node_session(handshake, true);
             }
             Ok(TaskOutput::Dialled { peer, outcome: Err(error) }) => {
-                tracing::debug!(peer = %peer.short(), %error, "dial failed");
+                tracing::debug!(peer = %peer.short(), error = chain(&error), "dial failed");
                 self.connections.on_dial_failed(peer, error.into(), Instant::now());
             }
             Ok(TaskOutput::ProofPhaseDone { id, permit, session, outcome }) => {
