@@ -16,9 +16,8 @@ pub fn failure_tolerance(
     let stays = |node: &NodeId| Some(node) != removed;
     let raft: Voters<NodeId> =
         evidence.raft_voters().all().filter(|(node, _)| stays(node)).collect();
-    let etcd = state.etcd().voters().all().filter(|(node, _)| stays(node));
-    let etcd: Voters<NodeId> =
-        etcd.map(|(node, has_data)| (node, has_data && evidence.etcd_answers(&node))).collect();
+    let etcd = state.etcd().observed_voters(|node| evidence.etcd_answers(node));
+    let etcd: Voters<NodeId> = etcd.all().filter(|(node, _)| stays(node)).collect();
     let tolerance =
         if etcd.is_empty() { raft.tolerance() } else { raft.tolerance().min(etcd.tolerance()) };
     let only_etcd = etcd.silent().filter(|node| evidence.answers(node));

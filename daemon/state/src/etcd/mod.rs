@@ -277,6 +277,11 @@ impl EtcdPlan {
         let removed = self.leftover_members.iter().filter(|(_, removal)| !removal.learner);
         planned.chain(removed.map(|(node, _)| (*node, false))).collect()
     }
+
+    /// The voters by the plan, of which those answer that have their data and for which `answers` holds.
+    pub(super) fn observed_voters(&self, answers: impl Fn(&NodeId) -> bool) -> Voters<NodeId> {
+        self.voters().all().map(|(node, has_data)| (node, has_data && answers(&node))).collect()
+    }
 }
 
 impl ClusterState {

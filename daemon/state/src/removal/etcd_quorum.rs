@@ -25,14 +25,11 @@ impl EtcdQuorum {
         state: &ClusterState,
         answers: impl Fn(&NodeId) -> bool,
     ) -> Self {
-        let planned = state.etcd().voters();
-        let now = planned.clone().all().map(|(id, has_data)| (id, has_data && answers(&id)));
-        let now: Voters<NodeId> = now.collect();
+        let now = state.etcd().observed_voters(answers);
         if now.clone().can_spare(node) {
             return Self::Holds;
         }
-        let later = planned.all().map(|(id, has_data)| (id, has_data && id != *node));
-        let later: Voters<NodeId> = later.collect();
+        let later = state.etcd().observed_voters(|id| id != node);
         if !later.has_quorum() {
             return Self::Ends;
         }

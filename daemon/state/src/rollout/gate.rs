@@ -7,7 +7,6 @@ use muster_messages::AuditAction;
 use muster_types::{NodeId, UnixMillis};
 
 use crate::etcd::EtcdMemberPhase;
-use crate::quorum::Voters;
 use crate::{ClusterState, QuorumEvidence};
 
 /// Time after an operator's rollout, or an abort, in which no node restarts its kubelet.
@@ -105,10 +104,7 @@ pub fn obstacles(
     found.extend(membership_changes(state, &observed.evidence));
     if !allow_outage {
         let raft = observed.evidence.raft_voters();
-        let etcd = state.etcd().voters().all();
-        let etcd: Voters<NodeId> = etcd
-            .map(|(id, has_data)| (id, has_data && observed.evidence.etcd_answers(&id)))
-            .collect();
+        let etcd = state.etcd().observed_voters(|id| observed.evidence.etcd_answers(id));
         for (group, voters) in [("Raft", raft), ("etcd", etcd)] {
             if !voters.has_quorum_without(node) {
                 found.push(format!(
