@@ -10,13 +10,11 @@ use std::path::{Path, PathBuf};
 
 use muster_messages::operator::file::Kind;
 use muster_messages::operator::{File as Described, ListFilesReply};
+use muster_types::limits::MAX_FILE_PIECE;
 use rustix::fs::{FileType as NodeType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 use rustix::io::Errno;
 
 use crate::{MAX_ENTRIES, bound};
-
-/// Bytes of one piece of a file.
-const MAX_PIECE: usize = 64 << 10;
 
 /// Most bytes that are read from one file. Some files in /proc have no end.
 pub const MAX_FILE: u64 = 1 << 30;
@@ -136,7 +134,7 @@ impl FileReader {
         if self.offset >= MAX_FILE {
             return Err(FileAccessError::TooLarge(self.path.clone()));
         }
-        let mut piece = vec![0; MAX_PIECE];
+        let mut piece = vec![0; MAX_FILE_PIECE];
         let length = loop {
             match self.file.read_at(&mut piece, self.offset) {
                 Ok(length) => break length,

@@ -2,9 +2,8 @@
 
 use crate::Digest;
 
-/// Bytes of a chunk; the last one of a component may have fewer. Small enough for one message between
-/// nodes, large enough that the digests of a release are a small part of it.
-pub const CHUNK: usize = 1 << 20;
+/// Bytes of a chunk; the last one of a component may have fewer.
+pub const CHUNK: usize = muster_types::limits::MAX_RELEASE_CHUNK;
 
 /// Computes the digests of a component while its bytes pass.
 #[derive(Debug, Default)]

@@ -24,9 +24,6 @@ pub use reader::{LogFileReader, LogPiece};
 pub use select::LogFilter;
 pub use writer::LogWriter;
 
-/// Bytes that are read at a time. A longer line is read in several pieces.
-const MAX_PIECE: usize = 64 << 10;
-
 /// Path and retention of one process's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {

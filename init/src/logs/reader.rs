@@ -5,10 +5,11 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use muster_types::limits::MAX_LOG_PIECE;
 use tokio::sync::watch;
 
 use super::select::{LogFilter, Position, contains};
-use super::{LogFile, MAX_PIECE, ProcessLog};
+use super::{LogFile, ProcessLog};
 
 /// Next part of a log.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,13 +57,13 @@ impl LogFileReader {
                 }
                 return Ok(None);
             };
-            let mut text = vec![0; MAX_PIECE];
+            let mut text = vec![0; MAX_LOG_PIECE];
             let length = current.file.read_at(&mut text, self.offset)?;
             text.truncate(length);
-            let is_whole_file = is_complete && length < MAX_PIECE;
+            let is_whole_file = is_complete && length < MAX_LOG_PIECE;
             let end = match memchr::memrchr(b'\n', &text) {
                 Some(end) => end + 1,
-                None if length == MAX_PIECE || is_whole_file => length,
+                None if length == MAX_LOG_PIECE || is_whole_file => length,
                 None => 0,
             };
             text.truncate(end);
@@ -82,7 +83,7 @@ impl LogFileReader {
     /// Reads the last line, which has no end yet. `None` if there is none. Blocks on the disk.
     pub fn read_unfinished(&mut self) -> io::Result<Option<LogPiece>> {
         let Some(current) = self.files.front() else { return Ok(None) };
-        let mut text = vec![0; MAX_PIECE];
+        let mut text = vec![0; MAX_LOG_PIECE];
         let length = current.file.read_at(&mut text, self.offset)?;
         text.truncate(length);
         self.offset += length as u64;

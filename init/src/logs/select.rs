@@ -6,13 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use muster_types::UnixMillis;
+use muster_types::limits::{MAX_LOG_PIECE, MAX_LOG_TAIL};
 
+use super::LogFile;
 use super::timestamp::line_time;
-use super::{LogFile, MAX_PIECE};
-
-/// Most lines that [`LogFilter::tail`] counts. More than both files of a log usually have; bounds the
-/// memory of the search.
-const MAX_TAIL: usize = 100_000;
 
 /// The lines of a log that a reader wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,7 +38,7 @@ impl LogFilter {
         if self.tail.is_none() && self.since.is_none() {
             return Ok(start);
         }
-        let tail = self.tail.unwrap_or(1).min(MAX_TAIL);
+        let tail = self.tail.unwrap_or(1).min(MAX_LOG_TAIL);
         let (mut last, mut end) = (VecDeque::new(), start);
         let mut is_recent = self.since.is_none();
         for (file, log_file) in files.iter().enumerate() {
@@ -69,14 +66,14 @@ impl LogFilter {
 
 /// Passes each line with its offset. A line longer than a piece counts as several. Returns the length.
 fn each_line(file: &LogFile, mut on_line: impl FnMut(u64, &[u8])) -> io::Result<u64> {
-    let mut buffer = vec![0; MAX_PIECE];
+    let mut buffer = vec![0; MAX_LOG_PIECE];
     let mut offset = 0;
     loop {
         let length = file.file.read_at(&mut buffer, offset)?;
         let read = &buffer[..length];
         let end = match memchr::memrchr(b'\n', read) {
             Some(end) => end + 1,
-            None if length == MAX_PIECE => length,
+            None if length == MAX_LOG_PIECE => length,
             // The last line has no end yet: a reader gets it when it is complete.
             None => return Ok(offset),
         };

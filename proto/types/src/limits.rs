@@ -99,3 +99,35 @@ pub const MAX_IMAGE_CHUNK: usize = 1 << 20;
 
 /// Bytes of one piece of the input or the output of a debug container: the capacity of a pipe.
 pub const MAX_DEBUG_PIECE: usize = 64 << 10;
+
+/// Bytes of one piece of a file that an operator reads. Small, because a node has many streams.
+pub const MAX_FILE_PIECE: usize = 64 << 10;
+
+/// Bytes of one piece of a log, for the same reason. A longer line has several pieces.
+pub const MAX_LOG_PIECE: usize = 64 << 10;
+
+/// Lines that the `tail` of a request for a log counts. More than both files of a log usually have;
+/// bounds the memory of the search.
+pub const MAX_LOG_TAIL: usize = 100_000;
+
+/// Messages that the `tail` of a request for the kernel's log counts. Bounds the memory.
+pub const MAX_KERNEL_TAIL: usize = 10_000;
+
+/// Messages of the kernel in one reply. The kernel keeps a few thousand.
+pub const MAX_KERNEL_MESSAGES: usize = 500;
+
+/// Images in a reply. With the longest names they fit into one message.
+pub const MAX_LISTED_IMAGES: usize = 5_000;
+
+/// Audit entries or events in one message of a stream.
+pub const MAX_STREAMED_ENTRIES: usize = 256;
+
+/// Bytes of an encoded event that a node reports. Each becomes an entry of the Raft log.
+pub const MAX_EVENT: usize = 1024;
+
+/// Bytes of a chunk of a release. Small enough for one message between nodes, large enough that the
+/// digests are a small part of a release. Manifests depend on it: it never changes.
+pub const MAX_RELEASE_CHUNK: usize = 1 << 20;
+
+/// Chunks that one request for a chunk of a release may name.
+pub const MAX_WANTED_CHUNKS: usize = 64;

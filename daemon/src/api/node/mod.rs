@@ -29,6 +29,7 @@ use muster_release::Digest;
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
 use muster_transport::limits::{ConcurrencyLimiter, RateLimiter};
+use muster_types::limits::MAX_EVENT;
 use muster_types::{ConfigVersion, FeatureLevel, LogIndex, NodeId, OperatorKey, Role};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -57,9 +58,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of view streams of one member. A member needs one. Streams of its earlier
 /// processes end when their sessions are found dead.
 const MAX_STREAMS: usize = 8;
-
-/// Bytes of an encoded event.
-const MAX_EVENT: usize = 1024;
 
 /// Time limit for a call to wait for this node's Raft to start.
 const RAFT_START_TIMEOUT: Duration = Duration::from_millis(500);

@@ -7,13 +7,11 @@ use muster_messages::node::{
     DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
 };
 use muster_release::Digest;
+use muster_types::limits::MAX_WANTED_CHUNKS;
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::releases::NodeReleases;
-
-/// Chunks that one request may name.
-const MAX_WANTED: usize = 64;
 
 fn find(releases: &NodeReleases, digest: &[u8]) -> Result<Arc<StoredRelease>, Status> {
     let digest = Digest::from_slice(digest);
@@ -35,7 +33,7 @@ pub(super) async fn fetch(
     request: FetchReleaseChunkRequest,
 ) -> Result<FetchReleaseChunkReply, Status> {
     let release = find(releases, &request.release)?;
-    let wanted = request.wanted.into_iter().take(MAX_WANTED);
+    let wanted = request.wanted.into_iter().take(MAX_WANTED_CHUNKS);
     let wanted = wanted.filter_map(|number| usize::try_from(number).ok());
     let chosen = releases.choose(&release, wanted, Instant::now().into_std());
     let Some(chosen) = chosen else { return Ok(FetchReleaseChunkReply::default()) };

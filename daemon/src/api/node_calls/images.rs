@@ -9,6 +9,7 @@ use muster_kubernetes::runtime::{ArchiveDigest, ContainerImage, ContainerRuntime
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
 use muster_types::error::chain;
+use muster_types::limits::MAX_LISTED_IMAGES;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -16,9 +17,6 @@ use super::NodeCalls;
 use super::reply::blocking;
 use crate::releases::manifest_of_images;
 use crate::status::NodeStatus;
-
-/// Images in a reply. With the longest names they fit into one message.
-const MAX_IMAGES: usize = 5_000;
 
 impl NodeCalls {
     pub(super) fn runtime(&self) -> Result<Arc<ContainerRuntime>, Status> {
@@ -111,10 +109,11 @@ pub(super) fn failure(error: &io::Error) -> Status {
 
 fn reply(images: io::Result<Vec<ContainerImage>>) -> Result<wire::ImagesReply, Status> {
     let images = images.map_err(|error| failure(&error))?;
-    let left_out = u32::try_from(images.len().saturating_sub(MAX_IMAGES)).unwrap_or(u32::MAX);
+    let left_out =
+        u32::try_from(images.len().saturating_sub(MAX_LISTED_IMAGES)).unwrap_or(u32::MAX);
     let message = |ContainerImage { name, digest, size }| wire::Image { name, digest, size };
     Ok(wire::ImagesReply {
-        images: images.into_iter().take(MAX_IMAGES).map(message).collect(),
+        images: images.into_iter().take(MAX_LISTED_IMAGES).map(message).collect(),
         left_out,
         missing_archives: Vec::new(),
     })

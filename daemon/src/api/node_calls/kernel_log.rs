@@ -7,17 +7,12 @@ use std::time::Duration;
 use futures::{Stream, stream};
 use muster_machine::kernel_log::KernelLog;
 use muster_messages::operator as wire;
+use muster_types::limits::{MAX_KERNEL_MESSAGES, MAX_KERNEL_TAIL};
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::NodeCalls;
 use crate::clock;
-
-/// Messages of one reply. The kernel keeps a few thousand.
-const MAX_MESSAGES: usize = 500;
-
-/// Most messages that `tail` counts. Bounds the memory.
-const MAX_TAIL: usize = 10_000;
 
 /// Interval of the search for new messages. The kernel writes few.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,8 +37,10 @@ impl NodeCalls {
         let oldest = clock::now_millis().as_millis().saturating_sub(age);
         let is_recent =
             |message: &wire::KernelMessage| request.since_ms == 0 || message.time_ms >= oldest;
-        let tail = request.tail.map_or(MAX_TAIL, |tail| usize::try_from(tail).unwrap_or(MAX_TAIL));
-        reader.select(tail.min(MAX_TAIL), is_recent).map_err(|error| unreadable(&error))?;
+        let tail = request
+            .tail
+            .map_or(MAX_KERNEL_TAIL, |tail| usize::try_from(tail).unwrap_or(MAX_KERNEL_TAIL));
+        reader.select(tail.min(MAX_KERNEL_TAIL), is_recent).map_err(|error| unreadable(&error))?;
         Ok(stream::try_unfold((reader, permit), async move |(mut reader, permit)| {
             let messages = reader.next().await.map_err(|error| unreadable(&error))?;
             let reply = wire::KernelLogReply { messages };
@@ -77,9 +74,9 @@ impl Reader {
     /// Returns the next messages; none at the end.
     async fn next(&mut self) -> io::Result<Vec<wire::KernelMessage>> {
         let mut messages: Vec<_> =
-            self.selected.drain(..self.selected.len().min(MAX_MESSAGES)).collect();
+            self.selected.drain(..self.selected.len().min(MAX_KERNEL_MESSAGES)).collect();
         while messages.is_empty() && self.follow {
-            while messages.len() < MAX_MESSAGES
+            while messages.len() < MAX_KERNEL_MESSAGES
                 && let Some(message) = self.log.read()?
             {
                 messages.push(message);

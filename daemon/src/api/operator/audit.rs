@@ -8,6 +8,7 @@ use futures::stream;
 use muster_messages::operator as wire;
 use muster_services::BoxStream;
 use muster_types::LogIndex;
+use muster_types::limits::MAX_STREAMED_ENTRIES;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Status;
@@ -25,9 +26,6 @@ use muster_state::{AuditAction, AuditEntry, ClusterState, Command, view};
 /// Time limit for an audit entry to be committed: longer than an election, shorter than an operator
 /// waits.
 const AUDIT_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// Maximum number of entries in one message of a stream.
-const ENTRIES_PER_MESSAGE: usize = 256;
 
 /// Time without a leader after which a stream ends, and the interval of the check.
 const MAX_LEADERLESS: Duration = Duration::from_secs(5);
@@ -77,7 +75,7 @@ impl OperatorContext {
         }
         if !follows {
             let pages = std::iter::from_fn(move || {
-                page(&state, LogIndex(read), ENTRIES_PER_MESSAGE)
+                page(&state, LogIndex(read), MAX_STREAMED_ENTRIES)
                     .inspect(|reply| read = reply.index)
             });
             return Ok(Box::pin(stream::iter(pages.map(Ok))));
@@ -147,7 +145,7 @@ impl AuditFollower {
     async fn next(&mut self) -> Result<wire::WatchAuditReply, Status> {
         loop {
             let state = Arc::clone(&self.changes.borrow_and_update());
-            if let Some(reply) = (self.page)(&state, LogIndex(self.read), ENTRIES_PER_MESSAGE) {
+            if let Some(reply) = (self.page)(&state, LogIndex(self.read), MAX_STREAMED_ENTRIES) {
                 self.read = reply.index;
                 return Ok(reply);
             }

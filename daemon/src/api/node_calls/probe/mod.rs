@@ -13,6 +13,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::probe_reply::Outcome;
 use muster_messages::operator::probe_request::Kind;
 use muster_services::BoxStream;
+use muster_types::limits::MAX_DNS_NAME;
 use muster_types::text::sanitize;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -29,9 +30,6 @@ const MAX_COUNT: u32 = 100;
 
 /// Calls at a time, of all operators.
 const MAX_PROBES: usize = 4;
-
-/// Longest name of a host in bytes (RFC 1035, section 2.3.4).
-const MAX_HOST: usize = 255;
 
 /// Permits of running probes.
 #[derive(Debug, Clone)]
@@ -105,7 +103,8 @@ pub(super) fn check(request: &wire::ProbeRequest) -> Result<(Kind, u16), Status>
     if request.count > MAX_COUNT {
         return invalid(format!("{} attempts are too many: at most {MAX_COUNT}", request.count));
     }
-    if request.host.is_empty() || request.host.len() > MAX_HOST {
+    let name = request.host.strip_suffix('.').unwrap_or(&request.host);
+    if request.host.is_empty() || name.len() > MAX_DNS_NAME {
         return invalid(format!("{:?} is no host", sanitize(&request.host)));
     }
     Ok((kind, port))
