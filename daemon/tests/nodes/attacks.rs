@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::node::LabNode;
 use crate::support::{Lab, LabOptions, new_token};
-use muster_kit::{bounded, until};
+use muster_kit::{bounded, until, within};
 use muster_messages::hello::{
     AnchorRequest, BirthRequest, GreetRequest, JoinRequest, ProveRequest, RenewRequest, join_reply,
 };
@@ -27,7 +27,7 @@ use muster_state::command::{RemoveMember, RevokeToken};
 use muster_state::{AuditActor, Command};
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry};
 use muster_transport::hello::HelloSession;
-use tonic::{Code, Request};
+use tonic::Code;
 
 type Test = anyhow::Result<()>;
 
@@ -82,12 +82,8 @@ fn every_call_of_the_contract_has_a_row() {
     assert_eq!(methods(hello), names(HELLO));
 }
 
-/// A request with a timeout, so that no call waits indefinitely.
-fn within<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(Duration::from_secs(20));
-    request
-}
+/// Timeout of a request, so that no call waits indefinitely.
+const LIMIT: Duration = Duration::from_secs(20);
 
 /// Makes the call with an empty message.
 macro_rules! call_node {
@@ -98,46 +94,57 @@ macro_rules! call_node {
             ForwardRequest { method: "NodeStatus".to_owned(), ..ForwardRequest::default() };
         let outcome = match $call {
             "AppendEntries" => {
-                client.append_entries(within(RaftMessage::default())).await.map(drop)
+                client.append_entries(within(LIMIT, RaftMessage::default())).await.map(drop)
             }
             "RequestPreVote" => {
-                client.request_pre_vote(within(RaftMessage::default())).await.map(drop)
+                client.request_pre_vote(within(LIMIT, RaftMessage::default())).await.map(drop)
             }
-            "RequestVote" => client.request_vote(within(RaftMessage::default())).await.map(drop),
-            "InstallSnapshot" => client.install_snapshot(within(piece)).await.map(drop),
-            "Propose" => client.propose(within(ProposeRequest::default())).await.map(drop),
-            "ReadIndex" => client.read_index(within(ReadIndexRequest {})).await.map(drop),
-            "CheckQuorum" => client.check_quorum(within(CheckQuorumRequest {})).await.map(drop),
-            "Report" => client.report(within(ReportRequest::default())).await.map(drop),
-            "Watch" => client.watch(within(WatchRequest {})).await.map(drop),
-            "Forward" => client.forward(within(forward)).await.map(drop),
+            "RequestVote" => {
+                client.request_vote(within(LIMIT, RaftMessage::default())).await.map(drop)
+            }
+            "InstallSnapshot" => client.install_snapshot(within(LIMIT, piece)).await.map(drop),
+            "Propose" => client.propose(within(LIMIT, ProposeRequest::default())).await.map(drop),
+            "ReadIndex" => client.read_index(within(LIMIT, ReadIndexRequest {})).await.map(drop),
+            "CheckQuorum" => {
+                client.check_quorum(within(LIMIT, CheckQuorumRequest {})).await.map(drop)
+            }
+            "Report" => client.report(within(LIMIT, ReportRequest::default())).await.map(drop),
+            "Watch" => client.watch(within(LIMIT, WatchRequest {})).await.map(drop),
+            "Forward" => client.forward(within(LIMIT, forward)).await.map(drop),
             "FetchAudit" => {
-                client.fetch_audit(within(FetchAuditRequest::default())).await.map(drop)
+                client.fetch_audit(within(LIMIT, FetchAuditRequest::default())).await.map(drop)
             }
-            "FetchConfig" => client.fetch_config(within(FetchConfigRequest {})).await.map(drop),
+            "FetchConfig" => {
+                client.fetch_config(within(LIMIT, FetchConfigRequest {})).await.map(drop)
+            }
             "CheckHealth" => {
-                client.check_health(within(CheckHealthRequest::default())).await.map(drop)
+                client.check_health(within(LIMIT, CheckHealthRequest::default())).await.map(drop)
             }
-            "Disrupt" => client.disrupt(within(DisruptRequest::default())).await.map(drop),
+            "Disrupt" => client.disrupt(within(LIMIT, DisruptRequest::default())).await.map(drop),
             "RequestSlot" => client
-                .request_slot(within(RequestSlotRequest { is_done: true, restarts_kubelet: false }))
+                .request_slot(within(
+                    LIMIT,
+                    RequestSlotRequest { is_done: true, restarts_kubelet: false },
+                ))
                 .await
                 .map(drop),
-            "DescribeRelease" => {
-                client.describe_release(within(DescribeReleaseRequest::default())).await.map(drop)
-            }
+            "DescribeRelease" => client
+                .describe_release(within(LIMIT, DescribeReleaseRequest::default()))
+                .await
+                .map(drop),
             "FetchReleaseChunk" => {
-                let request = within(FetchReleaseChunkRequest::default());
+                let request = within(LIMIT, FetchReleaseChunkRequest::default());
                 client.fetch_release_chunk(request).await.map(drop)
             }
-            "JoinKubernetes" => {
-                client.join_kubernetes(within(JoinKubernetesRequest::default())).await.map(drop)
-            }
+            "JoinKubernetes" => client
+                .join_kubernetes(within(LIMIT, JoinKubernetesRequest::default()))
+                .await
+                .map(drop),
             "RecordEvent" => {
-                client.record_event(within(RecordEventRequest::default())).await.map(drop)
+                client.record_event(within(LIMIT, RecordEventRequest::default())).await.map(drop)
             }
             "CheckProof" => {
-                client.check_proof(within(CheckProofRequest::default())).await.map(drop)
+                client.check_proof(within(LIMIT, CheckProofRequest::default())).await.map(drop)
             }
             other => panic!("{other} is not called yet"),
         };
@@ -149,12 +156,12 @@ macro_rules! call_hello {
     ($client:expr, $call:expr) => {{
         let client = &mut $client;
         let outcome = match $call {
-            "Prove" => client.prove(within(ProveRequest::default())).await.map(drop),
-            "Greet" => client.greet(within(GreetRequest::default())).await.map(drop),
-            "Birth" => client.birth(within(BirthRequest::default())).await.map(drop),
-            "Join" => client.join(within(JoinRequest::default())).await.map(drop),
-            "Renew" => client.renew(within(RenewRequest {})).await.map(drop),
-            "Anchor" => client.anchor(within(AnchorRequest {})).await.map(drop),
+            "Prove" => client.prove(within(LIMIT, ProveRequest::default())).await.map(drop),
+            "Greet" => client.greet(within(LIMIT, GreetRequest::default())).await.map(drop),
+            "Birth" => client.birth(within(LIMIT, BirthRequest::default())).await.map(drop),
+            "Join" => client.join(within(LIMIT, JoinRequest::default())).await.map(drop),
+            "Renew" => client.renew(within(LIMIT, RenewRequest {})).await.map(drop),
+            "Anchor" => client.anchor(within(LIMIT, AnchorRequest {})).await.map(drop),
             other => panic!("{other} is not called yet"),
         };
         outcome.map_or_else(
@@ -277,7 +284,7 @@ async fn only_members_may_make_calls_of_members() -> Test {
 /// Waits until the node rejects this caller with its own message.
 async fn until_refused_by(target: &LabNode, caller: &LabNode) {
     until("the node's refusal", async || {
-        let status = caller.client(target).report(within(ReportRequest::default())).await;
+        let status = caller.client(target).report(within(LIMIT, ReportRequest::default())).await;
         let status = status.expect_err("the call succeeded");
         let is_refused = status.code() == Code::Unauthenticated;
         (is_refused && status.message().contains("the peer rejected this node")).then_some(())
@@ -438,7 +445,7 @@ async fn a_worker_that_reports_changes_endlessly_is_rate_limited() -> Test {
             version: format!("0.0.{number}"),
             ..ReportRequest::default()
         };
-        match client.report(within(report)).await {
+        match client.report(within(LIMIT, report)).await {
             Ok(_) => taken += 1,
             Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
         }
@@ -449,7 +456,7 @@ async fn a_worker_that_reports_changes_endlessly_is_rate_limited() -> Test {
     // A new leader writes an entry of its own.
     assert!(written <= taken + 3, "{written} entries for {taken} reports");
     let mut other = lab.nodes[5].client(&lab.nodes[leader]);
-    other.report(within(ReportRequest::default())).await.expect("another worker can report");
+    other.report(within(LIMIT, ReportRequest::default())).await.expect("another worker can report");
     Ok(())
 }
 
