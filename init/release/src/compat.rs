@@ -1,9 +1,12 @@
-//! Encoded samples of the manifest, a signature and the file of a release. See `muster_compat`.
+//! Encoded samples of the manifest, a signature, and the file and the head of a release. See `muster_compat`.
 
 use muster_compat::{BLESS, check, sample, with_new_fields_json, write_once};
 
 use crate::testing::{PROGRAMS, archive, key, manifest, read};
-use crate::{ArchiveReader, MinisignKey, ReleaseManifest, TrustedKeys, Version, write_archive};
+use crate::{
+    ArchiveReader, MinisignKey, ReleaseManifest, SignedManifest, TrustedKeys, Version,
+    write_archive,
+};
 
 #[test]
 fn a_manifest_is_read_as_it_was_written() {
@@ -47,4 +50,22 @@ fn a_release_is_read_as_it_was_written() {
     let mut again = Vec::new();
     write_archive(&mut again, &signed, |chunk, bytes| read(&PROGRAMS, chunk, bytes)).unwrap();
     assert!(again == stored, "this build writes another form");
+}
+
+#[test]
+fn a_head_is_read_as_it_was_written() {
+    let release = sample("release/muster.release");
+    let signed = ArchiveReader::new(&release[..]).unwrap().signed().clone();
+    let stored = check("release/head.tar", &signed.to_head());
+    assert_eq!(SignedManifest::from_head(&stored).unwrap(), signed);
+}
+
+/// The programs of a release stand for files that a later version adds to the head.
+#[test]
+fn a_head_with_further_files_and_a_higher_format_is_newer_and_not_damaged() {
+    let mut head = sample("release/muster.release");
+    let field = head.windows(8).position(|bytes| bytes == b"\"format\"").unwrap();
+    *head[field..].iter_mut().find(|byte| byte.is_ascii_digit()).unwrap() = b'9';
+    let refusal = muster_types::error::chain(&SignedManifest::from_head(&head).unwrap_err());
+    assert!(refusal.contains("newer Muster"), "{refusal}");
 }
