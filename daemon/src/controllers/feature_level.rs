@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use muster_state::feature_level::{SUPPORTED, too_old};
-use muster_types::{FeatureLevel, VERSION};
+use muster_types::{FeatureLevel, VERSION, VersionText};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -29,10 +29,10 @@ pub async fn run(
         let newer = state.version_with(level);
         // Not if only a message has named it: that is one member's word.
         if state.feature_level() >= level {
-            record(&state_dir, level, newer.map(str::to_owned)).await;
+            record(&state_dir, level, newer.cloned()).await;
         }
         if level > SUPPORTED {
-            let why = too_old(level, SUPPORTED, VERSION, newer);
+            let why = too_old(level, SUPPORTED, VERSION, newer.map(VersionText::as_str));
             fatal_sender.send(FatalError::Machine(why)).await.ok();
             break;
         }
@@ -41,9 +41,10 @@ pub async fn run(
     stop.cancelled().await;
 }
 
-async fn record(state_dir: &Arc<StateDir>, level: FeatureLevel, version: Option<String>) {
+async fn record(state_dir: &Arc<StateDir>, level: FeatureLevel, version: Option<VersionText>) {
     let state_dir = Arc::clone(state_dir);
-    let write = move || state_dir.record_feature_level(level, version.as_deref());
+    let write =
+        move || state_dir.record_feature_level(level, version.as_ref().map(VersionText::as_str));
     let written = tokio::task::spawn_blocking(write).await;
     if let Err(error) = written.expect("writing neither panics nor is aborted") {
         // The store refuses an older version too, once it has an entry of this level.

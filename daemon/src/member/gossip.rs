@@ -40,7 +40,7 @@ impl MemberRuntime {
         tasks.spawn("gossip-metadata", async move {
             loop {
                 let addresses = own.borrow_and_update().clone();
-                let version = VERSION.to_owned();
+                let version = VERSION.into();
                 // Reports have the version. Here each change would cost a round of gossip per node.
                 handle.set_meta(NodeMeta {
                     addresses,

@@ -5,7 +5,7 @@
 //! The level is part of the state, so every replica applies an entry by the same rules. It never falls.
 
 use muster_messages::OperatorMethod;
-use muster_types::FeatureLevel;
+use muster_types::{FeatureLevel, VersionText};
 
 use super::command::{
     AdmitMember, CreateToken, MemberReport, RaiseFeatureLevel, RecordAudit, RemoveMember,
@@ -131,9 +131,9 @@ impl ClusterState {
     }
 
     /// A version of Muster that supports this level, as a control-plane member has reported it.
-    pub fn version_with(&self, level: FeatureLevel) -> Option<&str> {
+    pub fn version_with(&self, level: FeatureLevel) -> Option<&VersionText> {
         let supports = |m: &&Member| m.is_control_plane() && m.feature_level >= Some(level);
-        self.members().find(supports).map(|m| m.version.as_str())
+        self.members().find(supports).map(|m| &m.version)
     }
 
     /// Refuses a command that needs a higher level than the cluster uses. Proposers check this too.
@@ -159,7 +159,12 @@ impl ClusterState {
         }
         Err(CommandRefusal::new(
             RefusalKind::Outdated,
-            too_old(level, admit.feature_level, admit.version.as_str(), self.version_with(level)),
+            too_old(
+                level,
+                admit.feature_level,
+                admit.version.as_str(),
+                self.version_with(level).map(VersionText::as_str),
+            ),
         ))
     }
 

@@ -8,7 +8,7 @@ use muster_types::limits::{
     MAX_ADDRESSES, MAX_BIRTH_FIELDS, MAX_FIELD_NAME, MAX_FIELD_VALUE, MAX_HINTS, MAX_VERSION,
 };
 use muster_types::text::sanitize_within;
-use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role, UnixMillis};
+use muster_types::{ClusterId, NodeId, NodeName, PublicKey, Role, UnixMillis, VersionText};
 
 use crate::birth::Founder;
 
@@ -30,7 +30,7 @@ pub struct FormationCandidate {
     pub role: Role,
     pub addresses: Vec<SocketAddr>,
     /// Version of its `musterd`, for messages only.
-    pub version: String,
+    pub version: VersionText,
     pub epoch: u64,
     pub state: CandidateCommitment,
     pub birth_fields: BTreeMap<String, String>,
@@ -103,7 +103,7 @@ impl FormationCandidate {
                 }
             },
             addresses: addresses.map_err(|_| CandidateError("an address is not ip:port"))?,
-            version: sanitize_within(&wire.version, MAX_VERSION),
+            version: sanitize_within(&wire.version, MAX_VERSION).into(),
             epoch: wire.epoch,
             state,
             birth_fields: wire.birth_fields.into_iter().collect(),
@@ -121,7 +121,7 @@ impl FormationCandidate {
             name: self.name.to_string(),
             role: NodeRole::from(self.role).into(),
             addresses: self.addresses.iter().take(MAX_ADDRESSES).map(ToString::to_string).collect(),
-            version: self.version.clone(),
+            version: self.version.to_string(),
             birth_fields: self.birth_fields.clone().into_iter().collect(),
             state: state.into(),
             cluster_id,

@@ -165,7 +165,7 @@ pub fn prepare<N: PeerDialer>(
         name,
         role,
         addresses: addresses.borrow_and_update().clone(),
-        version: muster_types::VERSION.to_owned(),
+        version: muster_types::VERSION.into(),
         epoch: 0,
         state: CandidateCommitment::Fresh,
         birth_fields,

@@ -24,7 +24,7 @@ fn hello() {
         name: "cp-1".to_owned(),
         role: muster_messages::hello::NodeRole::ControlPlane.into(),
         addresses: vec!["192.0.2.1:50000".to_owned(), "[fd00::1]:50000".to_owned()],
-        version: "0.1.0".to_owned(),
+        version: "0.1.0".into(),
         birth_fields: [("cluster.expect".to_owned(), "3".to_owned())].into(),
         state: 1,
         cluster_id: Vec::new(),

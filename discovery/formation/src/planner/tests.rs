@@ -36,7 +36,7 @@ pub(super) fn candidates(count: usize) -> Vec<FormationCandidate> {
         name: "x".parse().unwrap(),
         role: Role::ControlPlane,
         addresses: Vec::new(),
-        version: "0.1.0".to_owned(),
+        version: "0.1.0".into(),
         epoch: 0,
         state: CandidateCommitment::Fresh,
         birth_fields: BTreeMap::new(),
@@ -353,7 +353,7 @@ fn differing_birth_fields_name_the_versions_if_these_differ_too() {
     scenario.all[2].birth_fields.insert("cluster.zone".to_owned(), "a".to_owned());
     scenario.reaches(&[1, 2], MET);
     assert!(!scenario.waits(MET).contains("musterd"));
-    scenario.all[2].version = "0.2.0".to_owned();
+    scenario.all[2].version = "0.2.0".into();
     scenario.reaches(&[2], MET);
     let reason = scenario.waits(MET);
     assert!(reason.contains("m0 runs musterd 0.1.0 and m2 runs 0.2.0"), "{reason}");

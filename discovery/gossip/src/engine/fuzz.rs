@@ -36,7 +36,7 @@ fn conversation(sent: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     let mut engines = [engine(1, start), engine(2, start), engine(3, start)];
     let meta = NodeMeta {
         addresses: vec!["192.0.2.1:50000".parse().expect("an address")],
-        version: "0.1.0".to_owned(),
+        version: "0.1.0".into(),
         config_version: ConfigVersion(1),
     };
     engines[1].set_meta(start, &meta);

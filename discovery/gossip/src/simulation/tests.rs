@@ -26,11 +26,7 @@ fn downs(simulation: &mut GossipSimulation) -> u64 {
 
 fn meta(last: u8) -> NodeMeta {
     let addresses = vec![([192, 0, 2, last], 50_000).into()];
-    NodeMeta {
-        addresses,
-        version: "1.2.3".to_owned(),
-        config_version: ConfigVersion(u64::from(last)),
-    }
+    NodeMeta { addresses, version: "1.2.3".into(), config_version: ConfigVersion(u64::from(last)) }
 }
 
 /// Returns the number of running members that have this metadata of `target`.

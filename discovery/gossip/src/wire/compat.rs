@@ -105,7 +105,7 @@ fn every_other_datagram_is_read_from_its_sample_and_from_a_later_version() {
     let (roster, _) = rosters();
     let meta = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 50_000).into(), "[2001:db8::1]:50000".parse().unwrap()],
-        version: "1.2.3".to_owned(),
+        version: "1.2.3".into(),
         config_version: ConfigVersion(300),
     };
     let notes = [

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use muster_messages::gossip::NodeMeta as MetaMessage;
-use muster_types::ConfigVersion;
 use muster_types::address::address_strings;
 use muster_types::limits::{MAX_GOSSIP_ADDRESSES, MAX_GOSSIP_VERSION};
+use muster_types::{ConfigVersion, VersionText};
 use prost::Message as _;
 
 use super::DatagramError;
@@ -16,7 +16,7 @@ pub struct NodeMeta {
     /// Addresses to dial it at now; the first eight.
     pub addresses: Vec<SocketAddr>,
     /// Build that it runs; the first 32 characters.
-    pub version: String,
+    pub version: VersionText,
     /// Version of the cluster's config that it applies, if it says so.
     pub config_version: ConfigVersion,
 }
@@ -25,14 +25,14 @@ pub struct NodeMeta {
 pub(crate) fn truncated(meta: &NodeMeta) -> NodeMeta {
     let mut meta = meta.clone();
     meta.addresses.truncate(MAX_GOSSIP_ADDRESSES);
-    meta.version.retain(|c| c.is_ascii_graphic());
-    meta.version.truncate(MAX_GOSSIP_VERSION);
+    let version = meta.version.as_str().chars().filter(char::is_ascii_graphic);
+    meta.version = version.take(MAX_GOSSIP_VERSION).collect::<String>().into();
     meta
 }
 
 pub(super) fn encode(meta: &NodeMeta) -> Vec<u8> {
     let NodeMeta { addresses, version, config_version } = truncated(meta);
-    let addresses = address_strings(&addresses);
+    let (addresses, version) = (address_strings(&addresses), version.to_string());
     MetaMessage { addresses, version, config_version: config_version.0 }.encode_to_vec()
 }
 
@@ -46,7 +46,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<NodeMeta, DatagramError> {
         && version.bytes().all(|b| b.is_ascii_graphic());
     let addresses = addresses.iter().map(|text| text.parse()).collect::<Result<_, _>>();
     match addresses {
-        Ok(addresses) if fits => Ok(NodeMeta { addresses, version, config_version }),
+        Ok(addresses) if fits => {
+            Ok(NodeMeta { addresses, version: version.into(), config_version })
+        }
         _ => Err(DatagramError::Malformed),
     }
 }

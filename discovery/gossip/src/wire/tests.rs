@@ -144,14 +144,14 @@ fn metadata_is_cut_by_the_sender_and_rejected_uncut() {
         DatagramHeader { run_number: 1, incarnation: 2, to_run_number: 3, meta_version: 4 };
     let big = NodeMeta {
         addresses: vec![([192, 0, 2, 1], 1).into(); 20],
-        version: format!("1.2 {}", "x".repeat(100)),
+        version: format!("1.2 {}", "x".repeat(100)).into(),
         config_version: ConfigVersion(u64::MAX),
     };
     let datagram = encode(&preamble, &ControlMessage::Meta(big.clone()));
     let (seen, body) = decode(&datagram, &a, 0, me).unwrap().unwrap();
     let DatagramBody::Control(ControlMessage::Meta(meta)) = body else { panic!("{body:?}") };
     assert_eq!(seen, preamble);
-    assert_eq!((meta.addresses.len(), meta.version.len()), (8, 32));
+    assert_eq!((meta.addresses.len(), meta.version.as_str().len()), (8, 32));
 
     let valid = MetaMessage::decode(&datagram[2 + usize::from(PREAMBLE)..]).unwrap();
     let address = "192.0.2.1:1".to_owned();
@@ -176,7 +176,7 @@ fn the_largest_metadata_fits_into_a_datagram() {
     let longest = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535";
     let meta = NodeMeta {
         addresses: vec![longest.parse().unwrap(); 8],
-        version: "x".repeat(32),
+        version: "x".repeat(32).into(),
         config_version: ConfigVersion(u64::MAX),
     };
     let preamble =

@@ -88,7 +88,7 @@ async fn metadata_is_learned_and_a_removed_member_is_forgotten() {
     let members = cluster(3);
     let meta = NodeMeta {
         addresses: vec!["192.0.2.1:50000".parse().unwrap()],
-        version: "1.0.0".to_owned(),
+        version: "1.0.0".into(),
         config_version: ConfigVersion(7),
     };
     all_see_all(&members).await;
