@@ -12,7 +12,7 @@ use muster_messages::node::ClusterView;
 use muster_pki::identity;
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
 use muster_types::address::{address_strings, parse_addresses};
-use muster_types::{NodeId, PublicKey};
+use muster_types::{LogIndex, NodeId, PublicKey};
 use prost::encoding::{DecodeContext, decode_key};
 use prost::{DecodeError, Message as _};
 
@@ -88,5 +88,5 @@ pub fn control_plane_hints(trust: &ClusterTrust) -> Vec<Hint> {
 /// Reads the end of a log. An id that is absent or invalid is the default one.
 pub fn log_end(end: &muster_messages::operator::LogEnd) -> muster_state::LogEnd {
     let leader = NodeId::try_from(end.leader.as_slice()).unwrap_or_default();
-    muster_state::LogEnd { term: end.term, leader, index: end.index }
+    muster_state::LogEnd { term: end.term, leader, index: LogIndex(end.index) }
 }

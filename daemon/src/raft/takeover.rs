@@ -116,5 +116,5 @@ impl RaftGroup {
 }
 
 fn log_end(id: &LogId<NodeId>) -> LogEnd {
-    LogEnd { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
+    LogEnd { term: id.leader_id.term, leader: id.leader_id.node_id, index: LogIndex(id.index) }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_messages::OperatorMethod;
-use muster_types::{NodeId, Timeline};
+use muster_types::{LogIndex, NodeId, Timeline};
 use ring::digest::{SHA256, digest};
 
 use super::command::RecoverCluster;
@@ -28,7 +28,7 @@ pub struct LogEnd {
     pub term: u64,
     /// openraft orders the leaders of one term by their ids. The default for etcd.
     pub leader: NodeId,
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 /// A control-plane node that answers.

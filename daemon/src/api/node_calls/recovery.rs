@@ -54,7 +54,7 @@ impl NodeCalls {
             raft: Some(wire::LogEnd {
                 term: end.term,
                 leader: end.leader.to_vec(),
-                index: end.index,
+                index: end.index.0,
             }),
             changed_ms: state.now().as_millis(),
             membership: state.membership_digest(&group.voter_sets()),

@@ -64,7 +64,7 @@ impl OperatorContext {
         match plan.raft_source.and_then(|node| survivors.get_key_value(&node)) {
             None => drop(self.propose(Command::Recover(plan.command)).await?),
             Some((node, SurvivingNode { raft, .. })) => {
-                let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index);
+                let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index.0);
                 let request =
                     TakeOverRequest { command: encode(&plan.command), term, leader, index };
                 let call = (OperatorMethod::Recover, &request);

@@ -27,7 +27,7 @@ pub(crate) fn sample() -> RecoverCluster {
 
 /// A node that has long been without a leader, with the term and index of both of its logs.
 fn survivor(raft: (u64, u64), etcd: Option<(u64, u64)>) -> SurvivingNode {
-    let end = |(term, index)| LogEnd { term, index, ..LogEnd::default() };
+    let end = |(term, index)| LogEnd { term, index: LogIndex(index), ..LogEnd::default() };
     let leaderless_for = Some(Duration::from_mins(1));
     SurvivingNode { leaderless_for, raft: end(raft), etcd: etcd.map(end), etcd_serves: false }
 }
@@ -80,7 +80,7 @@ fn the_newest_log_of_each_kind_continues_and_the_other_survivors_join_etcd_again
 fn a_leader_that_has_stepped_down_continues_although_another_survivor_still_hears_it() {
     let replica = TestReplica::with_etcd(5);
     for (leader, follower) in [(1, 2), (2, 1)] {
-        let raft = LogEnd { term: 1, leader: id(leader), index: 9 };
+        let raft = LogEnd { term: 1, leader: id(leader), index: LogIndex(9) };
         let etcd = Some((2, 7));
         let survivors = [
             (leader, SurvivingNode { raft, ..survivor((1, 9), etcd) }),
