@@ -1,14 +1,14 @@
 //! The command: writes the request, waits for the node's answer, and writes a context for the new admin.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use muster_files::PRIVATE_MODE;
+use muster_files::{PRIVATE_MODE, PendingFile};
 use muster_pki::bundle::TrustBundle;
 use muster_types::{ClusterId, OperatorKey, Role};
 use rustix::fs::{FlockOperation, flock};
@@ -92,18 +92,21 @@ fn check(state_dir: &Path) -> Result<NodeMembership, FatalError> {
     }
 }
 
-/// Writes the request and waits for the answer. The file is locked until then, and removed at the end.
-fn ask(state_dir: &Path, request: &ResetRequest) -> io::Result<Option<(String, ResetOutcome)>> {
-    let path = request_file(state_dir);
-    let new = muster_files::temporary_path(&path);
-    let mut options = OpenOptions::new();
-    let options = options.read(true).write(true).create(true).truncate(true).mode(PRIVATE_MODE);
-    let mut file = options.open(&new)?;
+/// Writes the request for the owner of the directory. Returns the file, which is locked before it appears.
+fn write_request(state_dir: &Path, request: &ResetRequest) -> io::Result<File> {
+    let mut pending = PendingFile::create(&request_file(state_dir), PRIVATE_MODE)?;
+    let file = pending.handle()?;
     let owner = fs::metadata(state_dir)?;
     fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-    writeln!(file, "{}", serde_json::to_string(request)?)?;
-    fs::rename(&new, &path)?;
+    pending.write((serde_json::to_string(request)? + "\n").as_bytes())?;
+    pending.commit()?;
+    Ok(file)
+}
+
+/// Writes the request and waits for the answer. The file is locked until then, and removed at the end.
+fn ask(state_dir: &Path, request: &ResetRequest) -> io::Result<Option<(String, ResetOutcome)>> {
+    let mut file = write_request(state_dir, request)?;
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let answered = loop {
         match read(&mut file) {
@@ -113,7 +116,7 @@ fn ask(state_dir: &Path, request: &ResetRequest) -> io::Result<Option<(String, R
             Ok(_) => sleep(POLL_INTERVAL),
         }
     };
-    fs::remove_file(&path).ok(); // without its lock it does not count anyway
+    fs::remove_file(request_file(state_dir)).ok(); // without its lock it does not count anyway
     answered
 }
 
@@ -163,5 +166,22 @@ mod tests {
         };
         let written = serde_json::to_vec_pretty(&context).unwrap();
         muster_compat::check("node/operator-reset-context.json", &written);
+    }
+
+    /// Root runs the command, and another user may own the directory. The command once followed such a link,
+    /// overwrote its target and gave it to that user.
+    #[test]
+    fn a_request_is_not_written_through_a_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, target) = (request_file(directory.path()), directory.path().join("target"));
+        fs::write(&target, "kept").unwrap();
+        std::os::unix::fs::symlink(&target, muster_files::temporary_path(&path)).unwrap();
+        let public_key = muster_types::PublicKey::from_bytes([7; 32]).into();
+        let request = ResetRequest { public_key, name: "alice".to_owned() };
+        let mut file = write_request(directory.path(), &request).unwrap();
+        assert_eq!(fs::read_to_string(&target).unwrap(), "kept");
+        assert_eq!(read(&mut file).unwrap(), Some((request, None)));
+        let other = File::open(&path).unwrap();
+        assert!(flock(&other, FlockOperation::NonBlockingLockShared).is_err(), "it is locked");
     }
 }

@@ -73,6 +73,7 @@ impl PendingFile {
             _ => {}
         }
         let file = OpenOptions::new()
+            .read(true)
             .write(true)
             .create_new(true)
             .mode(mode)
@@ -83,6 +84,11 @@ impl PendingFile {
         let set = pending.file.set_permissions(Permissions::from_mode(mode));
         set.map_err(WriteError::on("write", &pending.temporary))?;
         Ok(pending)
+    }
+
+    /// Returns a second handle for reading and writing, which stays open after the commit.
+    pub fn handle(&self) -> io::Result<File> {
+        self.file.try_clone()
     }
 
     /// Appends to the file. Does not sync.
