@@ -11,7 +11,7 @@ use hyper::http::uri::Scheme;
 use hyper::{Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use muster_state::rollout::EXEC_CHECK;
-use muster_types::text::sanitize;
+use muster_types::text::{sanitize, sanitize_within};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -26,7 +26,7 @@ const PROGRAM_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum length of an answer that is read for the reason of a refusal, in bytes.
 const MAX_ANSWER: usize = 8 << 10;
 
-/// Characters of the answer in the reason.
+/// Bytes of the answer in the reason.
 const MAX_REASON: usize = 200;
 
 /// The moment of a check.
@@ -130,8 +130,8 @@ async fn ask(url: &Uri, node: &str, when: &str) -> Result<(), CheckError> {
         }
         let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
         let body = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-        let text = sanitize(String::from_utf8_lossy(&body).trim());
-        Err(CheckError::Refused { status, text: text.chars().take(MAX_REASON).collect() })
+        let text = sanitize_within(String::from_utf8_lossy(&body).trim(), MAX_REASON);
+        Err(CheckError::Refused { status, text })
     };
     tokio::pin!(answer);
     // The connection makes progress only while it is polled. It may end before the answer is read.

@@ -4,10 +4,12 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
+use muster_types::text::sanitize_within;
+
 /// Number of bytes to read from the end of a log, more than any line that is worth showing.
 const TAIL: u64 = 64 << 10;
 
-/// Number of characters of a line to show.
+/// Number of bytes of a line to show.
 const MAX_SHOWN: usize = 400;
 
 /// Returns the start of the last line that is not blank. `None` if there is none or if the log cannot
@@ -16,7 +18,7 @@ pub(crate) fn last_log_line(path: &Path) -> Option<String> {
     let bytes = read_tail(path).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let line = text.lines().rfind(|line| !line.trim().is_empty())?;
-    Some(line.chars().take(MAX_SHOWN).collect())
+    Some(sanitize_within(line, MAX_SHOWN))
 }
 
 fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
@@ -41,7 +43,7 @@ mod tests {
         log.write_all(b"one\ntwo \xff\n\n  \n").unwrap();
         assert_eq!(last_log_line(log.path()).as_deref(), Some("two \u{fffd}"));
         log.write_all("é".repeat(1000).as_bytes()).unwrap();
-        assert_eq!(last_log_line(log.path()), Some("é".repeat(MAX_SHOWN)));
+        assert_eq!(last_log_line(log.path()), Some("é".repeat(MAX_SHOWN / 2)));
         assert_eq!(last_log_line(Path::new("/nowhere/musterd.log")), None);
     }
 

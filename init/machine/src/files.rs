@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use muster_messages::operator::file::Kind;
 use muster_messages::operator::{File as Described, ListFilesReply};
 use muster_types::limits::MAX_FILE_PIECE;
+use muster_types::text::quoted;
 use rustix::fs::{FileType as NodeType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 use rustix::io::Errno;
 
@@ -26,7 +27,7 @@ const ROOT: &str = "/proc/1/root";
 /// Reason why a file was not listed or read.
 #[derive(Debug, thiserror::Error)]
 pub enum FileAccessError {
-    #[error("{0:?} is not an absolute path without `.` and `..`, such as /etc/hosts")]
+    #[error("{0} is not an absolute path without `.` and `..`, such as /etc/hosts")]
     Path(String),
     #[error("{} is a link to {}; name that path", path.display(), target.display())]
     Link { path: PathBuf, target: PathBuf },
@@ -45,7 +46,7 @@ pub fn parse_path(text: &str) -> Result<&str, FileAccessError> {
     match path.strip_prefix('/') {
         Some(parts) if parts.split('/').all(is_plain) && path.len() < 4096 => Ok(path),
         _ if text == "/" => Ok(text),
-        _ => Err(FileAccessError::Path(text.chars().take(200).collect())),
+        _ => Err(FileAccessError::Path(quoted(text))),
     }
 }
 

@@ -11,10 +11,10 @@ use super::problem::Problems;
 use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
 use super::tree::child_path;
-use super::tree::{Pair, Value, YamlNode};
+use super::tree::{MAX_SHOWN_KEY, Pair, Value, YamlNode};
 use super::value::nearest;
 use muster_types::number::parse_digits;
-use muster_types::text::quoted;
+use muster_types::text::{quoted, sanitize_within};
 
 /// Checks a token's form. The error text it returns must not contain the secret.
 pub(super) type CheckToken<'a> = &'a dyn Fn(&str) -> Result<(), String>;
@@ -47,7 +47,7 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn map(&mut self, pairs: &mut [Pair], map: &Map, path: &str) {
         for pair in pairs {
-            let shown: String = pair.key.chars().take(64).collect();
+            let shown = sanitize_within(&pair.key, MAX_SHOWN_KEY);
             let here = child_path(path, &shown);
             if let Some(shape) = map.get(&pair.key) {
                 self.node(&mut pair.node, shape, &here);
@@ -278,7 +278,7 @@ fn describe_scalar(text: &str, quote: bool) -> String {
 }
 
 fn truncated(text: &str) -> String {
-    text.chars().take(40).collect()
+    sanitize_within(text, 40)
 }
 
 fn describe_form(form: Form) -> String {

@@ -5,6 +5,7 @@
 //! Accepts a small, strict subset of YAML 1.2: one document, text keys, no anchors, aliases or tags
 //! (so nothing can expand), bounded depth. Every duplicate key is a problem.
 
+use muster_types::text::sanitize_within;
 use saphyr_parser::{Event, Parser, ScalarStyle, Span};
 use zeroize::Zeroizing;
 
@@ -208,6 +209,9 @@ impl YamlNode {
     }
 }
 
+/// Bytes of a key in the path of a problem.
+pub(super) const MAX_SHOWN_KEY: usize = 64;
+
 /// The dotted path of a child.
 pub(super) fn child_path(above: &str, name: &str) -> String {
     if above.is_empty() { name.to_owned() } else { format!("{above}.{name}") }
@@ -364,7 +368,7 @@ impl Builder {
                     if !path.is_empty() {
                         path.push('.');
                     }
-                    path.extend(key.chars().take(64));
+                    path.push_str(&sanitize_within(key, MAX_SHOWN_KEY));
                 }
                 Open::Map { key: None, .. } => {}
             }

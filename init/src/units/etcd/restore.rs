@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use muster_boot::kill_with_parent;
 use muster_types::etcd::initial_cluster;
+use muster_types::text::sanitize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -182,7 +183,7 @@ async fn run(
     }
     let printed = String::from_utf8_lossy(&output.stderr);
     let last = printed.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("nothing");
-    Err(RestoreError::Failed { tool, printed: last.chars().take(400).collect() })
+    Err(RestoreError::Failed { tool, printed: sanitize(last) })
 }
 
 /// Moves the restored data into place. The start record is written first: if the rename does not

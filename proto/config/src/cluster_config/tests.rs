@@ -105,6 +105,12 @@ fn a_configuration_without_settings_is_valid() {
 }
 
 #[test]
+fn an_unknown_key_cannot_control_a_terminal() {
+    let found = problems(&[("a.yaml", r#"machine: {"a\e[2J": 1}"#)]);
+    assert!(found.contains("machine.a [2J: unknown field"), "{found:?}");
+}
+
+#[test]
 fn node_yaml_and_the_configuration_name_each_other() {
     let found = problems(&[("a.yaml", "machine: {token: x.y}")]);
     assert!(found.contains("belongs in node.yaml"), "{found}");
