@@ -8,6 +8,7 @@ use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
 use super::check;
+use super::field::{BASE_LEVEL, FieldDefinition};
 use super::fields::CLUSTER_CONFIG;
 use super::fields::patches::PATCHES;
 use super::fields::settings::{
@@ -24,16 +25,6 @@ use super::snapshots::SnapshotSchedule;
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
-
-/// Sections and keys that a node can read only if it supports feature level 3.
-const FIELDS_OF_LEVEL_3: [(&str, &str); 6] = [
-    ("machine", "install"),
-    ("machine", "network"),
-    ("machine", "registries"),
-    ("cluster", "etcd"),
-    ("cluster", "inlineManifests"),
-    ("cluster", "manifestFiles"),
-];
 
 /// The checked configuration of a cluster.
 #[derive(Clone, Default)]
@@ -173,13 +164,7 @@ impl ClusterConfig {
     pub fn feature_level(&self) -> FeatureLevel {
         let patches =
             self.patches.iter().flat_map(|(_, patches)| patches.all().map(|patch| &patch.change));
-        // By the keys: an older reader rejects them also without a value.
-        let has_newer = |tree: &YamlNode| {
-            FIELDS_OF_LEVEL_3.iter().any(|(section, key)| {
-                matches!(tree.at(section).map(|node| &node.value), Some(Value::Map(pairs)) if pairs.iter().any(|pair| pair.key == *key))
-            })
-        };
-        FeatureLevel(if patches.chain([&self.base]).any(has_newer) { 3 } else { 2 })
+        patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(BASE_LEVEL, Ord::max)
     }
 
     /// Refuses flags that replace a key or an authority of Muster, unless the stored version has them already.
@@ -273,6 +258,21 @@ impl NodeSettings {
             .chain(self.kubernetes.values())
             .collect()
     }
+}
+
+/// Returns the feature level that knows all keys below `path`. An older reader rejects a key also without a
+/// value. The key of a section is as old as its oldest field.
+fn level_of_keys(node: &YamlNode, path: &str) -> FeatureLevel {
+    let Value::Map(pairs) = &node.value else {
+        let items = node.items().iter().map(|item| level_of_keys(item, &format!("{path}[]")));
+        return items.fold(BASE_LEVEL, Ord::max);
+    };
+    let levels = pairs.iter().filter_map(|pair| {
+        let path = child_path(path, &pair.key);
+        let level = CLUSTER_CONFIG.fields_at(&path).map(FieldDefinition::level).min()?;
+        Some(level.max(level_of_keys(&pair.node, &path)))
+    });
+    levels.fold(BASE_LEVEL, Ord::max)
 }
 
 fn check_bounds(name: &str, files: usize, bytes: usize, problems: &mut Problems) {

@@ -5,8 +5,13 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
+use muster_types::FeatureLevel;
+
 use super::kind::{AnyKind, Form, Kind};
 use super::tree::{Value, YamlNode};
+
+/// Feature level of the first fields of the cluster's configuration.
+pub(super) const BASE_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// A field with a value of type `V`: `T` if the field is required or has a default, `Option<T>` if
 /// it can be absent, `Vec<T>` for a list.
@@ -30,6 +35,7 @@ pub struct FieldDefinition {
     patchable: Option<PatchRule>,
     disturbs: Option<ChangeImpact>,
     is_birth_field: bool,
+    level: FeatureLevel,
     doc: &'static str,
     note: &'static str,
     example: &'static str,
@@ -128,6 +134,7 @@ impl FieldDefinition {
             patchable: None,
             disturbs: None,
             is_birth_field: false,
+            level: BASE_LEVEL,
             doc: "",
             note: "",
             example: "",
@@ -212,6 +219,11 @@ impl FieldDefinition {
         self.is_birth_field
     }
 
+    /// Feature level that a node must support to read this field of the cluster's configuration.
+    pub(super) const fn level(&self) -> FeatureLevel {
+        self.level
+    }
+
     /// One short sentence, for the guide, the JSON Schema and the template.
     pub const fn doc(&self) -> &'static str {
         self.doc
@@ -241,6 +253,11 @@ impl<V> Field<V> {
 
     pub(super) const fn birth_field(mut self) -> Self {
         self.entry.is_birth_field = true;
+        self
+    }
+
+    pub(super) const fn level(mut self, level: FeatureLevel) -> Self {
+        self.entry.level = level;
         self
     }
 

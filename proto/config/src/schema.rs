@@ -38,7 +38,12 @@ impl ConfigSchema {
 
     /// Returns true if a field of the document has this path, or is below it.
     pub(super) fn has(&self, path: &str) -> bool {
-        self.fields().any(|entry| {
+        self.fields_at(path).next().is_some()
+    }
+
+    /// Returns the fields that have this path, or are below it.
+    pub(super) fn fields_at(&self, path: &str) -> impl Iterator<Item = &'static FieldDefinition> {
+        self.fields().filter(move |entry| {
             let below = entry.path().strip_prefix(path);
             below.is_some_and(|below| below.is_empty() || below.starts_with(['.', '[']))
         })

@@ -149,13 +149,25 @@ fn the_keys_of_releases_are_the_same_for_all_nodes_and_enough_for_the_threshold(
 fn the_feature_level_of_a_field_never_changes() {
     let text = String::from_utf8(muster_compat::sample("config-levels.txt")).unwrap();
     for entry in CLUSTER_CONFIG.fields() {
-        let path = entry.path();
-        let mut keys = path.split(['.', '[']);
-        let top = keys.next().zip(keys.next());
-        let level = if top.is_some_and(|top| FIELDS_OF_LEVEL_3.contains(&top)) { "3" } else { "2" };
+        let (path, level) = (entry.path(), entry.level().0.to_string());
         match text.lines().find_map(|line| line.strip_prefix(path)?.strip_prefix(' ')) {
             Some(recorded) => assert_eq!(level, recorded, "the feature level of {path}"),
             None => muster_compat::append("config-levels.txt", &format!("{path} {level}")),
         }
+    }
+}
+
+#[test]
+fn a_key_needs_its_feature_level_also_without_a_value_and_in_a_patch() {
+    let patch = "patches: [{match: {role: worker}, patch: {machine: {install: {disk: /dev/sda}}}}]";
+    for (text, level) in [
+        ("", 2),
+        ("machine: {files: [{path: /etc/motd, content: a}], nodeLabels: {install: a}}", 2),
+        ("machine: {install: {}}", 3),
+        ("cluster: {etcd: {snapshots: {keep: 2}}}", 3),
+        (patch, 3),
+    ] {
+        let config = ClusterConfig::parse(&files(&[("a.yaml", text)])).unwrap();
+        assert_eq!(config.feature_level(), FeatureLevel(level), "{text}");
     }
 }

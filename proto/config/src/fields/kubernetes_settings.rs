@@ -11,6 +11,7 @@ use super::super::kind;
 use super::super::limits::{MAX_CERT_SANS, MAX_FLAGS, MAX_MANIFESTS, MAX_MIRRORS, MAX_REGISTRIES};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
+use muster_types::FeatureLevel;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
 };
@@ -38,6 +39,7 @@ table! {
 
     MIRRORS: BTreeMap<String, Vec<String>> =
         Field::sections("machine.registries.mirrors", &kind::REGISTRY, &ENDPOINTS, MAX_REGISTRIES)
+        .level(FeatureLevel(3))
         .patchable(Always)
         .disturbs(ChangeImpact::Live)
         .doc("Mirrors that are tried before a registry, in this order. `*` stands for all other registries.")
@@ -86,6 +88,7 @@ table! {
         .doc("Lets any pod run on control-plane nodes. Otherwise they have the usual taint.");
 
     INLINE_MANIFESTS: MappingList = Field::items("cluster.inlineManifests", MAX_MANIFESTS)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Objects that Muster creates in Kubernetes.")
@@ -93,26 +96,31 @@ table! {
         .example("[{name: web, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: web}}'}]");
 
     INLINE_NAME: String = Field::required("cluster.inlineManifests[].name", &kind::MANIFEST_NAME)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Name of the manifest in messages.");
 
     INLINE_CONTENTS: Arc<str> = Field::required("cluster.inlineManifests[].contents", &kind::MANIFEST)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("The objects, as for `kubectl apply`.");
 
     MANIFEST_FILES: MappingList = Field::items("cluster.manifestFiles", MAX_MANIFESTS)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Manifests that are files on each control-plane node: for large ones, and for Secrets.");
 
     MANIFEST_PATH: PathBuf = Field::required("cluster.manifestFiles[].path", &kind::FILE_PATH)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Path of the file.");
 
     MANIFEST_SHA256: String = Field::required("cluster.manifestFiles[].sha256", &kind::SHA256)
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Its digest. No node applies a file that has another one.");

@@ -10,6 +10,7 @@ use super::super::kind;
 use super::super::limits::{MAX_FILES, MAX_INTERFACES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
+use muster_types::FeatureLevel;
 
 table! {
     LABELS: BTreeMap<String, String> =
@@ -51,29 +52,34 @@ table! {
         .doc("Permissions in octal. The owner is root.");
 
     INSTALL_DISK: Option<PathBuf> = Field::optional("machine.install.disk", &kind::DISK, "none")
+        .level(FeatureLevel(3))
         .patchable(Always)
         .disturbs(ChangeImpact::Nothing)
         .doc("Disk that the machine must have. Managed by the host: the node only checks it.")
         .example("/dev/sda");
 
     INTERFACES: MappingList = Field::items("machine.network.interfaces", MAX_INTERFACES)
+        .level(FeatureLevel(3))
         .patchable(Always)
         .disturbs(ChangeImpact::Nothing)
         .doc("Links that the machine must have. Managed by the host: the node only checks them.")
         .example("[{interface: eth0}]");
 
     INTERFACE_NAME: String = Field::required("machine.network.interfaces[].interface", &kind::LINK)
+        .level(FeatureLevel(3))
         .patchable(Always)
         .disturbs(ChangeImpact::Nothing)
         .doc("Name of the link.");
 
     SNAPSHOT_INTERVAL: Option<Duration> =
         Field::with_default("cluster.etcd.snapshots.interval", &kind::INTERVAL, "6h")
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Time between two snapshots of etcd that each control-plane node saves on its disk.");
 
     SNAPSHOTS_KEPT: u8 = Field::with_default("cluster.etcd.snapshots.keep", &kind::SNAPSHOTS_KEPT, "4")
+        .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Number of these snapshots that each node keeps.");
