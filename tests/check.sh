@@ -10,8 +10,7 @@ cd "$(dirname "$0")/.."
 . tests/common.sh
 
 need_cargo
-# Root is asked for only if a package is missing.
-step 'prerequisites' deploy/prerequisites.sh \
+step 'prerequisites' deploy/prerequisites.sh --no-sudo \
   age etcd-server etcd-client minisign openssl gcc libc6-dev procps strace util-linux
 step 'tools' tools
 format_check
