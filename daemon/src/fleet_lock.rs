@@ -127,7 +127,7 @@ async fn listen(port: u16) -> TcpListener {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
             Ok(listener) => return listener,
             Err(error) => {
-                warn!(port, error = chain(&error), "cannot listen for an updater; retrying")
+                warn!(port, error = chain(&error), "cannot listen for an updater; retrying");
             }
         }
         sleep(BIND_INTERVAL).await;

@@ -135,7 +135,10 @@ impl BusyPort {
     fn on_busy(&mut self, error: &dyn std::error::Error) {
         if self.intervals.is_due(Instant::now()) {
             let (Self { protocol, address, .. }, show) = (&*self, show_command(self.address));
-            warn!(%protocol, %address, error = chain(error), %show, "port in use; waiting until it is free");
+            warn!(
+                %protocol, %address, error = chain(error), %show,
+                "port in use; waiting until it is free"
+            );
         }
     }
 

@@ -82,7 +82,7 @@ async fn relay(
             match ended {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    debug!(%remote, error = chain(&error), "relayed connection failed")
+                    debug!(%remote, error = chain(&error), "relayed connection failed");
                 }
                 Err(_) => debug!(%remote, "relayed connection timed out"),
             }

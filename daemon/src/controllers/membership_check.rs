@@ -286,7 +286,10 @@ impl MembershipCheck {
         let session = match self.endpoint.dial_hello(address).await {
             Ok(session) => session,
             Err(error) => {
-                debug!(%address, error = chain_of(&error), "cannot dial a peer for the membership check");
+                debug!(
+                    %address, error = chain_of(&error),
+                    "cannot dial a peer for the membership check"
+                );
                 return None;
             }
         };
@@ -353,7 +356,10 @@ fn has_certificate(trust: &ClusterTrust, peer: &PublicKey, chain: Vec<Vec<u8>>) 
     match own.check_control_plane(&chain, peer, clock::now()) {
         Ok(()) => true,
         Err(error) => {
-            debug!(peer = %node_id(peer).short(), error = chain_of(&error), "an unknown node answers as a member");
+            debug!(
+                peer = %node_id(peer).short(), error = chain_of(&error),
+                "an unknown node answers as a member"
+            );
             false
         }
     }

@@ -105,7 +105,7 @@ impl NeighbourGreeter {
                 Ok(_) => limiter.record((), now),
                 // Tried again at the next greeting.
                 Err(error) => {
-                    debug!(error = chain(&error), "cannot record another cluster in the audit log")
+                    debug!(error = chain(&error), "cannot record another cluster in the audit log");
                 }
             }
         }

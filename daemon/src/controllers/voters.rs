@@ -37,7 +37,7 @@ pub async fn run(group: RaftGroup, stop: CancellationToken) {
         match timeout(CHANGE_TIMEOUT, membership_lock.perform(change)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                warn!(error = chain(&error), "Raft membership change failed; retrying")
+                warn!(error = chain(&error), "Raft membership change failed; retrying");
             }
             Err(_) => warn!("Raft membership change timed out; retrying"),
         }

@@ -160,7 +160,10 @@ impl<D: DatagramTransport> GossipTask<D> {
                 if let Err(error) = engine.receive(now, *from, datagram) {
                     let RejectedDatagrams { malformed, unknown } = engine.rejected();
                     let peer = from.short();
-                    debug!(%peer, error = chain(&error), malformed, unknown, "gossip datagram rejected");
+                    debug!(
+                        %peer, error = chain(&error), malformed, unknown,
+                        "gossip datagram rejected"
+                    );
                 }
             }
         });

@@ -135,10 +135,13 @@ fn load(path: &Path) -> (Vec<RememberedPeer>, Option<ReadError>) {
             let aside = with_suffix(path, "unreadable");
             match fs::rename(path, &aside) {
                 Ok(()) => {
-                    warn!(error = chain(&error), kept = %aside.display(), "unreadable peers file renamed")
+                    warn!(
+                        error = chain(&error), kept = %aside.display(),
+                        "unreadable peers file renamed"
+                    );
                 }
                 Err(rename) => {
-                    warn!(error = chain(&error), %rename, "cannot read or rename the peers file")
+                    warn!(error = chain(&error), %rename, "cannot read or rename the peers file");
                 }
             }
             (Vec::new(), Some(error))

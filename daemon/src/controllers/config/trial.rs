@@ -29,7 +29,7 @@ pub async fn run(group: RaftGroup, stop: CancellationToken) {
                 info!(%version, "no operator confirmed the configuration; it is reverted");
             }
             Some(Err(error)) => {
-                debug!(error = chain(&error), "cannot end the trial of the configuration")
+                debug!(error = chain(&error), "cannot end the trial of the configuration");
             }
             None => return,
         }

@@ -134,7 +134,10 @@ impl SupervisedUnit {
         let is_limited = unit.privileges.user().is_some();
         let entered = spawn_blocking(move || cgroup::enter(unit.name.as_str(), pid, is_limited));
         if let Ok(Err(error)) = entered.await {
-            warn!(unit = %unit.name, error = chain(&error), "a unit stays in the cgroup of musterd");
+            warn!(
+                unit = %unit.name, error = chain(&error),
+                "a unit stays in the cgroup of musterd"
+            );
         }
         let (mut prober, mut interval) = (Prober::new(&self.launcher, nodes), FIRST_PROBE_INTERVAL);
         loop {
@@ -160,7 +163,10 @@ impl SupervisedUnit {
             let spec = match async { spawn_blocking(move || launcher.write_keys()).await? }.await {
                 Ok(spec) => spec,
                 Err(error) => {
-                    warn!(unit = %unit.name, error = chain(&error), "cannot write the keys of a unit");
+                    warn!(
+                        unit = %unit.name, error = chain(&error),
+                        "cannot write the keys of a unit"
+                    );
                     continue;
                 }
             };

@@ -149,7 +149,10 @@ impl PeerRelayTask {
                         let (password, routes) = (password.clone(), routes.clone());
                         connections.spawn(async move {
                             if let Err(error) = relay(etcd, &password, routes).await {
-                                debug!(error = chain(&error), "connection to an etcd member failed");
+                                debug!(
+                                    error = chain(&error),
+                                    "connection to an etcd member failed"
+                                );
                             }
                         });
                     }
