@@ -32,7 +32,9 @@ pub async fn clean_up(host: &KubernetesHost, spec: &NodeSpec) -> Vec<io::Error> 
             tokio::fs::remove_dir_all(&directory)
                 .await
                 .map_err(failed(format!("delete {directory}")))
-                .err(),
+                .err()
+                // No unit has started since the boot.
+                .filter(|error| error.kind() != io::ErrorKind::NotFound),
         );
     }
     errors

@@ -4,13 +4,18 @@ use anyhow::{Result, ensure};
 use muster_tests::ctl::{binary, output_of};
 use muster_tests::lab::{AddressFamilies, inside};
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock, until_allowed};
-use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, scenario};
+use muster_tests::{
+    ClusterPlan, DaemonVersion, LabCluster, eventually, exclusive_scenario, scenario,
+};
 use serde_json::json;
 
 use super::availability::repeat_during;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::shell;
 use super::{cordons, debug, restore, rotation};
+
+/// Lists the processes of the workload and the key of kubelet.
+const CONTAINERS_AND_KEYS: &str = "pgrep -lx httpd; ls kubelet/*-client.pem";
 
 #[test]
 fn all_problems_of_a_machine_are_reported_at_once() {
@@ -155,7 +160,7 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
 ) -> Result<()> {
     ensure!(pod_routes(cluster)?.lines().count() == 1, "{}", pod_routes(cluster)?);
     let host = cluster.node("worker-1").host.clone();
-    let remains = || shell(&host, "pgrep -lx httpd; ls kubelet/*-client.pem");
+    let remains = || shell(&host, CONTAINERS_AND_KEYS);
     ensure!(remains()?.out.lines().count() == 2, "{:?}", remains());
     let pods = host.dir().join("var/lib/kubelet/pods");
     let old_pods: Vec<_> = pods.read_dir()?.map(|pod| Ok(pod?.path())).collect::<Result<_>>()?;
@@ -179,6 +184,7 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
     );
 
     host.set_clock(-2 * 3600)?;
+    allow_a_second_start(cluster)?;
     cluster.reboot("worker-1")?;
     cluster.until_shown("health", "behind this node's")?;
     ensure!(!old_pods.iter().any(|pod| pod.exists()), "{old_pods:?}");
@@ -191,10 +197,42 @@ fn a_worker_that_is_reset_leaves_nothing_and_joins_again(
             .run(&format!("exec {} -- timeout 5 wget -qO- http://web/hostname", pod.trim()))?
             .success()
     })?;
-    cluster.run("node remove worker-1 --yes")?.success()?;
+    a_worker_that_is_removed_while_musterd_is_down_kills_its_containers(cluster)?;
     // Kubernetes would keep them for a minute.
     kubectl.run("delete pods --field-selector=spec.nodeName=worker-1 --force")?.success()?;
     cluster.kill("worker-1")
+}
+
+/// Makes the worker's machine outlive its `musterd`, and start another one once `/run/resume` exists.
+fn allow_a_second_start(cluster: &mut LabCluster) -> Result<()> {
+    let script = format!(
+        "{0} \"$@\" & echo $! >/run/musterd.pid; wait; touch /run/stopped
+         until [ -e /run/resume ]; do sleep 0.1; done
+         exec {0} \"$@\"",
+        DaemonVersion::default().musterd()?.display()
+    );
+    cluster.write_hook("boot", &script)?;
+    cluster.node_mut("worker-1").installed = Some(cluster.config.with_file_name("boot"));
+    Ok(())
+}
+
+/// The bug: the next process got no certificates, and only one that had started its units cleaned up.
+fn a_worker_that_is_removed_while_musterd_is_down_kills_its_containers(
+    cluster: &LabCluster,
+) -> Result<()> {
+    let host = &cluster.node("worker-1").host;
+    shell(host, "kill $(cat /run/musterd.pid)")?.success()?;
+    eventually("musterd to stop", || shell(host, "test -e /run/stopped")?.success())?;
+    cluster.run("node remove worker-1 --yes")?.success()?;
+    let left = shell(host, CONTAINERS_AND_KEYS)?.out;
+    ensure!(left.contains("httpd"), "an ordinary stop has ended the pods: {left}");
+    host.set_clock(0)?;
+    shell(host, "touch /run/resume")?.success()?;
+    eventually("its containers and keys to go", || {
+        let left = shell(host, CONTAINERS_AND_KEYS)?.out;
+        ensure!(left.is_empty(), "{left}");
+        Ok(())
+    })
 }
 
 fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut LabCluster) -> Result<()> {

@@ -92,7 +92,13 @@ impl KubernetesController {
             (CriticalTasks::default(), CriticalTasks::default());
         let waiting = Box::pin(self.wait_until_prepared(&mut source, &mut controllers));
         let prepared = stop.run_until_cancelled(waiting).await;
-        let Some((host, PodServices { specs: sender, balancer })) = prepared else { return };
+        let Some((host, PodServices { specs: sender, balancer })) = prepared else {
+            // A removed node gets no certificates, but the pods of an earlier process may still run.
+            if let Some(spec) = self.spec_without_keys() {
+                self.clean_up_if_removed(&self.inspect_host(), &spec).await;
+            }
+            return;
+        };
         let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
         let shared = Shared { host, specs, keys, balancer, nodes: WatchCache::default() };
         self.record_network(&shared.specs).await;
@@ -115,12 +121,21 @@ impl KubernetesController {
         {
             error!(error = chain(&error), "a debug container keeps running until the next start");
         }
+        let spec = Arc::clone(&shared.specs.borrow());
+        self.clean_up_if_removed(&shared.host, &spec).await;
+    }
+
+    async fn clean_up_if_removed(&self, host: &KubernetesHost, spec: &NodeSpec) {
         if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
-            let spec = Arc::clone(&shared.specs.borrow());
-            for error in removal::clean_up(&shared.host, &spec).await {
+            for error in removal::clean_up(host, spec).await {
                 error!(error = chain(&error), "Kubernetes is not cleaned up; reboot this machine");
             }
         }
+    }
+
+    fn inspect_host(&self) -> KubernetesHost {
+        KubernetesHost::inspect(&self.file.binaries, &self.state_dir)
+            .with_cri_socket(self.file.cri_socket.clone())
     }
 
     /// Starts the API endpoint and DNS in `tasks`. A node that has run Kubernetes does so first: its pods may still run.
@@ -201,9 +216,7 @@ impl KubernetesController {
         source: &mut SpecSource,
         is_listening: bool,
     ) -> Result<(KubernetesHost, NodeSpec), String> {
-        let host = KubernetesHost::inspect(&self.file.binaries, &self.state_dir);
-        let (host, role) =
-            (host.with_cri_socket(self.file.cri_socket.clone()), self.node_calls.status.role);
+        let (host, role) = (self.inspect_host(), self.node_calls.status.role);
         select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
         // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
         let spec = source.current().await;
