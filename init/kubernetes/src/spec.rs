@@ -39,6 +39,8 @@ pub struct NodeSpec {
     /// Its address of the other family, with dual stack.
     pub secondary_address: Option<IpAddr>,
     pub network: ClusterNetwork,
+    /// Its Node is to have the taint of the control plane.
+    pub is_tainted: bool,
     /// The operator's flags, by the name of their unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     pub keys: KubernetesKeyFiles,
@@ -165,6 +167,7 @@ impl NodeSpec {
             address,
             secondary_address: None,
             network,
+            is_tainted: false,
             flags: BTreeMap::new(),
             keys: KubernetesKeyFiles::default(),
         }

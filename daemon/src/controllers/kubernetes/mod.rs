@@ -182,6 +182,7 @@ impl KubernetesController {
             address: address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             secondary_address: None,
             network: last_network::read(&self.state_dir)?,
+            is_tainted: false,
             flags: BTreeMap::new(),
             keys: KubernetesKeyFiles::default(),
         })

@@ -67,7 +67,7 @@ impl SpecSource {
 
     /// Returns the current spec. Renews the certificates if they are due.
     pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
-        let KubernetesSettings { flags, cert_sans, .. } = self.settings()?;
+        let KubernetesSettings { flags, cert_sans, taints_control_plane, .. } = self.settings()?;
         let address =
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
@@ -108,6 +108,7 @@ impl SpecSource {
             address,
             secondary_address: self.secondary_address,
             network,
+            is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
             flags,
             keys,
         })

@@ -19,6 +19,10 @@ pub const PATH: &str = "/api/v1/nodes";
 /// Label and taint of control-plane nodes.
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
+/// Taint that a kubelet registers with if its Node is to get that of the control plane. A kubelet cannot register with
+/// an annotation, so Muster would take the usual taint for that of a person, and never remove it.
+pub(crate) const STARTUP_TAINT: &str = "muster.internal/registering";
+
 /// Annotation with the names of the labels that Muster has set.
 const OWN_LABELS: &str = "muster.internal/labels";
 
@@ -183,11 +187,15 @@ impl DesiredNode {
         let taint = json!({"key": CONTROL_PLANE, "effect": "NoSchedule"});
         let is_it =
             |found: &Value| found["key"] == taint["key"] && found["effect"] == taint["effect"];
+        let mut taints: Vec<_> =
+            items(&spec["taints"]).filter(|found| found["key"] != STARTUP_TAINT).collect();
         if must_change(OWN_TAINT, items(&spec["taints"]).any(is_it), self.is_tainted) {
             patch["metadata"]["annotations"][OWN_TAINT] = json!(self.is_tainted.then_some("true"));
-            let others = items(&spec["taints"]).filter(|found| !is_it(found));
-            patch["spec"]["taints"] =
-                others.chain(self.is_tainted.then_some(&taint)).cloned().collect();
+            taints.retain(|found| !is_it(found));
+            taints.extend(self.is_tainted.then_some(&taint));
+        }
+        if !items(&spec["taints"]).eq(taints.iter().copied()) {
+            patch["spec"]["taints"] = json!(taints);
         }
         if patch.is_null() {
             return None;
@@ -215,6 +223,19 @@ mod tests {
             let desired =
                 DesiredNode { is_tainted: is_set, is_cordoned: is_set, ..DesiredNode::default() };
             assert_eq!(desired.patch(&node, |_| true), None);
+        }
+    }
+
+    #[test]
+    fn one_patch_replaces_the_startup_taint_by_one_that_follows_the_setting() {
+        let taints = |key: &str| json!([{"key": key, "effect": "NoSchedule"}]);
+        let registered = json!({"spec": {"taints": taints(STARTUP_TAINT)}});
+        let tainted = DesiredNode { is_tainted: true, ..DesiredNode::default() };
+        let replaced = tainted.patch(&registered, |_| true).unwrap();
+        assert_eq!(replaced["spec"]["taints"], taints(CONTROL_PLANE));
+        for node in [registered, replaced] {
+            let patch = DesiredNode::default().patch(&node, |_| true).unwrap();
+            assert_eq!(patch["spec"]["taints"], json!([]));
         }
     }
 

@@ -171,9 +171,12 @@ impl UnitDefinition {
         (self.render)(&mut renderer);
         for (name, value) in spec.flags.get(self.name.as_str()).into_iter().flatten() {
             match renderer.flags.get(name) {
-                // Another plugin must not turn NodeRestriction off.
-                Some(own) if name == "enable-admission-plugins" => {
-                    renderer.flag(name, format!("{own},{value}"));
+                // Another plugin must not turn NodeRestriction off, and another taint must not replace Muster's.
+                Some(own)
+                    if name == "enable-admission-plugins" || name == "register-with-taints" =>
+                {
+                    let both = format!("{own},{value}");
+                    renderer.flag(name, both.trim_end_matches(','));
                 }
                 _ => renderer.flag(name, value),
             }

@@ -7,6 +7,7 @@ use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use serde_json::json;
 
 use super::definition::{CIPHER_SUITES, Renderer, StartDependency, UnitDefinition, UnitProbe};
+use crate::api::nodes::STARTUP_TAINT;
 use crate::minors;
 use crate::spec::KeyFile::{Authority, KubeletClient, KubeletServer};
 use crate::spec::NodeSpec;
@@ -88,6 +89,9 @@ fn render(unit: &mut Renderer<'_>) {
     unit.kubeconfig(&["kubeconfig"], KubeletClient);
     unit.flag("hostname-override", &spec.name);
     unit.list("node-ip", spec.addresses());
+    if spec.is_tainted {
+        unit.flag("register-with-taints", format!("{STARTUP_TAINT}=:NoSchedule"));
+    }
 }
 
 #[cfg(test)]

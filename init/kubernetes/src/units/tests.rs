@@ -137,6 +137,16 @@ fn flags_of_the_operator_win_but_keep_node_restriction_and_no_flag_has_a_key() {
     assert!(!format!("{spec:?}").contains("SECRET"));
 }
 
+/// The bug: pods could be scheduled between the registration of a Node and its taint.
+#[test]
+fn a_node_that_is_to_be_tainted_registers_with_a_taint() {
+    let own = "kubelet --register-with-taints=muster.internal/registering=:NoSchedule";
+    let mut spec = NodeSpec { is_tainted: true, ..NodeSpec::example() };
+    assert!(rendered(&spec, 34).iter().any(|line| line == own));
+    spec.flags.insert(KUBELET, [("register-with-taints".into(), "gpu=:NoExecute".into())].into());
+    assert!(rendered(&spec, 34).contains(&format!("{own},gpu=:NoExecute")));
+}
+
 #[test]
 fn an_operators_authentication_turns_anonymous_requests_off() {
     for flag in ["oidc-issuer-url", "authentication-config"] {
