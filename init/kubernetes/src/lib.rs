@@ -8,6 +8,7 @@ pub mod balancer;
 pub mod dns;
 pub mod host;
 mod images;
+mod kernel_features;
 pub mod last_network;
 pub mod manifests;
 mod minors;

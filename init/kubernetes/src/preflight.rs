@@ -13,8 +13,9 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::host::{CNI_CONFIG, KubernetesHost};
+use crate::kernel_features::kernel_problems;
 use crate::minors::DUAL_STACK;
-use crate::network::{BRIDGE, filter_of};
+use crate::network::filter_of;
 use crate::spec::{DNS_ADDRESSES, LOCAL_ENDPOINT, NodeSpec};
 use crate::{program, units};
 
@@ -51,7 +52,7 @@ pub async fn problems(
         .or_else(|| read("/proc/self/cgroup"))
         .unwrap_or_default();
     found.extend(cgroup_problems(&controllers));
-    found.extend(kernel_problems(host, network).await);
+    found.extend(kernel_problems(host, network, Path::new("/")).await);
     found
 }
 
@@ -73,32 +74,6 @@ fn cgroup_problems(controllers: &str) -> impl Iterator<Item = String> {
     let problem =
         |name| format!("the cgroup controller {name} is off: boot with cgroup_enable={name}");
     CGROUP_CONTROLLERS.into_iter().filter(is_off).map(problem)
-}
-
-/// Returns the modules that this node needs and has not loaded. `filesystems`: the text of `/proc/filesystems`.
-fn unloaded_modules(
-    host: &KubernetesHost,
-    network: &ClusterNetwork,
-    filesystems: &str,
-    filters_bridges: bool,
-) -> Vec<&'static str> {
-    let overlay = host.runs(CONTAINERD) && !filesystems.contains("\toverlay\n");
-    let netfilter = network.has_bridge && !filters_bridges;
-    overlay.then_some("overlay").into_iter().chain(netfilter.then_some("br_netfilter")).collect()
-}
-
-/// Returns the features that the kernel neither has nor can load.
-async fn kernel_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<String> {
-    let filesystems = fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    let mut found = Vec::new();
-    for module in unloaded_modules(host, network, &filesystems, Path::new(BRIDGE).exists()) {
-        if let Err(error) = program::run(&host.program("modprobe"), &["--dry-run", module]).await {
-            found.push(format!(
-                "the kernel lacks {module} ({error}): install its modules, and kmod"
-            ));
-        }
-    }
-    found
 }
 
 /// Returns a warning if the machine has swap.
@@ -394,18 +369,6 @@ mod tests {
         assert_eq!((swap_problem(""), swap_problem(heads)), (None, None));
         let found = swap_problem(&format!("{heads}/swapfile\tfile\t1024\t0\t-2\n"));
         assert!(found.unwrap().contains("swapoff -a"));
-    }
-
-    #[test]
-    fn a_module_is_missed_only_by_a_node_that_needs_it() {
-        let host = KubernetesHost::inspect(Path::new("/nowhere"), Path::new("/nowhere"));
-        let network = ClusterNetwork { has_bridge: true, ..NodeSpec::example().network };
-        let without = "\text4\nnodev\tfuse-overlay\n";
-        assert_eq!(unloaded_modules(&host, &network, without, false), ["overlay", "br_netfilter"]);
-        assert_eq!(unloaded_modules(&host, &network, "nodev\toverlay\n", true).len(), 0);
-        let host = host.with_cri_socket(Some("/run/crio/crio.sock".into()));
-        let network = ClusterNetwork { has_bridge: false, ..network };
-        assert_eq!(unloaded_modules(&host, &network, without, false).len(), 0);
     }
 
     #[test]
