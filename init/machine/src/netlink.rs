@@ -19,6 +19,11 @@ pub fn dump(request: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>
     exchange(request, NLM_F_DUMP)
 }
 
+/// Sends a request for one object, and returns the messages of the reply.
+pub fn get(request: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>> {
+    exchange(request, NLM_F_ACK)
+}
+
 /// Sends a request for a change with these flags (`NLM_F_…`), and waits for its result.
 pub fn change(request: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
     exchange(request, NLM_F_ACK | flags).map(drop)

@@ -1,4 +1,5 @@
-//! A node whose pod network, proxy and DNS are left to others. The plugin `ptp` is the other network.
+//! A node whose pod network and proxy are left to others. The plugin `ptp` is the other network, with addresses outside
+//! of the subnet of pods.
 
 use anyhow::{Result, ensure};
 use muster_tests::{ClusterPlan, LabCluster, exclusive_scenario};
@@ -15,7 +16,7 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         let mut document = cluster.document()?;
         let off = json!({"disabled": true});
-        document["cluster"]["network"] = json!({"cni": {"name": "none"}, "dns": off, "proxy": off});
+        document["cluster"]["network"] = json!({"cni": {"name": "none"}, "proxy": off});
         cluster.write_config(&cluster.config, &document)?;
         // Only a node that starts with a clock of its own can get another time later.
         cluster.node("cp-1").host.set_clock(0)?;
@@ -25,8 +26,8 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
         cluster.until_shown("status -o json", "Network plugin returns error")?;
 
         let host = &cluster.node("cp-1").host;
-        let plugin =
-            json!({"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.99.0.0/24"}});
+        let ipam = json!({"type": "host-local", "subnet": "10.99.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]});
+        let plugin = json!({"type": "ptp", "ipam": ipam});
         let network = json!({"cniVersion": "0.4.0", "name": "other", "plugins": [plugin]});
         let install = format!(
             "mount -t tmpfs tmpfs /opt && mkdir -p /opt/cni /etc/cni/net.d && ln -s /usr/lib/cni /opt/cni/bin &&
@@ -38,12 +39,10 @@ fn a_node_is_ready_once_another_pod_network_is_installed() {
         ensure!(pod.address.starts_with("10.99.0."), "{}", pod.address);
         let get = format!("curl -s --noproxy '*' http://{}:8080/hostname", pod.address);
         until_shown(&pod.name, || shell(host, &get))?;
-        until_shown("10.96.0.10", || kubectl.run("exec deployment/web -- cat /etc/resolv.conf"))?;
+        let lookup = "exec deployment/web -- busybox nslookup kubernetes.default.svc.cluster.local";
+        until_shown("10.96.0.1", || kubectl.run(lookup))?;
         let own = shell(host, "ip address; pgrep -l kube-proxy")?.out;
-        ensure!(
-            !["cni0", "169.254.20.10", "kube-proxy"].iter().any(|part| own.contains(part)),
-            "{own}"
-        );
+        ensure!(!["cni0", "kube-proxy"].iter().any(|part| own.contains(part)), "{own}");
         a_credential_is_renewed_after_its_certificate_has_expired(&cluster)?;
         let embedded = Kubectl::new(&cluster, &["--embed"])?;
         repeat_during(

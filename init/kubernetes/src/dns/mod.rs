@@ -3,6 +3,7 @@
 
 mod answer;
 mod client_tasks;
+mod clients;
 mod forward;
 #[cfg(test)]
 mod fuzz;
@@ -15,7 +16,8 @@ mod zone;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::os::fd::AsFd as _;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_types::ClusterId;
@@ -23,7 +25,7 @@ use muster_types::error::chain;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch::{Receiver, Sender};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use self::answer::{Protocol, Reply};
@@ -54,8 +56,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Shortest interval between two writes of the zone. It is less than the time to live of a record.
 const WRITE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Interval at which the machine's DNS servers are read.
-const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval at which the machine's DNS servers and the node's interface are read.
+const MACHINE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Shortest interval between two warnings of a dropped query. Any machine on the link can cause them.
+const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 
 /// A reader of a [`WatchCache`].
 type Changes<T> = Receiver<Option<WatchedObjects<T>>>;
@@ -69,6 +74,9 @@ pub struct DnsServer {
     zone: Sender<Arc<Zone>>,
     last_zone: LastZone,
     upstreams: Sender<Vec<SocketAddr>>,
+    /// Name of the interface with the node's address. Only another pod network needs it.
+    node_interface: Sender<Option<String>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl DnsServer {
@@ -83,7 +91,16 @@ impl DnsServer {
         let last_zone = LastZone { path: DNS_ZONE_FILE.into(), cluster };
         let (file, spec) = (last_zone.clone(), Arc::clone(&specs.borrow()));
         let zone = Sender::new(Arc::new(spawn_blocking(move || file.read(&spec.network)).await?));
-        Ok(Self { udp, tcp, specs: specs.clone(), zone, last_zone, upstreams: Sender::default() })
+        Ok(Self {
+            udp,
+            tcp,
+            specs: specs.clone(),
+            zone,
+            last_zone,
+            upstreams: Sender::default(),
+            node_interface: Sender::default(),
+            warned_at: Mutex::default(),
+        })
     }
 
     /// Returns a future that ends once the server has read the services from the API.
@@ -98,10 +115,10 @@ impl DnsServer {
     pub async fn serve(self) {
         let this = Arc::new(self);
         tokio::join!(
+            this.follow_machine(),
             this.serve_udp(),
             this.serve_tcp(),
-            Box::pin(this.follow_services()),
-            this.follow_resolv_conf()
+            Box::pin(this.follow_services())
         );
     }
 
@@ -155,18 +172,37 @@ impl DnsServer {
         }
     }
 
-    async fn follow_resolv_conf(&self) {
+    async fn follow_machine(&self) {
         loop {
+            let spec = Arc::clone(&self.specs.borrow());
+            if !spec.network.has_bridge
+                && let Ok((name, _)) = kernel::interface_with(spec.address)
+            {
+                self.node_interface.send_replace(Some(name));
+            }
             let text = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
             self.upstreams.send_replace(forward::servers(&text));
-            sleep(RESOLV_CONF_INTERVAL).await;
+            sleep(MACHINE_INTERVAL).await;
         }
     }
 
-    /// Returns true for a pod or this machine. Other machines on the link can reach the address too.
+    /// Returns true for a pod or this machine. Warns of any other source.
     fn is_client(&self, source: IpAddr) -> bool {
-        let spec = self.specs.borrow();
-        spec.network.pods.contains(source) || source == spec.address || source == spec.dns_address()
+        let route = || kernel::interface_to(source, self.udp.as_fd());
+        if clients::is_client(
+            &self.specs.borrow(),
+            source,
+            self.node_interface.borrow().as_deref(),
+            route,
+        ) {
+            return true;
+        }
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            warn!(%source, "DNS query dropped; if it is a pod's, give pods addresses in cluster.network.podSubnet");
+        }
+        false
     }
 
     fn reply(&self, request: &[u8], protocol: Protocol) -> Option<Reply> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::BorrowedFd;
 
-use muster_machine::netlink::{change, dump};
+use muster_machine::netlink::{change, dump, get};
 use muster_types::Subnet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
@@ -15,6 +16,7 @@ use netlink_packet_route::route::{
     RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rustix::net::netdevice::index_to_name;
 
 use crate::host::failed;
 
@@ -78,15 +80,30 @@ fn route(to: Subnet, via: IpAddr) -> RouteMessage {
     route
 }
 
-/// Returns the MTU of the interface that has this address, in bytes.
-pub(super) fn mtu(address: IpAddr) -> io::Result<u32> {
+/// Returns the name of the interface by which packets to this address leave. `socket`: any, for netdevice(7).
+pub(crate) fn interface_to(address: IpAddr, socket: BorrowedFd<'_>) -> Option<String> {
+    let mut request = RouteMessage::default();
+    request.header.address_family = family_of(address);
+    request.header.destination_prefix_length = if address.is_ipv6() { 128 } else { 32 };
+    request.attributes = vec![RouteAttribute::Destination(address.into())];
+    let reply = get(RouteNetlinkMessage::GetRoute(request)).ok()?.pop()?;
+    let RouteNetlinkMessage::NewRoute(found) = reply else { return None };
+    let index = found.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Oif(index) => Some(*index),
+        _ => None,
+    })?;
+    index_to_name(socket, index).ok()
+}
+
+/// Returns the name of the interface that has this address, and its MTU in bytes.
+pub(crate) fn interface_with(address: IpAddr) -> io::Result<(String, u32)> {
     let prefix = format!("{address}/");
     let mut interfaces =
         muster_machine::interfaces().map_err(failed("list the interfaces"))?.into_iter();
     let found =
         interfaces.find(|interface| interface.addresses.iter().any(|own| own.starts_with(&prefix)));
     found
-        .map(|interface| interface.mtu)
+        .map(|interface| (interface.name, interface.mtu))
         .ok_or_else(|| io::Error::other(format!("no interface has the address {address}")))
 }
 

@@ -139,7 +139,8 @@ impl PodNetwork {
             }
             let refused = kernel::set_routes(&this.routes)?;
             if !this.own.is_empty() {
-                let config = cni_config(&this.own, kernel::mtu(this.address)?);
+                let (_, mtu) = kernel::interface_with(this.address)?;
+                let config = cni_config(&this.own, mtu);
                 create_private_directory(dir)?;
                 replace_if_changed(
                     &dir.join(CNI_CONFIG),
