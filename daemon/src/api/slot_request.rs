@@ -180,11 +180,11 @@ async fn undrained(
         return Ok(None);
     };
     match status.get(|own| own.kubernetes.specs.clone()) {
-        Some(specs) => Ok(Box::pin(drain::run(
-            &mut KubernetesApiClient::local(&specs, KeyFile::AdminClient),
-            &member.name,
-        ))
-        .await),
+        Some(specs) => {
+            let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
+            let stays_off = false;
+            Ok(Box::pin(drain::run(&mut client, &member.name, stays_off)).await)
+        }
         None if *node == group.me() => Ok(None),
         None => {
             Err(Status::unavailable("this node runs no Kubernetes, so it cannot drain another"))

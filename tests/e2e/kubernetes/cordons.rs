@@ -79,5 +79,13 @@ pub(super) fn a_drain_moves_the_pods_that_have_a_controller(
     ensure!(left.trim() == "pod/bare", "{left}");
     let plan = plan()?;
     ensure!(plan.code == Some(0) && !plan.err.contains("musterctl drain"), "{plan:?}");
-    kubectl.until("get pod bare -o jsonpath={.status.phase}", "Running")
+    kubectl.until("get pod bare -o jsonpath={.status.phase}", "Running")?;
+
+    // Either pod may stop, but not both.
+    kubectl.run(&format!("{} --command -- sleep 600", bare.replace("bare", "twin")))?.success()?;
+    kubectl.run("create poddisruptionbudget one --selector=run --min-available=1")?.success()?;
+    kubectl.until("get poddisruptionbudget one -o jsonpath={.status.disruptionsAllowed}", "1")?;
+    let printed = cluster.run("drain worker-1 --deadline 1s")?.failure(1)?;
+    ensure!(printed.contains("2 pods of the disruption budget one"), "{printed}");
+    kubectl.run("delete poddisruptionbudget/one pod/twin --force")?.success().map(drop)
 }

@@ -198,7 +198,7 @@ impl Drain {
             }
             sleep_until(self.deadline.min(Instant::now() + DRAIN_INTERVAL)).await;
         }
-        let PodsLeft { waiting, staying } = drain::pass(client, name).await.ok_or_else(|| {
+        let PodsLeft { waiting, staying } = drain::pass(client, name, false).await.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "{name} was uncordoned during the drain\ntry: `musterctl audit --action uncordon-node`"
             ))

@@ -60,8 +60,10 @@ pub(super) async fn run(
         if !restarting(&group.state()).is_empty()
             && let Ok(state) = group.catch_up().await
         {
+            let stays_off =
+                state.rollout().is_some_and(|rollout| rollout.disruption == Disruption::Shutdown);
             for (name, holder) in restarting(&state) {
-                drains.insert(holder, drain::run(&mut client, &name).await);
+                drains.insert(holder, drain::run(&mut client, &name, stays_off).await);
             }
         }
         failures = if result.is_ok() { 0 } else { failures + 1 };

@@ -5,6 +5,7 @@ pub mod conditions;
 pub mod cordon;
 pub mod deprecations;
 pub mod drain;
+mod drain_plan;
 pub mod nodes;
 pub mod rbac;
 pub mod secrets;

@@ -1,0 +1,230 @@
+//! The decisions of a drain: the pods that leave, and the disruption budgets that the others would break.
+
+use serde_json::Value;
+
+use super::client::{items, text};
+use super::watch;
+
+/// The action of a drain on a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PodTreatment {
+    Evict,
+    /// It stays for this reason. It stops with the machine, so its budget must allow the disruption.
+    Keep(&'static str),
+    /// It cannot be moved, and nothing would replace it while the machine is off.
+    Block,
+}
+
+/// A pod that a drain must consider.
+#[derive(Debug)]
+pub(super) struct DrainedPod {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: Value,
+    pub(super) treatment: PodTreatment,
+    labels: Value,
+    /// Its budget counts it as available.
+    is_healthy: bool,
+}
+
+impl DrainedPod {
+    /// Returns `None` for a pod that has ended, or belongs to the node. `stays_off`: the machine will not restart.
+    pub(super) fn of(pod: &Value, stays_off: bool) -> Option<Self> {
+        let (metadata, (namespace, name)) = (&pod["metadata"], watch::key(pod));
+        let is_ready = items(&pod["status"]["conditions"])
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        Some(Self {
+            treatment: treatment(pod, stays_off)?,
+            namespace,
+            name,
+            uid: metadata["uid"].clone(),
+            labels: metadata["labels"].clone(),
+            is_healthy: is_ready && metadata["deletionTimestamp"].is_null(),
+        })
+    }
+
+    /// Returns true if the stop of its machine will take it from its budget.
+    pub(super) fn is_disrupted_later(&self) -> bool {
+        self.is_healthy && self.treatment != PodTreatment::Evict
+    }
+}
+
+fn treatment(pod: &Value, stays_off: bool) -> Option<PodTreatment> {
+    let owner =
+        items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true);
+    let has_ended = ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]));
+    match owner.map(|owner| text(&owner["kind"])) {
+        Some("DaemonSet" | "Node") => None,
+        // An evicted pod has its last phase before it is deleted, and a StatefulSet replaces it only afterwards.
+        Some(_) if pod["metadata"]["deletionTimestamp"].is_string() => Some(PodTreatment::Evict),
+        _ if has_ended => None,
+        // An eviction would delete it, whereas kubelet starts it again after the boot.
+        None => Some(PodTreatment::Keep("has no controller")),
+        Some(_) if toleration(pod, "node.kubernetes.io/unschedulable", "NoSchedule").is_none() => {
+            Some(PodTreatment::Evict)
+        }
+        // Kubernetes does not delete the pod of a StatefulSet before its kubelet has confirmed its end.
+        Some(kind) if stays_off && (kind == "StatefulSet" || tolerates_loss_of_node(pod)) => {
+            Some(PodTreatment::Block)
+        }
+        // Its replacement may be put on the same node, again and again.
+        Some(_) => Some(PodTreatment::Keep("tolerates the cordon")),
+    }
+}
+
+/// Returns the toleration that Kubernetes applies to a taint without a value: the first that matches.
+fn toleration<'a>(pod: &'a Value, key: &str, effect: &str) -> Option<&'a Value> {
+    items(&pod["spec"]["tolerations"]).find(|toleration| {
+        ["", key].contains(&text(&toleration["key"]))
+            && ["", effect].contains(&text(&toleration["effect"]))
+            && text(&toleration["value"]).is_empty()
+    })
+}
+
+fn tolerates_loss_of_node(pod: &Value) -> bool {
+    toleration(pod, "node.kubernetes.io/unreachable", "NoExecute")
+        .is_some_and(|toleration| toleration["tolerationSeconds"].is_null())
+}
+
+/// Returns the refusal if several pods that stay exceed a budget together. A dry run judges only a single pod.
+///
+/// `version` is that of the API `policy`.
+pub(super) fn exceeded_budget(
+    budget: &Value,
+    version: &str,
+    pods: &[DrainedPod],
+) -> Option<String> {
+    let (namespace, name) = watch::key(budget);
+    let covered: Vec<_> = pods
+        .iter()
+        .filter(|pod| pod.is_disrupted_later() && pod.namespace == namespace)
+        .filter(|pod| selects(&budget["spec"]["selector"], version, &pod.labels))
+        .collect();
+    let [first, _, ..] = covered[..] else { return None };
+    let allowed = budget["status"]["disruptionsAllowed"].as_u64().unwrap_or_default();
+    (covered.len() as u64 > allowed).then(|| {
+        format!(
+            "pod {namespace}/{}: {} pods of the disruption budget {name} cannot be moved, and it allows {allowed}",
+            first.name,
+            covered.len()
+        )
+    })
+}
+
+fn selects(selector: &Value, version: &str, labels: &Value) -> bool {
+    let equal = selector["matchLabels"].as_object().into_iter().flatten();
+    let equal = equal.map(|(key, value)| labels[key] == *value);
+    let expressions = items(&selector["matchExpressions"]).map(|expression| {
+        let label = &labels[text(&expression["key"])];
+        let is_listed = items(&expression["values"]).any(|value| value == label);
+        match text(&expression["operator"]) {
+            "In" => is_listed,
+            "NotIn" => !is_listed,
+            "DoesNotExist" => label.is_null(),
+            _ => !label.is_null(),
+        }
+    });
+    // An empty selector has all pods in `v1`, and none in `v1beta1` (KEP-85).
+    let empty = selector.is_object() && version != "v1beta1";
+    equal.chain(expressions).reduce(|all, one| all && one).unwrap_or(empty)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::PodTreatment::{Block, Evict, Keep};
+    use super::*;
+
+    /// Returns a ready pod. An empty `kind` stands for no controller.
+    fn pod(kind: &str, tolerations: &Value) -> Value {
+        let owners = json!([{"controller": !kind.is_empty(), "kind": kind}]);
+        json!({
+            "metadata": {"namespace": "a", "name": "p", "labels": {"app": "web"}, "ownerReferences": owners},
+            "spec": {"tolerations": tolerations},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+        })
+    }
+
+    #[test]
+    fn only_pods_that_are_replaced_elsewhere_are_evicted() {
+        let (none, all) = (Value::Null, json!([{"operator": "Exists"}]));
+        for (kind, tolerations, expected) in [
+            ("ReplicaSet", &none, Some(Evict)),
+            ("ReplicaSet", &all, Some(Keep("tolerates the cordon"))),
+            ("", &none, Some(Keep("has no controller"))),
+            ("DaemonSet", &none, None),
+            ("Node", &none, None),
+        ] {
+            assert_eq!(treatment(&pod(kind, tolerations), false), expected, "{kind}");
+        }
+        let mut ended = pod("StatefulSet", &none);
+        ended["status"]["phase"] = "Succeeded".into();
+        assert_eq!(treatment(&ended, false), None);
+        ended["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        assert_eq!(treatment(&ended, false), Some(Evict));
+    }
+
+    /// The bug: a pod that tolerates every taint stayed on a machine that was off, and was never replaced.
+    #[test]
+    fn a_pod_that_would_not_be_replaced_blocks_a_shutdown() {
+        let all = json!([{"operator": "Exists"}]);
+        let limited = json!([
+            {"operator": "Exists", "effect": "NoSchedule"},
+            {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "tolerationSeconds": 300},
+        ]);
+        for (kind, tolerations, expected) in [
+            ("ReplicaSet", &all, Some(Block)),
+            ("ReplicaSet", &limited, Some(Keep("tolerates the cordon"))),
+            ("StatefulSet", &limited, Some(Block)),
+            ("StatefulSet", &Value::Null, Some(Evict)),
+            ("DaemonSet", &all, None),
+        ] {
+            assert_eq!(treatment(&pod(kind, tolerations), true), expected, "{kind} {tolerations}");
+        }
+    }
+
+    /// The bug: each pod passed its own dry run, and the reboot stopped both. One without a controller had none.
+    #[test]
+    fn the_pods_that_stay_count_together_against_their_budget() {
+        let check = |second: &Value, allowed: u32| {
+            let budget = json!({
+                "metadata": {"namespace": "a", "name": "web"},
+                "spec": {"selector": {"matchLabels": {"app": "web"}}},
+                "status": {"disruptionsAllowed": allowed},
+            });
+            let first = pod("ReplicaSet", &json!([{"operator": "Exists"}]));
+            let pods = [&first, second].map(|pod| DrainedPod::of(pod, false).unwrap());
+            exceeded_budget(&budget, "v1", &pods)
+        };
+        let bare = pod("", &Value::Null);
+        assert!(check(&bare, 1).unwrap().contains("2 pods of the disruption budget web"));
+        assert_eq!(check(&bare, 2), None);
+        assert_eq!(check(&pod("ReplicaSet", &Value::Null), 1), None);
+        for path in ["/metadata/namespace", "/metadata/labels/app", "/status/conditions/0/status"] {
+            let mut other = bare.clone();
+            *other.pointer_mut(path).unwrap() = "other".into();
+            assert_eq!(check(&other, 1), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_selector_is_read_as_its_version_defines_it() {
+        let labels = json!({"app": "web"});
+        for (operator, expected) in [
+            ("In", [true, false]),
+            ("NotIn", [false, true]),
+            ("Exists", [true, false]),
+            ("DoesNotExist", [false, true]),
+        ] {
+            let selected = ["app", "other"].map(|key| {
+                let expression = json!({"key": key, "operator": operator, "values": ["web"]});
+                selects(&json!({"matchExpressions": [expression]}), "v1", &labels)
+            });
+            assert_eq!(selected, expected, "{operator}");
+        }
+        assert!(!selects(&json!({"matchLabels": {"app": "web", "b": "c"}}), "v1", &labels));
+        assert!(selects(&json!({}), "v1", &labels) && !selects(&json!({}), "v1beta1", &labels));
+        assert!(!selects(&Value::Null, "v1", &labels));
+    }
+}
