@@ -15,7 +15,7 @@ use super::fields::settings::{
     FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, INSTALL_DISK, INTERFACE_NAME, INTERFACES, LABELS,
     RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
 };
-use super::kubernetes::{KubernetesSettings, check_bind_addresses, key_flags};
+use super::kubernetes::{KubernetesSettings, check_bind_addresses, refused_flags};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
 use super::manifests::{self, Manifest};
 use super::patches::Patches;
@@ -24,6 +24,7 @@ use super::rules;
 use super::snapshots::SnapshotSchedule;
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
+use muster_types::kubernetes::ClusterNetwork;
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 
 /// The checked configuration of a cluster.
@@ -167,20 +168,22 @@ impl ClusterConfig {
         patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(BASE_LEVEL, Ord::max)
     }
 
-    /// Refuses flags that replace a key or an authority of Muster, unless the stored version has them already.
+    /// Refuses flags that replace a key of Muster or conflict with its flags, unless the stored version has them already.
+    /// `network` is `None` for a cluster without Kubernetes.
     ///
     /// # Errors
     /// A line for each such flag.
-    pub fn check_key_flags(&self, stored: &Self) -> Result<(), String> {
+    pub fn check_new_flags(
+        &self,
+        stored: &Self,
+        network: Option<&ClusterNetwork>,
+    ) -> Result<(), String> {
         let [new, old] = [self, stored].map(|config| {
             let patches = config.patches.iter().flat_map(|(_, patches)| patches.all());
             let trees = patches.map(|patch| &patch.change).chain([&config.base]);
-            trees.flat_map(key_flags).collect::<BTreeSet<_>>()
+            trees.flat_map(|tree| refused_flags(tree, network)).collect::<BTreeSet<_>>()
         });
-        let line = |(path, _): &(String, String)| {
-            format!("{path} is managed by Muster and cannot be changed")
-        };
-        let lines: Vec<_> = new.difference(&old).map(line).collect();
+        let lines: Vec<_> = new.difference(&old).map(|(line, _)| line.as_str()).collect();
         if lines.is_empty() { Ok(()) } else { Err(lines.join("\n")) }
     }
 

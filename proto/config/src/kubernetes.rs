@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, SecondarySubnets};
+use muster_types::kubernetes::{
+    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET, SecondarySubnets,
+};
 
 use super::SecretText;
 use super::checked::CheckedDocument;
@@ -62,9 +64,10 @@ pub struct KubernetesSettings {
 
 /// Flags that name keys or authorities of Muster, next to those that no document may have. Earlier versions accepted
 /// them, so a stored configuration with them stays readable.
-const KEY_FLAGS: [&str; 10] = [
+const KEY_FLAGS: [&str; 12] = [
     "authentication-kubeconfig",
     "authorization-kubeconfig",
+    "experimental-encryption-provider-config",
     "kubelet-certificate-authority",
     "kubelet-client-certificate",
     "kubelet-client-key",
@@ -73,19 +76,86 @@ const KEY_FLAGS: [&str; 10] = [
     "requestheader-client-ca-file",
     "root-ca-file",
     "service-account-private-key-file",
+    "service-account-signing-endpoint",
 ];
 
-/// Returns the path and the value of each flag that replaces a key or an authority of Muster.
-pub(super) fn key_flags(tree: &YamlNode) -> Vec<(String, String)> {
-    let is_key = |flag: &str| {
-        KEY_FLAGS.contains(&flag) || flag.starts_with("cluster-signing-") && flag.ends_with("-file")
-    };
+/// Returns the refusal and the value of each flag that replaces a key of Muster, or conflicts with its flags.
+pub(super) fn refused_flags(
+    tree: &YamlNode,
+    network: Option<&ClusterNetwork>,
+) -> Vec<(String, String)> {
     let mut found = Vec::new();
-    for (_, field) in settings::flag_fields() {
-        let flags = field.find_table::<String>(tree).into_iter().filter(|(flag, _)| is_key(flag));
-        found.extend(flags.map(|(flag, value)| (child_path(field.path(), &flag), value)));
+    for (unit, field) in settings::flag_fields() {
+        let flags = field.find_table::<String>(tree);
+        found.extend(flags.iter().filter_map(|(flag, value)| {
+            let reason = refusal(unit, flag, &flags, network)?;
+            Some((format!("{} {reason}", child_path(field.path(), flag)), value.clone()))
+        }));
     }
     found
+}
+
+/// Returns the reason why a unit cannot have one of its `flags`. The program's own validation does not find these,
+/// because it runs without Muster's flags.
+fn refusal(
+    unit: &str,
+    flag: &str,
+    flags: &CommandLineFlags,
+    network: Option<&ClusterNetwork>,
+) -> Option<&'static str> {
+    const NO_SUBNETS: &str = "leaves the nodes without the subnets that the network `bridge` needs";
+    if KEY_FLAGS.contains(&flag) || flag.starts_with("cluster-signing-") && flag.ends_with("-file")
+    {
+        return Some("is managed by Muster and cannot be changed");
+    }
+    let value = flags.get(flag)?.as_str();
+    let lists = |item: &str| value.split(',').any(|one| one.trim_matches([' ', '"']) == item);
+    // The forms of Go's `strconv.ParseBool`.
+    let is_false = ["0", "f", "false"].contains(&value.to_ascii_lowercase().as_str());
+    let has_bridge = network.is_some_and(|network| network.has_bridge);
+    let (is_refused, reason) = match (unit, flag) {
+        (API_SERVER, "disable-admission-plugins") => {
+            (lists("NodeRestriction"), "cannot have NodeRestriction, which Muster enables")
+        }
+        (API_SERVER, "admission-control") => {
+            (true, "conflicts with Muster's plugins; use enable-admission-plugins")
+        }
+        (
+            API_SERVER,
+            "authorization-config"
+            | "authorization-policy-file"
+            | "authorization-webhook-config-file",
+        ) => (true, "conflicts with Muster's authorization-mode, Node,RBAC"),
+        (API_SERVER, "authentication-config") => (
+            flags.keys().any(|other| other.starts_with("oidc-")),
+            "conflicts with the flags for OIDC",
+        ),
+        (API_SERVER, "requestheader-allowed-names") => (
+            !value.is_empty() && !lists("front-proxy-client"),
+            "must have front-proxy-client, the name in Muster's certificate",
+        ),
+        (CONTROLLER_MANAGER, "use-service-account-credentials") => {
+            (is_false, "must be true: the unit's own user lacks the rights of its controllers")
+        }
+        (CONTROLLER_MANAGER, "allocate-node-cidrs") => (has_bridge && is_false, NO_SUBNETS),
+        (CONTROLLER_MANAGER, "cidr-allocator-type") => {
+            (has_bridge && value != "RangeAllocator", NO_SUBNETS)
+        }
+        (CONTROLLER_MANAGER, "controllers") => {
+            let has = |sign: &str| {
+                lists(&format!("{sign}nodeipam")) || lists(&format!("{sign}node-ipam-controller"))
+            };
+            let allocates = !has("-") && (has("") || lists("*"));
+            (has_bridge && !allocates, NO_SUBNETS)
+        }
+        (CONTROLLER_MANAGER, "node-cidr-mask-size") => (
+            network.is_some_and(|network| network.secondary.is_some()),
+            "conflicts with dual stack; use node-cidr-mask-size-ipv4 and node-cidr-mask-size-ipv6",
+        ),
+        (KUBELET, "container-runtime") => (value != "remote", "can only be remote"),
+        _ => return None,
+    };
+    is_refused.then_some(reason)
 }
 
 /// Reports an address at which `musterd` or the other nodes could not reach a unit.
@@ -172,6 +242,7 @@ impl KubernetesSettings {
 
 #[cfg(test)]
 mod tests {
+    use super::{ClusterNetwork, SecondarySubnets};
     use crate::ClusterConfig;
     use crate::tests::{parse, template_with};
 
@@ -231,13 +302,61 @@ mod tests {
         let none = ClusterConfig::default();
         for flag in ["root-ca-file", "cluster-signing-kubelet-client-key-file"] {
             let stored = parse(&with(&format!("{flag}: /a")));
-            assert!(stored.check_key_flags(&none).unwrap_err().contains(flag));
-            parse(&with(&format!("{flag}: /a, v: 2"))).check_key_flags(&stored).unwrap();
-            parse(&with(&format!("{flag}: /b"))).check_key_flags(&stored).unwrap_err();
+            assert!(stored.check_new_flags(&none, None).unwrap_err().contains(flag));
+            parse(&with(&format!("{flag}: /a, v: 2"))).check_new_flags(&stored, None).unwrap();
+            parse(&with(&format!("{flag}: /b"))).check_new_flags(&stored, None).unwrap_err();
         }
-        parse(&with("cluster-signing-duration: 1h")).check_key_flags(&none).unwrap();
+        parse(&with("cluster-signing-duration: 1h")).check_new_flags(&none, None).unwrap();
         let change = "{machine: {kubelet: {extraArgs: {root-ca-file: /a}}}}";
         let patched = parse(&format!("patches: [{{match: {{name: later}}, patch: {change}}}]"));
-        patched.check_key_flags(&none).unwrap_err();
+        patched.check_new_flags(&none, None).unwrap_err();
+    }
+
+    /// The bug: the programs judged these without Muster's flags and accepted them. Then a unit did not start, or no
+    /// new node became ready.
+    #[test]
+    fn a_flag_that_conflicts_with_those_of_muster_is_readable_but_cannot_be_added() {
+        let subnet = |text: &str| text.parse().unwrap();
+        let network = ClusterNetwork {
+            pods: subnet("10.244.0.0/16"),
+            services: subnet("10.96.0.0/12"),
+            secondary: Some(SecondarySubnets {
+                pods: subnet("fd00::/56"),
+                services: subnet("fd01::/112"),
+            }),
+            dns_domain: "cluster.local".to_owned(),
+            has_bridge: true,
+            has_dns: true,
+            has_proxy: true,
+        };
+        let check = |unit: &str, flags: &str, network: &ClusterNetwork| {
+            let section = if unit == "kubelet" { "machine" } else { "cluster" };
+            let text = format!("{section}: {{{unit}: {{extraArgs: {{{flags}}}}}}}");
+            let config = ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
+            config.check_new_flags(&config, Some(network)).unwrap();
+            config.check_new_flags(&ClusterConfig::default(), Some(network))
+        };
+        let (api, manager) = ("apiServer", "controllerManager");
+        for (unit, flag, refused, accepted) in [
+            (api, "disable-admission-plugins", "'A,NodeRestriction'", Some("Priority")),
+            (api, "admission-control", "Priority", None),
+            (api, "authorization-config", "/a", None),
+            (api, "authorization-webhook-config-file", "/a", None),
+            (api, "authentication-config", "/a, oidc-client-id: a", Some("/a")),
+            (api, "requestheader-allowed-names", "a", Some("'a,front-proxy-client'")),
+            (manager, "use-service-account-credentials", "false", Some("true")),
+            (manager, "allocate-node-cidrs", "'0'", Some("true")),
+            (manager, "cidr-allocator-type", "CloudAllocator", Some("RangeAllocator")),
+            (manager, "controllers", "'*,-node-ipam-controller'", Some("'*,-ttl'")),
+            (manager, "controllers", "job", Some("'job,nodeipam'")),
+            (manager, "node-cidr-mask-size", "25", None),
+            ("kubelet", "container-runtime", "docker", Some("remote")),
+        ] {
+            let with = |value: &str| check(unit, &format!("{flag}: {value}"), &network);
+            assert!(with(refused).unwrap_err().contains(flag), "{flag}");
+            accepted.map(with).transpose().unwrap();
+        }
+        let other = ClusterNetwork { has_bridge: false, secondary: None, ..network };
+        check(manager, "allocate-node-cidrs: false, node-cidr-mask-size: 25", &other).unwrap();
     }
 }

@@ -202,7 +202,7 @@ fn each_program_judges_its_values(cluster: &LabCluster) -> Result<()> {
         ("machine", "kubelet", "max-pods: -1", "must not be a negative number"),
         ("cluster", "proxy", "proxy-mode: bogus", "Invalid value: \"bogus\""),
         ("cluster", "apiServer", "enable-admission-plugins: Bogus", "\"Bogus\" is unknown"),
-        ("cluster", "controllerManager", "controllers: bogus", "not in the list of known"),
+        ("cluster", "controllerManager", "controllers: '*,bogus'", "not in the list of known"),
         ("cluster", "scheduler", "feature-gates: Bogus=true", "feature gate: Bogus"),
     ] {
         let patch = format!("{section}: {{{unit}: {{extraArgs: {{{flag}}}}}}}");

@@ -92,7 +92,8 @@ impl OperatorContext {
         let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
-        after.check_key_flags(&old).map_err(Status::invalid_argument)?;
+        let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
+        after.check_new_flags(&old, network).map_err(Status::invalid_argument)?;
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
