@@ -43,6 +43,10 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
     set_manifests(old, &config_map("name: old", "b"), &[])?;
     kubectl.until("get configmap old -o name", "configmap/old")?;
     until_applied(old)?;
+    // The Node of a machine that does not return.
+    let lost = old.operator.dir().join("lost.yaml");
+    fs::write(&lost, "apiVersion: v1\nkind: Node\nmetadata: {name: lost}\n")?;
+    kubectl.run(&format!("create --validate=false -f {}", lost.display()))?.success()?;
     let snapshot = old.operator.dir().join("snapshot").display().to_string();
     old.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
 
@@ -67,6 +71,10 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
         kubectl.until("get configmap new -o name", "configmap/new")?;
         until_applied(&new)?;
         kubectl.run("get configmap old")?.success()?;
+        new.until_shown("kubernetes status", "`kubectl delete node lost`")?;
+        kubectl.run("delete node lost")?.success()?;
+        let status = new.run("kubernetes status -o json")?.json()?;
+        ensure!(status["warnings"].as_array().is_some_and(Vec::is_empty), "{status}");
         let units = new.run("services")?.success()?;
         ensure!(units.contains("kubelet") && !units.contains("containerd"), "{units}");
         new.until_shown("image list", "runs no containerd")?;

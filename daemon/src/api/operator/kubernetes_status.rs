@@ -30,6 +30,9 @@ const MAX_UNITS: usize = 16;
 /// Warnings that are taken from one control-plane node.
 const MAX_UPGRADE_WARNINGS: usize = 20;
 
+/// Nodes without a member that are named at a time. A restored snapshot may have thousands.
+const MAX_ABANDONED_NODES: usize = 20;
+
 impl OperatorContext {
     pub(super) async fn kubernetes_status(
         &self,
@@ -55,11 +58,9 @@ impl OperatorContext {
         for node in &mut nodes {
             node.object = summaries.remove(&node.name).map(object_message);
         }
-        Ok(wire::KubernetesStatusReply {
-            warnings: skew_warnings(&running_units(&nodes)),
-            nodes,
-            api_problem,
-        })
+        let mut warnings = skew_warnings(&running_units(&nodes));
+        warnings.extend(abandoned_nodes(&summaries));
+        Ok(wire::KubernetesStatusReply { nodes, api_problem, warnings })
     }
 
     /// Returns a client of the API; `None` while this node runs no Kubernetes.
@@ -118,6 +119,18 @@ impl OperatorContext {
                 .collect(),
         }
     }
+}
+
+/// Returns a warning for each Node without a member that is not ready. Muster does not delete it: after a restore its
+/// machine may still join, and a ready one may belong to another program.
+fn abandoned_nodes(others: &BTreeMap<String, NodeSummary>) -> impl Iterator<Item = String> {
+    let unready = others.iter().filter(|(_, node)| node.problem.is_some());
+    unready.take(MAX_ABANDONED_NODES).map(|(name, _)| {
+        format!(
+            "the Node {name} is not ready, and no member has its name. \
+             If its machine will not join, run `kubectl delete node {name}`"
+        )
+    })
 }
 
 /// Returns true for a control-plane node whose API server is ready, or may be.
