@@ -54,7 +54,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         }
 
         endpoint::serve_without_a_killed_server(&cluster, &embedded, "cp-3")?;
-        names_are_answered_while_a_node_dies(lab, &mut cluster, &embedded)?;
+        names_and_writes_are_served_while_a_node_dies(lab, &mut cluster, &embedded)?;
         status::shows_a_lost_node(&cluster)?;
         images::a_lost_node_does_not_stop_an_import(&cluster)?;
 
@@ -133,7 +133,7 @@ fn no_write_fails_during_a_renewal(cluster: &LabCluster) -> Result<()> {
     repeat_during(|| write(&local)?.success().map(drop), renew)
 }
 
-fn names_are_answered_while_a_node_dies(
+fn names_and_writes_are_served_while_a_node_dies(
     lab: &Lab,
     cluster: &mut LabCluster,
     kubectl: &Kubectl,
@@ -147,7 +147,16 @@ fn names_are_answered_while_a_node_dies(
         }
         Ok(())
     };
-    repeat_during(query, || {
+    let (sender, times) = mpsc::channel();
+    let write_through_each = || {
+        for host in &others {
+            let start = Instant::now();
+            eventually("a write", || write(&kubectl.on(host))?.success())?;
+            sender.send(start.elapsed())?;
+        }
+        Ok(())
+    };
+    let lose = || {
         // A machine without power resets no connection.
         lab.partition(&[&cluster.node("cp-3").host], &others.each_ref())?;
         cluster.kill("cp-3")?;
@@ -157,7 +166,15 @@ fn names_are_answered_while_a_node_dies(
             local.until_nodes("True True Unknown True")?;
         }
         Ok(())
-    })
+    };
+    repeat_during(query, || repeat_during(write_through_each, lose))?;
+    let times: Vec<Duration> = times.try_iter().collect();
+    let longest = times.iter().max().copied().unwrap_or_default();
+    report(format_args!(
+        "{} writes during the loss of a machine; the longest gap was {longest:?}",
+        times.len()
+    ));
+    Ok(())
 }
 
 /// Starts the worker while all other machines are off. Returns the DNS server of its machine.
