@@ -45,6 +45,7 @@ pub mod state_dir;
 pub mod status;
 pub mod tasks;
 pub mod throttle;
+mod tick;
 pub mod trust_store;
 pub mod unit_orders;
 pub mod user_check;

@@ -8,12 +8,13 @@ use std::time::Duration;
 use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId, VERSION};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::fatal::FatalError;
 use crate::raft::{GroupError, RaftGroup};
+use crate::tick::next_tick;
 use muster_state::{ClusterState, Command};
 
 /// Interval between two checkpoints of one leader.
@@ -26,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// or a repair; then regularly while this node leads.
 pub async fn propose(group: RaftGroup, stop: CancellationToken) {
     let mut last: Option<Instant> = None;
-    while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(next_tick(POLL_INTERVAL)).await.is_some() {
         let is_due =
             last.is_none_or(|last| group.is_leader() && last.elapsed() >= CHECKPOINT_INTERVAL);
         if !is_due {

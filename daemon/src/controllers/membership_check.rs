@@ -41,6 +41,7 @@ use crate::membership::{NodeCertificate, NodeMembership};
 use crate::raft::RaftGroup;
 use crate::state_dir::StateDir;
 use crate::status::StatusWriter;
+use crate::tick::next_tick;
 use crate::trust_store::TrustStore;
 use crate::{clock, node_reset};
 
@@ -175,7 +176,7 @@ impl MembershipCheck {
         let mut sampler = AddressSampler::new(Arc::default());
         let steps = ClockStepDetector::watch();
         loop {
-            sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             silent = if self.is_connected() {
                 self.status.set_clock_problem(None);
                 Duration::ZERO

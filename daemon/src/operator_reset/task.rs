@@ -12,13 +12,13 @@ use muster_state::{ClusterState, Command, PendingOperatorReset, RESET_WINDOW, Re
 use muster_types::OperatorRole;
 use muster_types::error::chain;
 use rustix::fs::{FlockOperation, flock};
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::{ResetAnswer, ResetOutcome, ResetRequest, read, request_file};
 use crate::clock::cluster_now;
 use crate::raft::RaftGroup;
+use crate::tick::next_tick;
 
 /// Interval at which the file is looked for.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let path = request_file(&state_dir);
-    while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(next_tick(POLL_INTERVAL)).await.is_some() {
         let (request, mut file) = match find(&path) {
             Ok(Some(found)) => found,
             Ok(None) => continue,

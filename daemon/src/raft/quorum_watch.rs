@@ -8,10 +8,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::acknowledgements::SharedAcknowledgements;
-use super::quorum::{Effect, LeaderState, QuorumSample, core_silence, step};
+use super::quorum::{Effect, LeaderState, QuorumSample, STUCK_AFTER, core_silence, step};
 use super::timing::{HEARTBEAT, QUORUM_TIMERS};
 use super::types::{LogReader, Raft};
+use crate::tick::next_tick;
 use muster_storage::DiskStall;
+
+/// Interval of the samples of a follower that has a leader. It sends no heartbeats.
+const FOLLOWER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Channels between the handle, the quorum watch and Raft's network.
 #[derive(Debug, Clone)]
@@ -57,22 +61,25 @@ pub(super) async fn watch_quorum(
     has_leader: impl Fn() -> bool,
 ) {
     let start = Instant::now();
-    let mut metrics = raft.metrics();
+    let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
+    let mut is_following = false;
     let (mut sampled_at, mut sample) = (start, QuorumSample::default());
     let mut lead = LeaderState::Normal;
     let mut unknown_since: Option<Instant> = None;
     let mut ticks = interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        let period = if is_following { FOLLOWER_INTERVAL } else { HEARTBEAT };
         tokio::select! {
-            _ = ticks.tick() => {}
+            _ = ticks.tick(), if !is_following => {}
+            () = next_tick(FOLLOWER_INTERVAL), if is_following => {}
+            Ok(()) = server.changed(), if is_following => ticks.reset(),
             Ok(()) = stepping_down.changed() => {}
         }
         let stepping_down = *stepping_down.borrow_and_update();
         let since_last = std::mem::replace(&mut sampled_at, Instant::now()).elapsed();
         let has_published = metrics.has_changed().unwrap_or(false);
-        sample.core_silence =
-            core_silence(sample.core_silence, has_published, since_last, HEARTBEAT);
+        sample.core_silence = core_silence(sample.core_silence, has_published, since_last, period);
         sample.stalled_for = stall.elapsed();
         let (leads, since) = {
             let metrics = metrics.borrow_and_update();
@@ -95,9 +102,14 @@ pub(super) async fn watch_quorum(
             raft.trigger().heartbeat().await.ok(); // Raft's end is reported by its metrics
         }
         let has_leader = has_leader();
+        // The leader was lost at some time since the last sample. A long interval must not count in full.
+        let was_led = has_leader || is_following;
+        // openraft publishes these metrics first.
+        let leads = leads || server.borrow().state.is_leader();
+        is_following = has_leader && !leads && sample.core_silence < STUCK_AFTER;
         publish.send_if_modified(|known| {
             known.core_silence = sample.core_silence;
-            if has_leader && !stepped_down {
+            if was_led && !stepped_down {
                 known.last_leader_at = Instant::now();
             }
             std::mem::replace(&mut known.stepped_down, stepped_down) != stepped_down

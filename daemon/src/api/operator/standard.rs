@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use muster_services::OPERATOR_DESCRIPTORS;
 use muster_services::operator::operator_server::SERVICE_NAME;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tonic_reflection::server::{Builder, v1, v1alpha};
 
 use crate::raft::RaftGroup;
+use crate::tick::next_tick;
 
 /// Interval of the check for a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(super) async fn report_health(
             health.set_service_status(SERVICE_NAME, status).await;
             reported = Some(status);
         }
-        if stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_none() {
+        if stop.run_until_cancelled(next_tick(CHECK_INTERVAL)).await.is_none() {
             return;
         }
     }

@@ -15,11 +15,12 @@ use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::kubernetes::CONTAINERD;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::releases::NodeReleases;
 use crate::status::{NodeStatus, StatusReader};
+use crate::tick::next_tick;
 
 /// Interval at which new archives are noticed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +54,7 @@ impl ImageImporter {
         // The time of the next attempt, and the delay before it. `None` once it is imported.
         let mut attempts: BTreeMap<Archive, Option<(Instant, Duration)>> = BTreeMap::new();
         loop {
-            sleep(INTERVAL).await;
+            next_tick(INTERVAL).await;
             if !self.has_containerd() {
                 continue;
             }

@@ -10,10 +10,10 @@ use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::units::{StartDependency, SupervisedUnit, UnitDefinition};
 use muster_types::kubernetes::API_SERVER;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use crate::kubernetes_keys::NodeKeys;
 use crate::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
+use crate::tick::next_tick;
 use crate::unit_orders::UnitOrderWatcher;
 
 /// Interval of a check without events, before the unit's start and after it.
@@ -63,7 +63,7 @@ impl UnitController {
             tokio::select! {
                 _ = statuses.changed() => {}
                 () = self.orders.changed() => {}
-                () = sleep(if is_started { RESYNC_INTERVAL } else { START_INTERVAL }) => {}
+                () = next_tick(if is_started { RESYNC_INTERVAL } else { START_INTERVAL }) => {}
             }
         }
     }

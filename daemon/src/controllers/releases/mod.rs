@@ -21,6 +21,7 @@ use self::fetch::Fetch;
 pub use self::inputs::ReleaseController;
 use crate::releases::trusted_keys;
 use crate::status::NodeStatus;
+use crate::tick::next_tick;
 
 /// Interval at which the catalogue is compared with the disk.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ impl ReleaseController {
                     stop.run_until_cancelled(Box::pin(fetch.run_for_images(&self, archive))).await;
                 }
             }
-            stop.run_until_cancelled(sleep(INTERVAL)).await;
+            stop.run_until_cancelled(next_tick(INTERVAL)).await;
         }
     }
 

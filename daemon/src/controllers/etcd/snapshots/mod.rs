@@ -15,7 +15,7 @@ use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::{ConfigVersion, UnixMillis};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -27,6 +27,7 @@ use crate::node_paths::NodePaths;
 use crate::raft::RaftGroup;
 use crate::saved_snapshots::{self, SnapshotFiles};
 use crate::status::{SnapshotStatus, StatusWriter};
+use crate::tick::next_tick;
 use crate::{agreed_config, clock};
 
 /// Name of the directory in the state directory.
@@ -114,7 +115,7 @@ impl SnapshotController {
         let problem = self.prune().await.err();
         self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         loop {
-            sleep(POLL_INTERVAL).await;
+            next_tick(POLL_INTERVAL).await;
             // Until then the configuration may be an earlier one, with a lower `keep`.
             let state = self.group.state();
             if state.index() < self.group.index_at_start() {
