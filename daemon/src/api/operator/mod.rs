@@ -38,6 +38,7 @@ mod warnings;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use muster_services::operator::operator_server::Operator;
 use muster_types::wire::NODE_METADATA;
 use tonic::{Request, Response, Status};
@@ -78,19 +79,34 @@ fn target<T>(request: &Request<T>) -> Result<Option<String>, Status> {
     Ok(Some(text.to_owned()))
 }
 
+type ReplyFuture<'call, T> = BoxFuture<'call, Result<Response<T>, Status>>;
+
 /// Implements the service: each call is answered by the method of [`OperatorContext`] that has its name. A call
 /// without such a method does not compile.
+///
+/// The signatures are those of `async_trait`. Under their bounds on lifetimes rustc proves `Send` anew for each
+/// call (rust-lang/rust#87012), which took 35 s in all. So the future is made in a function without bounds.
 macro_rules! answer_calls {
     ($($call:ident $method:ident $request:ty, $reply:ty;)+) => {
-        #[tonic::async_trait]
         impl Operator for OperatorService {
             $(
-                async fn $method(
-                    &self,
+                fn $method<'service: 'call, 'call>(
+                    &'service self,
                     request: Request<$request>,
-                ) -> Result<Response<$reply>, Status> {
-                    let caller = caller(&self.context, &request)?;
-                    self.context.$method(&caller, request.into_inner()).await.map(Response::new)
+                ) -> ReplyFuture<'call, $reply>
+                where
+                    Self: 'call,
+                {
+                    fn answer(
+                        context: &OperatorContext,
+                        request: Request<$request>,
+                    ) -> ReplyFuture<'_, $reply> {
+                        Box::pin(async move {
+                            let caller = caller(context, &request)?;
+                            context.$method(&caller, request.into_inner()).await.map(Response::new)
+                        })
+                    }
+                    answer(&self.context, request)
                 }
             )+
         }
