@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs every check of the project but rustdoc, which check.sh has, on a Debian machine with Rust, as root (for network namespaces).
+# Runs every check of the project but rustdoc, which check.sh has. Needs a Debian machine with Rust, and root
+# for network namespaces.
 # Never writes to the tree. A missing prerequisite is a failure; nothing is skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -39,9 +40,18 @@ run_tests() {
 in_background target/background.log sh -ec \
   'tests/other-versions.sh; tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh
   tests/download.sh'
-step 'tests of Kubernetes' run_tests 'binary(kubernetes)'
+step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'other versions, two defects of the past, drivers' finish_background target/background.log
+
+# These tests leave enough time for the build of the oldest Kubernetes.
+[[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
 step 'unit, model, store and lab tests' run_tests 'not binary(kubernetes)'
+if [[ ${MUSTER_KUBERNETES:-} ]]; then
+  MUSTER_THREE_SERVERS=1 step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
+else
+  step 'build of Kubernetes 1.20.2' finish_background target/background.log
+  step 'upgrade of Kubernetes 1.20.2' tests/kubernetes-versions.sh oldest upgrade::
+fi
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
