@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_types::NodeName;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{ApiError, KubernetesApiClient, WriteVerb, items, text};
 use super::drain_plan::{DrainedPod, PodTreatment, exceeded_budget};
@@ -65,7 +65,8 @@ async fn evict(
         items(&resources["resources"]).find(|resource| resource["name"] == "pods/eviction");
     let version = eviction.map_or("v1", |resource| text(&resource["version"]));
     let (mut refused, mut stopping, mut staying) = (Vec::new(), Vec::new(), Vec::new());
-    for DrainedPod { namespace, name, uid, treatment, .. } in &pods {
+    for drained in &pods {
+        let DrainedPod { namespace, name, uid, treatment, .. } = drained;
         let pod = format!("pod {namespace}/{name}");
         let stays = match treatment {
             PodTreatment::Evict => None,
@@ -89,8 +90,15 @@ async fn evict(
             (Ok(()), Some(reason)) => staying.push(format!("{pod} {reason}")),
             (Ok(()), None) => stopping.push(format!("{pod} is stopping")),
             (Err(error), _) if error.is_not_found() => {}
-            (Err(ApiError::Refused { message, .. }), _) => {
-                refused.push(format!("{pod}: {message}"));
+            (Err(ApiError::Refused { status, message }), _) => {
+                let mut budgets = Vec::new();
+                // The server names a budget that is used up. For a pod with two it answers 500, and names neither.
+                if status.is_server_error() {
+                    let path = budgets_path(version, namespace);
+                    let add = |budget: &Value| budgets.extend(drained.budget_name(budget, version));
+                    client.list(&path, add).await?;
+                }
+                refused.push(drained.refusal(&message, &budgets));
             }
             (Err(error), _) => return Err(error),
         }
@@ -98,11 +106,15 @@ async fn evict(
     let disrupted = pods.iter().filter(|pod| pod.is_disrupted_later());
     let namespaces: BTreeSet<_> = disrupted.map(|pod| pod.namespace.as_str()).collect();
     for namespace in namespaces {
-        // Every server has budgets in the version of its evictions.
-        let path = format!("/apis/policy/{version}/namespaces/{namespace}/poddisruptionbudgets");
+        let path = budgets_path(version, namespace);
         client
             .list(&path, |budget| refused.extend(exceeded_budget(budget, version, &pods)))
             .await?;
     }
     Ok(Some(PodsLeft { waiting: [refused, stopping].concat(), staying }))
+}
+
+/// Every server has budgets in the `version` of its evictions.
+fn budgets_path(version: &str, namespace: &str) -> String {
+    format!("/apis/policy/{version}/namespaces/{namespace}/poddisruptionbudgets")
 }

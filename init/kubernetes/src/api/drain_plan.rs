@@ -47,6 +47,20 @@ impl DrainedPod {
     pub(super) fn is_disrupted_later(&self) -> bool {
         self.is_healthy && self.treatment != PodTreatment::Evict
     }
+
+    /// Returns the name of a budget of its namespace, if that selects it. `version` is that of the API `policy`.
+    pub(super) fn budget_name(&self, budget: &Value, version: &str) -> Option<String> {
+        selects(&budget["spec"]["selector"], version, &self.labels).then(|| watch::key(budget).1)
+    }
+
+    /// Returns the refusal of its eviction, with the budgets that the server's `message` does not name.
+    pub(super) fn refusal(&self, message: &str, budgets: &[String]) -> String {
+        let (namespace, name) = (&self.namespace, &self.name);
+        if budgets.is_empty() {
+            return format!("pod {namespace}/{name}: {message}");
+        }
+        format!("pod {namespace}/{name} (disruption budgets: {}): {message}", budgets.join(", "))
+    }
 }
 
 fn treatment(pod: &Value, stays_off: bool) -> Option<PodTreatment> {
@@ -206,6 +220,19 @@ mod tests {
             *other.pointer_mut(path).unwrap() = "other".into();
             assert_eq!(check(&other, 1), None, "{path}");
         }
+    }
+
+    /// The bug: the server refuses a pod with two budgets, and names neither.
+    #[test]
+    fn a_refusal_names_the_pod_and_its_budgets() {
+        let bare = DrainedPod::of(&pod("", &Value::Null), false).unwrap();
+        let budgets = [("one", "web"), ("other", "db"), ("two", "web")].map(|(name, app)| {
+            json!({"metadata": {"name": name}, "spec": {"selector": {"matchLabels": {"app": app}}}})
+        });
+        let names: Vec<_> =
+            budgets.iter().filter_map(|budget| bare.budget_name(budget, "v1")).collect();
+        assert_eq!(bare.refusal("no", &names), "pod a/p (disruption budgets: one, two): no");
+        assert_eq!(bare.refusal("no", &[]), "pod a/p: no");
     }
 
     #[test]
