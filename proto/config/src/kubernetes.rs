@@ -109,13 +109,10 @@ fn refusal(
         return Some("is managed by Muster and cannot be changed");
     }
     let value = flags.get(flag)?.as_str();
-    let lists = |item: &str| value.split(',').any(|one| one.trim_matches([' ', '"']) == item);
-    // The forms of Go's `strconv.ParseBool`.
-    let is_false = ["0", "f", "false"].contains(&value.to_ascii_lowercase().as_str());
     let has_bridge = network.is_some_and(|network| network.has_bridge);
     let (is_refused, reason) = match (unit, flag) {
         (API_SERVER, "disable-admission-plugins") => {
-            (lists("NodeRestriction"), "cannot have NodeRestriction, which Muster enables")
+            (lists(value, "NodeRestriction"), "cannot have NodeRestriction, which Muster enables")
         }
         (API_SERVER, "admission-control") => {
             (true, "conflicts with Muster's plugins; use enable-admission-plugins")
@@ -131,31 +128,48 @@ fn refusal(
             "conflicts with the flags for OIDC",
         ),
         (API_SERVER, "requestheader-allowed-names") => (
-            !value.is_empty() && !lists("front-proxy-client"),
+            !value.is_empty() && !lists(value, "front-proxy-client"),
             "must have front-proxy-client, the name in Muster's certificate",
         ),
-        (CONTROLLER_MANAGER, "use-service-account-credentials") => {
-            (is_false, "must be true: the unit's own user lacks the rights of its controllers")
-        }
-        (CONTROLLER_MANAGER, "allocate-node-cidrs") => (has_bridge && is_false, NO_SUBNETS),
+        (CONTROLLER_MANAGER, "use-service-account-credentials") => (
+            is_false(value),
+            "must be true: the unit's own user lacks the rights of its controllers",
+        ),
+        (CONTROLLER_MANAGER, "allocate-node-cidrs") => (has_bridge && is_false(value), NO_SUBNETS),
         (CONTROLLER_MANAGER, "cidr-allocator-type") => {
-            (has_bridge && value != "RangeAllocator", NO_SUBNETS)
+            let needs_cloud = value == "CloudAllocator" || value.starts_with("IPAMFrom");
+            (has_bridge && needs_cloud, NO_SUBNETS)
         }
-        (CONTROLLER_MANAGER, "controllers") => {
-            let has = |sign: &str| {
-                lists(&format!("{sign}nodeipam")) || lists(&format!("{sign}node-ipam-controller"))
-            };
-            let allocates = !has("-") && (has("") || lists("*"));
-            (has_bridge && !allocates, NO_SUBNETS)
-        }
+        (CONTROLLER_MANAGER, "controllers") => (has_bridge && !has_node_ipam(value), NO_SUBNETS),
         (CONTROLLER_MANAGER, "node-cidr-mask-size") => (
-            network.is_some_and(|network| network.secondary.is_some()),
+            network.is_some_and(|network| network.secondary.is_some())
+                && flags.get("allocate-node-cidrs").is_none_or(|allocates| !is_false(allocates))
+                && flags.get("controllers").is_none_or(|controllers| has_node_ipam(controllers)),
             "conflicts with dual stack; use node-cidr-mask-size-ipv4 and node-cidr-mask-size-ipv6",
         ),
         (KUBELET, "container-runtime") => (value != "remote", "can only be remote"),
         _ => return None,
     };
     is_refused.then_some(reason)
+}
+
+fn lists(value: &str, item: &str) -> bool {
+    value.split(',').any(|one| one.trim_matches([' ', '"']) == item)
+}
+
+/// Knows the forms of Go's `strconv.ParseBool`.
+fn is_false(value: &str) -> bool {
+    ["0", "f", "false"].contains(&value.to_ascii_lowercase().as_str())
+}
+
+/// Returns true if this value of the flag `controllers` has the controller that gives subnets to nodes.
+fn has_node_ipam(controllers: &str) -> bool {
+    let has = |sign: &str| {
+        ["nodeipam", "node-ipam-controller"]
+            .iter()
+            .any(|name| lists(controllers, &format!("{sign}{name}")))
+    };
+    !has("-") && (has("") || lists(controllers, "*"))
 }
 
 /// Reports an address at which `musterd` or the other nodes could not reach a unit.
@@ -347,6 +361,7 @@ mod tests {
             (manager, "use-service-account-credentials", "false", Some("true")),
             (manager, "allocate-node-cidrs", "'0'", Some("true")),
             (manager, "cidr-allocator-type", "CloudAllocator", Some("RangeAllocator")),
+            (manager, "cidr-allocator-type", "IPAMFromCluster", Some("MultiCIDRRangeAllocator")),
             (manager, "controllers", "'*,-node-ipam-controller'", Some("'*,-ttl'")),
             (manager, "controllers", "job", Some("'job,nodeipam'")),
             (manager, "node-cidr-mask-size", "25", None),
@@ -356,7 +371,12 @@ mod tests {
             assert!(with(refused).unwrap_err().contains(flag), "{flag}");
             accepted.map(with).transpose().unwrap();
         }
-        let other = ClusterNetwork { has_bridge: false, secondary: None, ..network };
-        check(manager, "allocate-node-cidrs: false, node-cidr-mask-size: 25", &other).unwrap();
+        let other = ClusterNetwork { has_bridge: false, ..network };
+        for off in ["allocate-node-cidrs: false", "controllers: '*,-nodeipam'"] {
+            check(manager, &format!("{off}, node-cidr-mask-size: 25"), &other).unwrap();
+        }
+        check(manager, "node-cidr-mask-size: 25", &other).unwrap_err();
+        let single = ClusterNetwork { secondary: None, ..other };
+        check(manager, "node-cidr-mask-size: 25", &single).unwrap();
     }
 }
