@@ -326,6 +326,29 @@ mod tests {
         patched.check_new_flags(&none, None).unwrap_err();
     }
 
+    /// `check_new_flags` judges each patch alone, and only `config apply` and `config validate` call it.
+    #[test]
+    fn the_flags_of_the_api_server_are_judged_together_and_have_no_other_source() {
+        let with = |flag: &str| format!("{{apiServer: {{extraArgs: {{{flag}: a}}}}}}");
+        let two_files = |second: String| {
+            let first = format!("cluster: {}", with("authentication-config"));
+            ClusterConfig::parse(
+                &[("a.yaml".to_owned(), first), ("b.yaml".to_owned(), second)].into(),
+            )
+        };
+        let oidc = format!("cluster: {}", with("oidc-client-id"));
+        let patch = format!("patches: [{{match: {{name: a}}, patch: {{{oidc}}}}}]");
+        let refused = two_files(patch).unwrap_err().to_string();
+        assert!(refused.contains("patch.cluster"), "{refused}");
+        let merged = two_files(oidc).unwrap();
+        assert!(
+            merged.check_new_flags(&ClusterConfig::default(), None).unwrap_err().contains("OIDC")
+        );
+        let founder =
+            template_with("\ncluster:\n", "\ncluster:\n  apiServer: {extraArgs: {v: 2}}\n");
+        assert!(parse(&founder).err().unwrap().in_file("node.yaml").contains("apiServer"));
+    }
+
     /// The bug: the programs judged these without Muster's flags and accepted them. Then a unit did not start, or no
     /// new node became ready.
     #[test]

@@ -37,12 +37,14 @@ pub(crate) enum ConfigInputError {
          try: musterctl config import FILE for a document of Talos, musterd --check for node.yaml"
     )]
     MachineDocument(ConfigFilesError),
+    #[error("the configuration has flags that a cluster accepts only if it has them already\n{0}")]
+    RefusedFlags(String),
 }
 
 impl CommandError for ConfigInputError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Invalid(_) | Self::MachineDocument(_) => ExitCode::Config,
+            Self::Invalid(_) | Self::MachineDocument(_) | Self::RefusedFlags(_) => ExitCode::Config,
             _ => ExitCode::Failed,
         }
     }

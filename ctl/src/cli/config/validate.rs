@@ -1,11 +1,12 @@
 //! `config validate`: checks files without a cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_config::ClusterConfig;
 use serde::Serialize;
 
-use super::files;
+use super::files::{self, ConfigInputError};
 use crate::cli::failure::CommandFailure;
 use crate::output::{Printer, Render};
 
@@ -20,9 +21,18 @@ pub(crate) struct Validate {
 
 impl Validate {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let files = files::read_checked(&self.file)?;
-        Ok(out.show(&Valid { files: files.into_keys().collect() })?)
+        Ok(out.show(&check(&self.file)?)?)
     }
+}
+
+/// Judges the files as a first version, for a cluster whose network is not known.
+fn check(path: &Path) -> Result<Valid, ConfigInputError> {
+    let files = files::read_checked(path)?;
+    let config = ClusterConfig::parse(&files).map_err(ConfigInputError::Invalid)?;
+    config
+        .check_new_flags(&ClusterConfig::default(), None)
+        .map_err(ConfigInputError::RefusedFlags)?;
+    Ok(Valid { files: files.into_keys().collect() })
 }
 
 #[derive(Debug, Serialize)]
@@ -33,5 +43,24 @@ struct Valid {
 impl Render for Valid {
     fn prose(&self) -> String {
         "The configuration is valid.".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the file was valid, and `config apply` refused it.
+    #[test]
+    fn a_flag_that_conflicts_with_those_of_muster_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let with = |flag: &str| {
+            let text = format!("cluster: {{apiServer: {{extraArgs: {{{flag}: a}}}}}}");
+            std::fs::write(file.path(), text).unwrap();
+            check(file.path())
+        };
+        with("event-ttl").unwrap();
+        let refused = with("authorization-config").unwrap_err().to_string();
+        assert!(refused.contains("authorization-config conflicts"), "{refused}");
     }
 }
