@@ -10,6 +10,7 @@ use crate::spec::NodeSpec;
 ///
 /// Another pod network may have addresses outside of the subnet of pods. Then `interface_to` is asked for the way of
 /// the reply. That must be an interface for containers other than `node_interface`, which has the node's address.
+/// So a forged source can direct a reply only at a pod or a container; with an overlay, also at one of another node.
 pub(super) fn is_client(
     spec: &NodeSpec,
     source: IpAddr,
