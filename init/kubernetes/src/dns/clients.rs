@@ -1,34 +1,106 @@
 //! The sources that the server answers. Other machines on the link can reach its address too.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use muster_init::facts::is_container_interface;
+use tokio::time::Instant;
 
 use crate::spec::NodeSpec;
 
-/// Returns true for a pod or this machine.
+/// Age at which a verdict is checked again. An address may move to another interface.
+const VERDICT_TTL: Duration = Duration::from_secs(5);
+
+/// Time for which a client without a query stays known, and so needs no lookup during a flood.
+const CLIENT_IDLE_TIME: Duration = Duration::from_mins(5);
+
+/// Most lookups in one second. Each blocks the receive loop for an exchange with the kernel.
+const MAX_LOOKUPS: usize = 256;
+
+/// Most verdicts: the rejections of a flood within [`VERDICT_TTL`], and several times the pods of a node.
+const MAX_VERDICTS: usize = 4096;
+
+/// Returns true for this machine and the subnet of pods.
+pub(super) fn is_configured(spec: &NodeSpec, source: IpAddr) -> bool {
+    spec.network.pods.contains(source) || source == spec.address || source == spec.dns_address()
+}
+
+/// Returns true for a pod of another pod network, which may have addresses outside of the subnet of pods.
 ///
-/// Another pod network may have addresses outside of the subnet of pods. Then `interface_to` is asked for the way of
-/// the reply. That must be an interface for containers other than `node_interface`, which has the node's address.
-/// So a forged source can direct a reply only at a pod or a container; with an overlay, also at one of another node.
-pub(super) fn is_client(
+/// `interface_to` is asked for the way of the reply. That must be an interface for containers other than
+/// `node_interface`, which has the node's address. So a forged source can direct a reply only at a pod or a container;
+/// with an overlay, also at one of another node.
+pub(super) fn is_routed_to_pod(
     spec: &NodeSpec,
-    source: IpAddr,
     node_interface: Option<&str>,
     interface_to: impl FnOnce() -> Option<String>,
 ) -> bool {
-    if spec.network.pods.contains(source) || source == spec.address || source == spec.dns_address()
-    {
-        return true;
-    }
     node_interface.filter(|_| !spec.network.has_bridge).is_some_and(|own| {
         interface_to().is_some_and(|name| name != own && is_container_interface(&name))
     })
 }
 
+#[derive(Debug)]
+struct SourceVerdict {
+    is_client: bool,
+    checked_at: Instant,
+    used_at: Instant,
+}
+
+/// Recent verdicts by source. Limits the rate of lookups, so that forged sources cannot delay known pods.
+#[derive(Debug, Default)]
+pub(super) struct SourceCache {
+    verdicts: BTreeMap<IpAddr, SourceVerdict>,
+    /// Start of the second that `lookups` counts.
+    window: Option<Instant>,
+    lookups: usize,
+}
+
+impl SourceCache {
+    /// Returns a recent verdict, or that of `look_up`. Beyond the limit of lookups, a known source keeps its verdict
+    /// and any other is rejected.
+    pub(super) fn is_client(
+        &mut self,
+        source: IpAddr,
+        now: Instant,
+        look_up: impl FnOnce() -> bool,
+    ) -> bool {
+        if self.window.is_none_or(|start| now >= start + Duration::from_secs(1)) {
+            (self.window, self.lookups) = (Some(now), 0);
+            self.verdicts.retain(|_, verdict| {
+                now < verdict.used_at
+                    + if verdict.is_client { CLIENT_IDLE_TIME } else { VERDICT_TTL }
+            });
+        }
+        let may_look_up = self.lookups < MAX_LOOKUPS;
+        if let Some(verdict) = self.verdicts.get_mut(&source)
+            && (!may_look_up || now < verdict.checked_at + VERDICT_TTL)
+        {
+            verdict.used_at = now;
+            return verdict.is_client;
+        }
+        if !may_look_up {
+            return false;
+        }
+        self.lookups += 1;
+        let is_client = look_up();
+        // A new source displaces no known one.
+        if self.verdicts.len() < MAX_VERDICTS || self.verdicts.contains_key(&source) {
+            self.verdicts
+                .insert(source, SourceVerdict { is_client, checked_at: now, used_at: now });
+        }
+        is_client
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
+
+    const POD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 7));
 
     /// The bug: the default pools of Calico and Cilium got no answer.
     #[test]
@@ -45,9 +117,44 @@ mod tests {
         ] {
             let mut spec = NodeSpec::example();
             spec.network.has_bridge = has_bridge;
-            let source = [192, 168, 0, 7].into();
-            let found = is_client(&spec, source, own, || route.map(str::to_owned));
+            assert!(!is_configured(&spec, POD) && is_configured(&spec, spec.address));
+            let found = is_routed_to_pod(&spec, own, || route.map(str::to_owned));
             assert_eq!(found, expected, "{own:?} {route:?}");
+        }
+    }
+
+    #[test]
+    fn a_verdict_is_kept_for_a_few_seconds() {
+        for first in [true, false] {
+            let (mut cache, start) = (SourceCache::default(), Instant::now());
+            assert_eq!(cache.is_client(POD, start, || first), first);
+            assert_eq!(cache.is_client(POD, start + VERDICT_TTL / 2, || !first), first);
+            assert_eq!(cache.is_client(POD, start + VERDICT_TTL, || !first), !first);
+        }
+    }
+
+    /// The bug: each forged packet blocked the receive loop for a lookup. With an overlay, such a source may be a client.
+    #[test]
+    fn a_flood_causes_few_lookups_and_displaces_no_known_pod() {
+        for is_routed in [false, true] {
+            let (mut cache, mut now) = (SourceCache::default(), Instant::now());
+            assert!(cache.is_client(POD, now, || true));
+            let mut forged = (1..u32::MAX).map(|bits| IpAddr::from(bits.to_be_bytes()));
+            for _ in 0..30 {
+                now += Duration::from_secs(1);
+                let mut lookups = 0;
+                for source in forged.by_ref().take(2 * MAX_LOOKUPS) {
+                    cache.is_client(source, now, || {
+                        lookups += 1;
+                        is_routed
+                    });
+                }
+                assert_eq!(lookups, MAX_LOOKUPS);
+                assert!(cache.is_client(POD, now, || false));
+                assert!(cache.verdicts.len() <= MAX_VERDICTS);
+            }
+            assert!(cache.is_client(POD, now + CLIENT_IDLE_TIME, || true));
+            assert_eq!(cache.verdicts.len(), 1);
         }
     }
 }

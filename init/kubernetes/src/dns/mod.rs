@@ -30,6 +30,7 @@ use tracing::warn;
 
 use self::answer::{Protocol, Reply};
 use self::client_tasks::ClientTasks;
+use self::clients::SourceCache;
 use self::last_zone::LastZone;
 use self::objects::{EndpointSlice, Service};
 use self::zone::Zone;
@@ -76,6 +77,7 @@ pub struct DnsServer {
     upstreams: Sender<Vec<SocketAddr>>,
     /// Name of the interface with the node's address. Only another pod network needs it.
     node_interface: Sender<Option<String>>,
+    sources: Mutex<SourceCache>,
     warned_at: Mutex<Option<Instant>>,
 }
 
@@ -99,6 +101,7 @@ impl DnsServer {
             last_zone,
             upstreams: Sender::default(),
             node_interface: Sender::default(),
+            sources: Mutex::default(),
             warned_at: Mutex::default(),
         })
     }
@@ -188,13 +191,15 @@ impl DnsServer {
 
     /// Returns true for a pod or this machine. Warns of any other source.
     fn is_client(&self, source: IpAddr) -> bool {
+        let spec = Arc::clone(&self.specs.borrow());
+        if clients::is_configured(&spec, source) {
+            return true;
+        }
         let route = || kernel::interface_to(source, self.udp.as_fd());
-        if clients::is_client(
-            &self.specs.borrow(),
-            source,
-            self.node_interface.borrow().as_deref(),
-            route,
-        ) {
+        let look_up =
+            || clients::is_routed_to_pod(&spec, self.node_interface.borrow().as_deref(), route);
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        if sources.is_client(source, Instant::now(), look_up) {
             return true;
         }
         let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
