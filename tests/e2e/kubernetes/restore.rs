@@ -1,13 +1,13 @@
 //! A new cluster from the snapshot of one whose keys were rotated. Its machine runs a containerd of its own, and the clock
-//! of its `musterd` is two hours ahead.
+//! of its `musterd` is two hours ahead. Its DNS for pods is disabled.
 
 use std::fs;
 
 use anyhow::{Result, ensure};
 use muster_tests::lab::AddressFamilies;
-use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, scenario};
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 
-use super::kubectl::{Kubectl, until_ready};
+use super::kubectl::{Kubectl, until_ready, until_shown};
 use super::machine::shell;
 use super::manifests::{config_map, set_manifests, until_applied};
 use super::rotation::{NEW_KEY, READ_SECRET};
@@ -60,6 +60,7 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
         let (mut document, config) = (new.document()?, new.config.clone());
         let key = fs::read_to_string(old.operator.dir().join(NEW_KEY))?;
         document["cluster"]["secretboxEncryptionSecret"] = key.trim().into();
+        document["cluster"]["network"]["dns"]["disabled"] = true.into();
         document["machine"]["kubernetes"]["criSocket"] = SOCKET.into();
         new.write_config(&config, &document)?;
         new.node("cp-1").host.set_clock(2 * 3600)?;
@@ -78,7 +79,25 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
         let units = new.run("services")?.success()?;
         ensure!(units.contains("kubelet") && !units.contains("containerd"), "{units}");
         new.until_shown("image list", "runs no containerd")?;
-        kubectl.until_served()
+        the_workload_is_served_without_dns(&new, &kubectl)
     });
+    Ok(())
+}
+
+fn the_workload_is_served_without_dns(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
+    let service = kubectl.run("get service web -o jsonpath={.spec.clusterIP}")?.success()?;
+    let get =
+        format!("exec deployment/web -- timeout 5 wget -qO- http://[{}]/hostname", service.trim());
+    eventually("the service", || kubectl.run(&get)?.success())?;
+    // The usual address of a DNS service that the operator installs.
+    until_shown("fd00:96::a", || kubectl.run("exec deployment/web -- cat /etc/resolv.conf"))?;
+    let host = &cluster.node("cp-1").host;
+    let addresses = shell(host, "ip address")?.success()?;
+    ensure!(
+        !["169.254.20.10", "fda9:fe14::10"].iter().any(|own| addresses.contains(own)),
+        "{addresses}"
+    );
+    let listening = shell(host, "ss -Hlntu 'sport = :53'")?.success()?;
+    ensure!(listening.trim().is_empty(), "{listening}");
     Ok(())
 }
