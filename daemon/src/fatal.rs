@@ -25,7 +25,11 @@ pub enum FatalError {
     /// Like `StateDir`, for a fault that may pass: it is locked, or its disk is full, read-only or not mounted.
     #[error("state directory {}: {problem}", path.display())]
     StateUnavailable { path: PathBuf, problem: String },
-    #[error("this node was removed from the cluster; to join as a new node, move {} away and start musterd", .0.display())]
+    #[error(
+        "this node was removed from the cluster; to join as a new node, move {} away and start musterd\n\
+         if it ran Kubernetes, pods may still run; reboot the machine to end them",
+        .0.display()
+    )]
     Removed(PathBuf),
     /// Something that this machine may get later.
     #[error("{0}")]

@@ -317,6 +317,16 @@ mod tests {
         assert_eq!(fs::read_to_string(path.join("format")).unwrap(), "1\n");
     }
 
+    /// The process that wrote the fence may have died before it killed the containers.
+    #[test]
+    fn a_fenced_directory_is_refused_with_a_warning_of_pods() {
+        let (_root, path) = fresh();
+        drop(StateDir::open(&path).unwrap());
+        fs::write(path.join(FENCED), "").unwrap();
+        let refused = StateDir::check(&path).unwrap_err().operator_message();
+        assert!(refused.contains("pods may still run; reboot"), "{refused}");
+    }
+
     #[test]
     fn a_second_daemon_is_refused() {
         let (_root, path) = fresh();
