@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/muster
+cache=${XDG_CACHE_HOME:-$(echo ~)/.cache}/muster
 programs=$cache/kubernetes-${1-}
 
 # Takes some minutes.
@@ -40,7 +40,10 @@ build_oldest() (
   # Without cloud providers, inlining and debug information it takes less time.
   GOGC=400 go build -tags providerless -gcflags 'all=-l -dwarf=false' -ldflags "${flags[*]}" -o "$work/bin/" \
     ./cmd/kube{let,adm,ctl,-apiserver,-controller-manager,-scheduler,-proxy}
-  mv "$work/bin" "$programs"
+  # A move to another file system may be interrupted.
+  rm -rf "$programs.new"
+  mv "$work/bin" "$programs.new"
+  mv "$programs.new" "$programs"
 )
 
 need_root

@@ -44,10 +44,11 @@ step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'other versions, two defects of the past, drivers' finish_background target/background.log
+step 'floods' run_tests 'test(/^floods::/)'
 
 # These tests leave enough time for the build of the oldest Kubernetes.
 [[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
-step 'unit, model, store and lab tests' run_tests 'not binary(kubernetes)'
+step 'unit, model, store and lab tests' run_tests 'not (binary(kubernetes) | test(/^floods::/))'
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
   MUSTER_THREE_SERVERS=1 step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 else
