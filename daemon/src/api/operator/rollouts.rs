@@ -307,4 +307,22 @@ mod tests {
         }
         assert_eq!(parse(0, Action::Pause).unwrap_err().kind, RefusalKind::Stale);
     }
+
+    /// `musterctl` repeats the call after a lost answer, and must get the rollout.
+    #[test]
+    fn the_repetition_of_an_abort_reaches_the_state() {
+        let mut replica = TestReplica::with_etcd(3);
+        let by = muster_state::fixtures::by(muster_state::fixtures::ADMIN);
+        let kind = Some(Kind::RestartNode(wire::disruption::RestartNode {}));
+        let disruption = Some(wire::Disruption { kind });
+        let start = wire::StartRolloutRequest { nonce: 1, disruption, ..Default::default() };
+        let start = parse_start(&replica.state, by, start).unwrap();
+        replica.done(Command::StartRollout(Box::new(start)));
+        let (id, action) = (replica.index.0, Action::Abort.into());
+        let request = wire::ControlRolloutRequest { id, action, ..Default::default() };
+        let abort = parse_control(&replica.state, by, &request).unwrap().unwrap();
+        replica.done(Command::ControlRollout(abort.clone()));
+        assert!(replica.state.rollout().is_none());
+        assert_eq!(parse_control(&replica.state, by, &request).unwrap(), Some(abort));
+    }
 }
