@@ -72,5 +72,4 @@ case ${1-} in
 esac
 export MUSTER_PREPARED=kubernetes-$1
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
-export MUSTER_THREE_SERVERS=1
 in_memory cargo nextest run --locked --workspace --profile ci --no-capture -E 'binary(kubernetes)' "${@:2}"

@@ -50,7 +50,7 @@ step 'floods' run_tests 'test(/^floods::/)'
 [[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
 step 'unit, model, store and lab tests' run_tests 'not (binary(kubernetes) | test(/^floods::/))'
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
-  MUSTER_THREE_SERVERS=1 step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
+  step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 else
   step 'build of Kubernetes 1.20.2' finish_background target/background.log
   step 'upgrade of Kubernetes 1.20.2' tests/kubernetes-versions.sh oldest upgrade::

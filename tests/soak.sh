@@ -64,7 +64,7 @@ step 'rotation of the keys of Kubernetes' \
 step 'a release with a broken kubelet' \
   in_memory env MUSTER_FALLBACK=1 cargo test --locked --workspace --test kubernetes upgrade:: -- --nocapture
 for parts in oldest newest upgrade; do
-  step "Kubernetes: $parts" tests/kubernetes-versions.sh $parts
+  step "Kubernetes: $parts" env MUSTER_THREE_SERVERS=1 tests/kubernetes-versions.sh $parts
 done
 step 'upgrades in every order, mixed founders, the previous musterctl' env MUSTER_UPGRADES=all timeout 1h \
   cargo test --locked --workspace --test group versions:: -- --nocapture
