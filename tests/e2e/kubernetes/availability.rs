@@ -11,7 +11,9 @@ use muster_tests::ctl::CommandOutput;
 use muster_tests::dns::TestDnsServer;
 use muster_tests::lab::{AddressFamilies, Lab, inside};
 use muster_tests::recovery::{confirm, plan_at};
-use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, report};
+use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scenario, report};
+use muster_types::kubernetes::API_SERVER_PORT;
+use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
 use serde_json::Value;
 
 use super::kubectl::{Kubectl, Pod, until_ready, until_shown};
@@ -114,8 +116,8 @@ fn no_write_fails_during_a_renewal(cluster: &LabCluster) -> Result<()> {
     for name in cluster.nodes.keys() {
         before.extend(eventually("the first certificates", || certificates(cluster, name))?);
     }
-    let is_fresh =
-        "openssl s_client -connect 127.0.0.1:6443 </dev/null | openssl x509 -checkend 72000";
+    let etcds = || ["cp-1", "cp-2", "cp-3"].map(|name| pid(&cluster.node(name).host, "etcd").ok());
+    let first_etcds = etcds();
     let renew = || {
         cluster.nodes.values().try_for_each(|node| node.host.set_clock(0))?;
         for (name, node) in &cluster.nodes {
@@ -123,14 +125,25 @@ fn no_write_fails_during_a_renewal(cluster: &LabCluster) -> Result<()> {
                 let after = certificates(cluster, name)?;
                 ensure!(after.is_disjoint(&before), "{name}: {:?}", after.intersection(&before));
                 if name != "worker-1" {
-                    shell(&node.host, is_fresh)?.success()?;
+                    serves_new_certificates(&node.host)?;
                 }
                 Ok(())
             })?;
         }
+        ensure!(etcds() == first_etcds, "an etcd has restarted");
         Ok(())
     };
     repeat_during(|| write(&local)?.success().map(drop), renew)
+}
+
+/// Checks that the API server and etcd present certificates of the last four hours.
+fn serves_new_certificates(host: &LabHost) -> Result<()> {
+    for (port, days) in [(API_SERVER_PORT, 1), (ETCD_CLIENT_PORT, 7), (ETCD_PEER_PORT, 7)] {
+        let served = format!("openssl s_client -connect {}:{port} </dev/null", host.address());
+        let left = (days * 24 - 4) * 3600;
+        shell(host, &format!("{served} | openssl x509 -checkend {left}"))?.success()?;
+    }
+    Ok(())
 }
 
 fn names_and_writes_are_served_while_a_node_dies(

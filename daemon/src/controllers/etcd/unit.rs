@@ -34,6 +34,10 @@ use muster_types::error::chain;
 /// Time after which an unchanged spec is submitted again.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Age at which etcd's certificates are replaced, as those of the other units are. So they are always valid for more
+/// than six days.
+const RENEWAL_AGE: Duration = Duration::from_hours(12);
+
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
@@ -68,6 +72,7 @@ pub struct EtcdUnitController {
 /// Certificates of one etcd member, and the names they were issued for.
 #[derive(Debug)]
 struct Leaves {
+    issued_at: SystemTime,
     name: NodeName,
     addresses: Vec<IpAddr>,
     server: (LeafCertificate, KeyPair),
@@ -293,6 +298,7 @@ impl Leaves {
         let name = member.name.clone();
         let common_name = etcd_clients::common_name(&member.id.short());
         Ok(Self {
+            issued_at: now,
             server: issue(&CertificateProfile::EtcdServer {
                 name: name.clone(),
                 addresses: addresses.clone(),
@@ -325,6 +331,7 @@ impl Leaves {
         let leaves = [&self.server, &self.peer, &self.client];
         self.name != member.name
             || self.addresses != addresses
+            || self.issued_at + RENEWAL_AGE <= now
             || leaves.iter().any(|(leaf, _)| leaf.is_due(now))
     }
 
