@@ -42,7 +42,8 @@ pub(crate) fn for_holder(
     let rollout = state.rollout()?;
     let found = rollout.nodes.iter().find(|found| found.node == node)?;
     let NodeProgress::Disrupted { instance } = found.progress else { return None };
-    let has_pods = rollout.disruption.needs_drain() && state.kubernetes().is_some();
+    let has_pods =
+        rollout.draining().any(|holder| holder.node == node) && state.kubernetes().is_some();
     let undrained = drains.get(&(node, found.since)).cloned();
     let undrained =
         undrained.unwrap_or_else(|| has_pods.then(|| "the drain has not begun".to_owned()));
@@ -88,7 +89,8 @@ fn order(
                 Some(UpgradeStage::Kubelets) | None => Stage::Unspecified,
             };
             let release = release.as_bytes().to_vec();
-            return DisruptRequest { release, starts_twice, stage: last.into(), ..order };
+            let drain = node.needs_drain.then_some(drain.into());
+            return DisruptRequest { release, starts_twice, stage: last.into(), drain, ..order };
         }
         Disruption::Reboot { os } => {
             Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })

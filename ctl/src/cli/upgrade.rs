@@ -33,7 +33,7 @@ pub(crate) struct Upgrade {
     #[arg(long, value_name = "VERSION")]
     release: Option<String>,
     /// Instead, the newest release that has this version of Kubernetes, such as 1.35 or 1.35.2
-    #[arg(long, value_name = "VERSION", conflicts_with_all = ["release", "os", "drain_policy"], value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["release", "os"], value_parser = NonEmptyStringValueParser::new())]
     kubernetes: Option<String>,
     /// Architecture of the release and of the selected nodes [default: that of the control plane]
     #[arg(long, value_name = "NAME", conflicts_with = "os", value_parser = ["x86_64", "aarch64"])]
@@ -47,8 +47,11 @@ pub(crate) struct Upgrade {
     /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
     #[arg(long, value_name = "TARGET", conflicts_with = "release", value_parser = NonEmptyStringValueParser::new())]
     os: Option<String>,
-    /// With --os: treatment of a node that is not drained after half of the deadline
-    #[arg(long, value_enum, value_name = "POLICY", default_value_t, conflicts_with = "release")]
+    /// Keep the pods on a node whose kubelet gets another minor version; it may restart their containers
+    #[arg(long, conflicts_with_all = ["os", "drain_policy"])]
+    no_drain: bool,
+    /// Treatment of a node that is not drained after half of the deadline
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t)]
     drain_policy: DrainPolicy,
     #[command(flatten)]
     start: Start,
@@ -79,10 +82,10 @@ impl Upgrade {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        self.start.drain_policy = self.drain_policy;
         match self.command {
             Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
             None if let Some(os) = self.os.clone() => {
-                self.start.drain_policy = self.drain_policy;
                 self.start.run(Kind::Reboot(Reboot { os }), api, out).await
             }
             None => {
@@ -93,6 +96,7 @@ impl Upgrade {
                     architecture: self.architecture.unwrap_or_default(),
                     retries_failed: self.retry_failed,
                     allows_downgrade: self.allow_downgrade,
+                    skips_drain: self.no_drain,
                 };
                 self.start.run(Kind::Upgrade(release), api, out).await
             }

@@ -1,5 +1,6 @@
 //! Disruptions of this node that a rollout orders: restarts, upgrades and reboots.
 
+mod drain;
 mod former_programs;
 mod job;
 pub mod kubernetes;
@@ -52,6 +53,7 @@ pub struct DisruptionExecutor {
     stages: Stages,
     pub paths: Arc<NodePaths>,
     preparation: Job,
+    drain: drain::DrainLatch,
     reboot: reboot::RebootJobs,
     /// Log index of the state that the units were started with. The maximum on a worker, which asks for a current one.
     first_index: AtomicU64,
@@ -95,6 +97,7 @@ impl DisruptionExecutor {
                 stages,
                 paths,
                 preparation,
+                drain: drain::DrainLatch::default(),
                 reboot,
                 first_index,
             },
@@ -124,7 +127,7 @@ impl DisruptionExecutor {
             }
             Some(Action::Reboot(order)) => end_boot((order, PowerAction::Reboot)).await,
             Some(Action::Shutdown(order)) => end_boot((order, PowerAction::PowerOff)).await,
-            Some(Action::Reset(order)) => reboot::drained(order),
+            Some(Action::Reset(order)) => drain::progress(order.drain()),
             Some(Action::Rotate(_)) => self.load_keys(request),
         };
         let (result, failure) = match progress {
@@ -225,8 +228,13 @@ impl DisruptionExecutor {
         let Some(release) = Digest::from_slice(release) else {
             return DisruptionProgress::Failed("the digest of the release is malformed".to_owned());
         };
+        let attempt = (request.rollout, request.granted_ms);
         let order = UpgradeOrder {
-            attempt: (request.rollout, request.granted_ms),
+            attempt,
+            drain: match request.drain {
+                Some(_) => self.drain.update(attempt, request.drain()),
+                None => DisruptionProgress::Done,
+            },
             release,
             is_rollback: request.action.is_some(),
             is_new: request.instance == self.instance,

@@ -106,15 +106,6 @@ async fn switch(
     run_driver(config_dir, "apply", os).await
 }
 
-/// Reports the progress of a drain.
-pub(super) fn drained(order: &Reboot) -> DisruptionProgress {
-    match order.drain() {
-        Drain::Unspecified => DisruptionProgress::Working,
-        Drain::Done => DisruptionProgress::Done,
-        Drain::Cancelled => DisruptionProgress::Failed(NOT_DRAINED.to_owned()),
-    }
-}
-
 async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgress {
     let action = driver_action(action);
     info!(action, "a rollout calls the driver of this machine");

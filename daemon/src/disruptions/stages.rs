@@ -71,7 +71,10 @@ fn next(
     now: Instant,
 ) -> StageAction {
     let Some(trial) = trial.filter(|trial| trial.attempt == order.attempt) else {
-        return StageAction::Begin;
+        return match &order.drain {
+            DisruptionProgress::Done => StageAction::Begin,
+            drain => StageAction::Report(drain.clone()),
+        };
     };
     if let Some(failure) = &trial.failure {
         return StageAction::Report(DisruptionProgress::Failed(failure.clone()));
@@ -207,6 +210,7 @@ mod tests {
     fn order(stage: UpgradeStage, deadline: Duration) -> UpgradeOrder {
         UpgradeOrder {
             attempt: (1, 1),
+            drain: Done,
             release: Digest::of(b""),
             is_rollback: false,
             is_new: true,
@@ -234,6 +238,8 @@ mod tests {
             next(&order, trial, &kubelet(pid), begun + Duration::from_secs(seconds))
         };
         assert_eq!(decide(None, Accepted, Some(8), 0), Begin, "musterd has restarted");
+        let undrained = UpgradeOrder { drain: Working, ..order(Kubelets, Duration::ZERO) };
+        assert_eq!(next(&undrained, None, &kubelet(Some(7)), begun), Report(Working));
         let earlier = StageTrial { attempt: (1, 0), before: kubelet(None), failure: None, begun };
         assert_eq!(decide(Some(&earlier), Open, Some(8), 0), Begin);
         for pid in [Some(7), None] {

@@ -61,6 +61,8 @@ pub enum TrialReadiness {
 pub struct UpgradeOrder {
     /// The rollout, and the time at which the node got the slot. Identifies the attempt.
     pub attempt: (u64, i64),
+    /// Progress of the node's drain. The node changes nothing until it is done.
+    pub drain: DisruptionProgress,
     /// Digest of the release's manifest.
     pub release: Digest,
     /// True to leave that release, for the one before it.
@@ -143,6 +145,7 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
             "it returned to {}: {}",
             status.version, fallback.reason
         ))),
+        None if order.drain != DisruptionProgress::Done => Action::Report(order.drain.clone()),
         None => Action::Install,
     }
 }

@@ -23,7 +23,7 @@ use crate::fixtures::{
     ADMIN, START, TestReplica, address, admit, by, create, etcd_id, found, founding_token, grant,
     id, key, name, operator_key, release, report, token_id, verifier,
 };
-use crate::rollout::samples::{newer_starts, reencryption, start_in_stages};
+use crate::rollout::samples::{newer_starts, reencryption, starts_in_stages};
 use crate::tests::{events, image_archives};
 use crate::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, MemberReport, Operator,
@@ -148,7 +148,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     ];
     commands.extend(commands_of_level_two());
     commands.extend(crate::rollout::samples::commands());
-    commands.extend(newer_starts().into_iter().chain(reencryption()).chain([start_in_stages()]));
+    commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The highest level that this version supports.
-const RELEASED: FeatureLevel = FeatureLevel(3);
+const RELEASED: FeatureLevel = FeatureLevel(4);
 
 /// The level of [`Command::RecordEvent`].
 pub const EVENTS: FeatureLevel = FeatureLevel(3);
@@ -31,6 +31,9 @@ pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 
 /// The level of archives of images that every node keeps.
 const IMAGE_ARCHIVES: FeatureLevel = FeatureLevel(3);
+
+/// The level of upgrades that drain nodes.
+pub const UPGRADE_DRAINS: FeatureLevel = FeatureLevel(4);
 
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
@@ -51,6 +54,7 @@ impl Command {
             Self::Report(MemberReport { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
+            Self::StartRollout(start) if !start.drains.is_empty() => UPGRADE_DRAINS,
             Self::StartRollout(start) => rollout_level(start),
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
             Self::RecordEvent(_) => EVENTS,

@@ -13,7 +13,7 @@ use muster_tests::writers::BackgroundWriters;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, report, scenario, until};
 use serde_json::Value;
 
-/// Returns the highest feature level that a control-plane node supports: only the new program has 4.
+/// Returns the highest feature level that a control-plane node supports: only the new program has 5.
 fn newest_level(cluster: &LabCluster) -> Result<Value> {
     Ok(cluster.ctl(&["version", "-o", "json"])?.json()?["featureLevels"].clone())
 }
@@ -69,7 +69,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         ensure!(seen.len() == 4 && seen.iter().all(|away| away.len() < 2), "{seen:?}");
         let levels = newest_level(&cluster)?;
         ensure!(
-            levels["newest"] == 4 && levels["behind"].as_array().is_some_and(Vec::is_empty),
+            levels["newest"] == 5 && levels["behind"].as_array().is_some_and(Vec::is_empty),
             "{levels}"
         );
         cluster.ctl(&["release", "remove", "0.2.0"])?.success()?;
@@ -85,7 +85,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         })?;
         cluster.run("rollback --settle 1s --watch")?.success()?;
         eventually("the installed program on every node", || {
-            ensure!(newest_level(&cluster)?["newest"] == 3);
+            ensure!(newest_level(&cluster)?["newest"] == 4);
             Ok(())
         })?;
 

@@ -236,7 +236,7 @@ impl Upgrade {
         self.cluster.ctl_at(newer, &revoke)?.success()?;
         // To revoke it again is the command to delete it.
         let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
-        ensure!(refused.contains("needs feature level 4 and the cluster uses 3"), "{refused}");
+        ensure!(refused.contains("needs feature level 5 and the cluster uses 4"), "{refused}");
         ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
         Ok(id.to_owned())
     }

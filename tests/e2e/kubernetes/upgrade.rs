@@ -20,6 +20,9 @@ use super::machine::minor;
 /// The newest minor version that `musterd` knows.
 const NEWEST_MINOR: u32 = 37;
 
+/// The line of kubectl that lists the containers of the workload.
+const CONTAINERS: &str = "get pods -o jsonpath={..containerID}";
+
 /// Copies the installed kubelet, with this minor version in place of its own. Returns the copy and its version.
 ///
 /// kubelet writes its version into its Node, so a script cannot change that. The version is a plain string in the
@@ -126,8 +129,6 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         start_with_slots(&mut cluster)?;
         let kubectl = Kubectl::new(&cluster, &["--embed"])?;
         kubectl.deploy::<2>()?;
-        let line = "get pods -o jsonpath={..containerID}";
-        let containers = kubectl.run(line)?.success()?;
         let present = minor()?;
         let next = present + 1;
         let is_relabelled = real.is_none();
@@ -146,6 +147,7 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         until_minors(&cluster, [&[next]; 3])?;
         until_nodes_report(&kubectl, next)?;
         images::until_released(&cluster)?;
+        let containers = kubectl.run(CONTAINERS)?.success()?;
         // Newer versions serve no API by default that the next two remove.
         if present == 20 && is_relabelled {
             kubectl.run("get ingresses.v1beta1.extensions")?.success()?;
@@ -162,12 +164,12 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         if std::env::var_os("MUSTER_FALLBACK").is_some() {
             if is_relabelled {
                 a_rollback_has_stages(&cluster, next)?;
-                cluster.run(&format!("{upgrade} --allow-outage"))?.success()?;
+                cluster.run(&format!("{upgrade} --allow-outage --no-drain"))?.success()?;
             }
             a_broken_kubelet_is_undone(&cluster, next)?;
         }
         kubectl.until_served()?;
-        kubectl.until(line, &containers)?;
+        kubectl.until(CONTAINERS, &containers)?;
         a_new_package_leaves_kubernetes_as_it_is(&mut cluster, next)
     });
 }
@@ -182,17 +184,51 @@ fn upgrade_after_a_canary(
     let next = present + 1;
     let (outage, servers) =
         if is_redundant { ("", vec![present, next]) } else { (" --allow-outage", vec![next]) };
+    let (pods, containers) = (kubectl.deploy::<2>()?, kubectl.run(CONTAINERS)?.success()?);
+    kubectl
+        .run("create poddisruptionbudget both --selector=app=web --min-available=2")?
+        .success()?;
     under_load(cluster, kubectl, &format!("{upgrade} --canary 1{outage}"))?.success()?;
     // The new release has started twice by now, so the stage is on the node's disk.
     until_minors(cluster, [&servers, &[present], &[present]])?;
     cluster.run("rollout resume")?.success()?;
-    in_order(cluster, next, || {
+    let follow = || {
         let watch = "rollout status --watch";
         // The only API server has had its turn.
         let output =
             if is_redundant { under_load(cluster, kubectl, watch) } else { cluster.run(watch) };
         output?.success()
-    })
+    };
+    std::thread::scope(|scope| {
+        let rollout = scope.spawn(|| in_order(cluster, next, follow));
+        let is_held = a_budget_holds_a_kubelet_back(cluster, kubectl, &containers);
+        kubectl.run("delete poddisruptionbudget both")?.success()?;
+        is_held.and(rollout.join().map_err(|_| anyhow!("the rollout panicked"))?)
+    })?;
+    kubectl.until("get nodes -o jsonpath={..unschedulable}", "")?;
+    for new in kubectl.deploy::<2>()? {
+        ensure!(pods.iter().all(|old| old.name != new.name), "{} was not evicted", new.name);
+    }
+    Ok(())
+}
+
+/// The stages before have left the containers running.
+fn a_budget_holds_a_kubelet_back(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+    containers: &str,
+) -> Result<()> {
+    let present = minor()?;
+    eventually("the controllers", || {
+        let [_, controllers, _] = minors_by_stage(cluster)?;
+        ensure!(controllers.contains(&(present + 1)), "{controllers:?}");
+        Ok(())
+    })?;
+    cluster.until_shown("rollout status", "budget both")?;
+    let line = "get nodes --field-selector=spec.unschedulable=true -o jsonpath={..kubeletVersion}";
+    let versions = kubectl.run(line)?.success()?;
+    ensure!(versions.contains(&format!("v1.{present}.")), "cordoned: {versions}");
+    kubectl.until(CONTAINERS, containers)
 }
 
 /// The bug: the rollback began, and the older kubelet did not start.
@@ -224,7 +260,7 @@ fn a_broken_kubelet_is_undone(cluster: &LabCluster, minor: u32) -> Result<()> {
         ("0.5.0", minor + 1, "cp-1", "kubelet returned to the former programs"),
     ] {
         import_relabelled(cluster, release, minor, &lines)?;
-        let options = "--settle 1s --deadline 60s --allow-outage";
+        let options = "--settle 1s --deadline 60s --allow-outage --no-drain";
         cluster.run(&format!("upgrade --release {release} -n {nodes} {options}"))?.success()?;
         cluster.until_shown("rollout status", result)?;
         cluster.until_healthy()?;
@@ -235,7 +271,7 @@ fn a_broken_kubelet_is_undone(cluster: &LabCluster, minor: u32) -> Result<()> {
     // It takes the slot of the kubelet that runs.
     cluster.run("release remove 0.2.1")?.success()?;
     import_relabelled(cluster, "0.6.0", minor + 1, "")?;
-    let corrected = "upgrade --release 0.6.0 -n cp-1 --settle 1s --allow-outage --watch";
+    let corrected = "upgrade --release 0.6.0 -n cp-1 --settle 1s --allow-outage --no-drain --watch";
     cluster.run(corrected)?.success()?;
     until_minors(cluster, [&[minor + 1], &[minor + 1], &[minor, minor + 1]])
 }
@@ -282,5 +318,9 @@ fn wrong_plans_are_refused(cluster: &LabCluster, next: u32) -> Result<()> {
     ensure_refused(cluster, "--release 0.2.0", "unknown flag")?;
     configure(cluster, &keys)?;
     let line = "upgrade --release 0.2.0 --allow-outage --dry-run";
-    eventually("the plan", || cluster.run(line)?.success().map(drop))
+    eventually("the plan", || cluster.run(line)?.success())?;
+    cluster.until_shown(line, &format!("{} nodes will be drained", cluster.nodes.len()))?;
+    let plan = cluster.run(&format!("{line} --no-drain"))?;
+    ensure!(plan.code == Some(0) && !plan.err.contains("drained"), "{plan:?}");
+    Ok(())
 }

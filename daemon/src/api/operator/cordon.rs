@@ -146,14 +146,13 @@ impl OperatorContext {
         found: Option<CordonOwner>,
     ) -> Result<Option<CordonOwner>, Status> {
         let state = self.current().await?;
-        let holder = state.rollout().filter(|rollout| {
-            rollout.disruption.needs_drain() && rollout.disrupted().any(|held| held.node == node)
-        });
+        let holder =
+            state.rollout().filter(|rollout| rollout.draining().any(|held| held.node == node));
         match UncordonOutcome::decide(found.as_ref(), holder.is_some()) {
             UncordonOutcome::Remove => Ok(None),
             UncordonOutcome::HandOver => Ok(Some(CordonOwner::Rollout)),
             UncordonOutcome::Refuse => Err(Status::failed_precondition(format!(
-                "rollout {} has cordoned {} for the restart of its machine, and uncordons it afterwards\n\
+                "rollout {} has cordoned {} for its disruption, and uncordons it afterwards\n\
                  try: `musterctl rollout status`, or `musterctl rollout abort`",
                 holder.map(|rollout| rollout.id).unwrap_or_default(),
                 self.name(&node)

@@ -8,9 +8,11 @@ use muster_kubernetes::units::{check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
 use muster_messages::operator::kubernetes_node::RollbackTarget;
+use muster_state::ClusterState;
+use muster_state::command::StartRollout;
+use muster_state::feature_level::UPGRADE_DRAINS;
 use muster_state::rollout::Disruption;
-use muster_state::{ClusterState, Rollout};
-use muster_types::kubernetes::{API_SERVER, UpgradeStage};
+use muster_types::kubernetes::{API_SERVER, KUBELET, UpgradeStage};
 use muster_types::text::counted;
 use tonic::Status;
 
@@ -20,13 +22,13 @@ use super::kubernetes_status::running_units;
 
 impl OperatorContext {
     /// Refuses a plan that would break the skew policy of Kubernetes. Returns warnings: removed APIs that are in use,
-    /// and nodes that could not be checked. Also the first stage, if the plan needs stages.
+    /// and nodes that could not be checked. Adds the stages and the drains that the plan needs.
     pub(super) async fn check_kubernetes_upgrade(
         &self,
         caller: &CallContext,
-        (state, plan): (&ClusterState, &Rollout),
-        allows_downgrade: bool,
-    ) -> Result<(Vec<String>, Option<UpgradeStage>), Status> {
+        (state, plan): (&ClusterState, &mut StartRollout),
+        upgrade: &wire::disruption::Upgrade,
+    ) -> Result<Vec<String>, Status> {
         let target = kubernetes_of_plan(state, plan);
         let mut request = wire::KubernetesStatusRequest::default();
         match (target, &plan.disruption) {
@@ -34,7 +36,7 @@ impl OperatorContext {
             (None, Disruption::Rollback { release }) if state.kubernetes().is_some() => {
                 request.rollback_of = release.as_bytes().to_vec();
             }
-            (None, _) => return Ok((Vec::new(), None)),
+            (None, _) => return Ok(Vec::new()),
         }
         let mut asked = Vec::new();
         for member in state.members() {
@@ -44,28 +46,17 @@ impl OperatorContext {
         if target.is_none() {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
         }
-        let planned = plan.nodes.iter().filter_map(|node| state.member(&node.node));
+        let planned = plan.nodes.iter().filter_map(|node| state.member(node));
         let planned: BTreeSet<_> = planned.map(|member| member.name.as_str()).collect();
         let checked = match target {
             Some(target) => {
-                check_rollout(&running_units(&nodes), &planned, target, allows_downgrade)
+                check_rollout(&running_units(&nodes), &planned, target, upgrade.allows_downgrade)
                     .map_err(|why| format!("cannot upgrade to Kubernetes {target}: {why}"))
             }
             None => check_rollback(&nodes, &planned),
         };
         checked.map_err(Status::failed_precondition)?;
-        let mut warnings: Vec<_> =
-            nodes.iter().flat_map(|node| node.upgrade_warnings.iter().cloned()).collect();
-        warnings.sort_unstable();
-        warnings.dedup();
-        let silent: Vec<_> = nodes.iter().filter(|node| is_unchecked(node)).collect();
-        warnings.extend(silent.first().map(|node| {
-            format!(
-                "the versions of {} are not checked, such as {}",
-                counted(silent.len(), "node"),
-                node.name
-            )
-        }));
+        let mut warnings = warnings_of(&nodes);
         let Some(target) = target else {
             let order = rollback_order(&nodes, &planned).map_err(Status::failed_precondition)?;
             if order == RollbackOrder::InStages
@@ -82,10 +73,8 @@ impl OperatorContext {
                      controllers and kubelets are newer than an API server"
                 ));
             }
-            return Ok((
-                warnings,
-                (order == RollbackOrder::InStages).then_some(UpgradeStage::Kubelets),
-            ));
+            plan.stage = (order == RollbackOrder::InStages).then_some(UpgradeStage::Kubelets);
+            return Ok(warnings);
         };
         let has_stages = needs_stages(&running_units(&nodes), &planned, target);
         if let Some(name) = left_out(&nodes, &planned).filter(|_| has_stages) {
@@ -94,7 +83,11 @@ impl OperatorContext {
                  remove it"
             )));
         }
-        Ok((warnings, has_stages.then_some(UpgradeStage::ApiServers)))
+        plan.stage = has_stages.then_some(UpgradeStage::ApiServers);
+        if !upgrade.skips_drain {
+            warnings.extend(add_drains(state, plan, &nodes_to_drain(&nodes, target)));
+        }
+        Ok(warnings)
     }
 
     /// Adds the condition that each control-plane node waits for. It may lie outside of Kubernetes.
@@ -119,6 +112,58 @@ impl OperatorContext {
             }
         }
     }
+}
+
+/// Returns the warnings of the nodes, and one about those that could not be checked.
+fn warnings_of(nodes: &[wire::KubernetesNode]) -> Vec<String> {
+    let mut warnings: Vec<_> =
+        nodes.iter().flat_map(|node| node.upgrade_warnings.iter().cloned()).collect();
+    warnings.sort_unstable();
+    warnings.dedup();
+    let silent: Vec<_> = nodes.iter().filter(|node| is_unchecked(node)).collect();
+    warnings.extend(silent.first().map(|node| {
+        format!(
+            "the versions of {} are not checked, such as {}",
+            counted(silent.len(), "node"),
+            node.name
+        )
+    }));
+    warnings
+}
+
+/// Returns the nodes whose kubelet may have another minor version than the target. Kubernetes does not support that
+/// change under running pods (version skew policy, "kubelet"). The pods of an only node could run nowhere else.
+fn nodes_to_drain(nodes: &[wire::KubernetesNode], target: ProgramVersion) -> BTreeSet<&str> {
+    let is_current = |unit: &wire::KubernetesUnit| {
+        unit.name == KUBELET
+            && unit.version.parse::<ProgramVersion>().is_ok_and(|own| own.minor == target.minor)
+    };
+    let others = nodes.iter().filter(|node| nodes.len() > 1 && !node.units.iter().any(is_current));
+    others.map(|node| node.name.as_str()).collect()
+}
+
+/// Lets a plan drain those of its nodes that have these names. Returns a warning if there are any.
+fn add_drains(
+    state: &ClusterState,
+    plan: &mut StartRollout,
+    names: &BTreeSet<&str>,
+) -> Option<String> {
+    let is_named = |node| names.contains(state.name_or_id(node).as_str());
+    let drains: Vec<_> = plan.nodes.iter().map(is_named).collect();
+    let nodes = match drains.iter().filter(|is_drained| **is_drained).count() {
+        0 => return None,
+        count => counted(count, "node"),
+    };
+    if state.feature_level() < UPGRADE_DRAINS {
+        return Some(format!(
+            "the new kubelet may restart the containers of {nodes}: a drain needs feature level {UPGRADE_DRAINS}; \
+             see `musterctl version`"
+        ));
+    }
+    plan.drains = drains;
+    Some(format!(
+        "{nodes} will be drained for another minor version of kubelet; --no-drain keeps the pods"
+    ))
 }
 
 /// Returns true if a version of the node is unknown.
@@ -215,7 +260,7 @@ fn rollback_order<'a>(
 }
 
 /// Returns the version of Kubernetes that an upgrade brings to this cluster, if any.
-fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<ProgramVersion> {
+fn kubernetes_of_plan(state: &ClusterState, plan: &StartRollout) -> Option<ProgramVersion> {
     let Disruption::Upgrade { release } = &plan.disruption else { return None };
     state.kubernetes()?;
     let release = state.releases().iter().find(|known| known.digest == *release)?;
@@ -224,7 +269,7 @@ fn kubernetes_of_plan(state: &ClusterState, plan: &Rollout) -> Option<ProgramVer
 
 #[cfg(test)]
 mod tests {
-    use muster_types::kubernetes::{KUBELET, SCHEDULER};
+    use muster_types::kubernetes::SCHEDULER;
 
     use super::*;
 
@@ -240,6 +285,15 @@ mod tests {
             rollback_version: after.to_owned(),
             ..wire::KubernetesNode::default()
         }
+    }
+
+    #[test]
+    fn a_node_is_drained_unless_its_kubelet_has_the_minor_version_or_it_is_alone() {
+        let nodes = [("older", "1.34.2"), ("patch", "1.35.0"), ("newer", "1.36.0"), ("silent", "")]
+            .map(|(name, version)| node(name, KUBELET, version, ""));
+        let target = "1.35.1".parse().unwrap();
+        assert_eq!(nodes_to_drain(&nodes, target), ["older", "newer", "silent"].into());
+        assert_eq!(nodes_to_drain(&nodes[..1], target), [].into());
     }
 
     #[test]

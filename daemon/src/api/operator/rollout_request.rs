@@ -97,7 +97,11 @@ pub(super) fn parse_start(
         .then(|| new_keys(state, encryption_key))
         .flatten();
     let nonce = if request.nonce == 0 { rand::random() } else { request.nonce };
-    Ok(StartRollout { nonce, disruption, options, nodes, by, domains, replacement, stage: None })
+    Ok(StartRollout {
+        domains,
+        replacement,
+        ..StartRollout::new(nonce, disruption, options, nodes, by)
+    })
 }
 
 fn invalid(message: impl Into<String>) -> CommandRefusal {

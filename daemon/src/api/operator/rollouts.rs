@@ -38,9 +38,10 @@ impl OperatorContext {
         let state = self.current().await?;
         let dry_run = request.dry_run;
         let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
-        let retries_failed = matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.retries_failed);
-        let allows_downgrade =
-            matches!(kind, Some(Kind::Upgrade(upgrade)) if upgrade.allows_downgrade);
+        let upgrade = match kind {
+            Some(Kind::Upgrade(upgrade)) => upgrade.clone(),
+            _ => wire::disruption::Upgrade::default(),
+        };
         let mut start = parse_start(&state, caller.actor, request).map_err(refusal_status)?;
         state
             .authorize(&caller.key, start.disruption.required_method(), None, cluster_now(&state))
@@ -56,7 +57,7 @@ impl OperatorContext {
         if let Some(reply) = started(&state) {
             return Ok(reply);
         }
-        let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
+        state.planned_rollout(&start).map_err(refusal_status)?;
         state
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
             .map_err(refusal_status)?;
@@ -64,10 +65,10 @@ impl OperatorContext {
             user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
-        let (warnings, first) =
-            self.check_kubernetes_upgrade(caller, (&state, &planned), allows_downgrade).await?;
-        (start.stage, planned.stage) = (first, first);
-        let observed = self.check_plan(&state, &planned, retries_failed).await?;
+        let warnings =
+            self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?;
+        let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
+        let observed = self.check_plan(&state, &planned, upgrade.retries_failed).await?;
         if dry_run {
             let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);
             planned

@@ -1,5 +1,5 @@
 //! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, the taint of the control plane,
-//! cordon and drain before a machine restarts, and deletion after a removal.
+//! cordon and drain in rollouts, and deletion after a removal.
 //!
 //! Every control-plane node does it. A change applies only to the version of the Node that was read before the
 //! state, so a slow node undoes nothing newer.
@@ -43,12 +43,7 @@ pub(super) async fn run(
 ) {
     let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
     let inputs = |state: &ClusterState| {
-        (
-            state.config_version(),
-            state.removed().len(),
-            restarting(state),
-            state.rotation().is_some(),
-        )
+        (state.config_version(), state.removed().len(), draining(state), state.rotation().is_some())
     };
     let mut failures = 0;
     loop {
@@ -57,12 +52,12 @@ pub(super) async fn run(
         let result = reconcile(&group, &mut client, &status).await;
         let mut drains = DrainBlockers::new();
         // Without a leader this node's state may be old.
-        if !restarting(&group.state()).is_empty()
+        if !draining(&group.state()).is_empty()
             && let Ok(state) = group.catch_up().await
         {
             let stays_off =
                 state.rollout().is_some_and(|rollout| rollout.disruption == Disruption::Shutdown);
-            for (name, holder) in restarting(&state) {
+            for (name, holder) in draining(&state) {
                 drains.insert(holder, drain::run(&mut client, &name, stays_off).await);
             }
         }
@@ -87,11 +82,9 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the nodes that hold the disruption slot for a restart of their machine, and since when. Other
-/// disruptions leave pods running.
-fn restarting(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
-    let rollout = state.rollout().filter(|rollout| rollout.disruption.needs_drain());
-    let holders = rollout.into_iter().flat_map(|rollout| rollout.disrupted());
+/// Returns the nodes that the rollout drains, and since when.
+fn draining(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
+    let holders = state.rollout().into_iter().flat_map(|rollout| rollout.draining());
     holders
         .filter_map(|holder| {
             Some((state.member(&holder.node)?.name.clone(), (holder.node, holder.since)))
@@ -107,7 +100,7 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
     DesiredNode {
         labels: settings.labels,
         is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
-        is_cordoned: restarting(state).contains_key(&member.name),
+        is_cordoned: draining(state).contains_key(&member.name),
     }
 }
 
@@ -139,7 +132,7 @@ async fn reconcile(
     };
     let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
     let (holders, drains) =
-        (restarting(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
+        (draining(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
     let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));
     for node in nodes {
         let Some(name) =

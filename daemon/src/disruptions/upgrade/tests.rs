@@ -34,6 +34,7 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
     let deadline = Duration::from_mins(5);
     UpgradeOrder {
         attempt: (1, 1),
+        drain: DisruptionProgress::Done,
         release: release(2).digest,
         is_rollback: false,
         is_new,
@@ -45,6 +46,16 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
 }
 
 const READY: TrialState = TrialState { readiness: TrialReadiness::Ready, has_started_twice: false };
+
+#[test]
+fn a_drain_holds_back_the_installation_and_nothing_after_it() {
+    for drain in [DisruptionProgress::Working, DisruptionProgress::Failed("no".into())] {
+        let order = UpgradeOrder { drain: drain.clone(), ..order(false, true) };
+        assert_eq!(next(&order, &status(1, BootPhase::Good, None), READY), Action::Report(drain));
+        let on_trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
+        assert_eq!(next(&order, &on_trial, READY), Action::Confirm);
+    }
+}
 
 #[test]
 fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {

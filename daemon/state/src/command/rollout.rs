@@ -27,6 +27,9 @@ pub struct StartRollout {
     /// The first stage of an upgrade or a rollback that changes the minor version of Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<UpgradeStage>,
+    /// In an upgrade, in the order of `nodes`: true for each one that is drained for its new kubelet. Empty for none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drains: Vec<bool>,
 }
 
 impl StartRollout {
@@ -45,6 +48,7 @@ impl StartRollout {
             nodes,
             by,
             domains: Vec::new(),
+            drains: Vec::new(),
             replacement: None,
             stage: None,
         }

@@ -64,6 +64,7 @@ impl ClusterState {
             progress: NodeProgress::Waiting,
             since: self.now(),
             domain: start.domains.get(at).copied().unwrap_or_default(),
+            needs_drain: start.drains.get(at) == Some(&true),
         };
         let mut nodes: Vec<_> = start.nodes.iter().enumerate().map(node).collect();
         nodes.sort_by_key(|node| (!self.is_control_plane(&node.node), node.domain));

@@ -66,7 +66,7 @@ pub enum Disruption {
 
 impl Disruption {
     /// Returns true if it ends the node's pods.
-    pub const fn needs_drain(&self) -> bool {
+    const fn ends_pods(&self) -> bool {
         matches!(
             self,
             Self::RestartMachine | Self::Reboot { .. } | Self::Shutdown | Self::Reset { .. }
@@ -99,7 +99,7 @@ impl Disruption {
 /// Prefix of a check that is a program, not a URL.
 pub const EXEC_CHECK: &str = "exec:";
 
-/// The failure of a node that was not rebooted, because its pods have not left.
+/// The failure of a node that was not disrupted, because its pods have not left.
 pub const NOT_DRAINED: &str = "it was not drained";
 
 /// The treatment of a node that is not drained after half of the deadline.
@@ -109,7 +109,7 @@ pub enum DrainPolicy {
     #[default]
     Pause,
     Skip,
-    /// It is rebooted with its pods.
+    /// It is disrupted with its pods.
     Force,
 }
 
@@ -184,6 +184,9 @@ pub struct RolloutNode {
     /// Number of its failure domain. Nodes of two domains never hold the slot together.
     #[serde(default, skip_serializing_if = "is_default")]
     pub domain: u16,
+    /// In an upgrade: it is drained before its kubelet changes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_drain: bool,
 }
 
 impl RolloutNode {
@@ -255,6 +258,13 @@ impl Rollout {
     /// The nodes that hold the slot.
     pub fn disrupted(&self) -> impl Iterator<Item = &RolloutNode> {
         self.nodes.iter().filter(|node| node.is_disrupted())
+    }
+
+    /// The nodes that hold the slot and must have no pods.
+    pub fn draining(&self) -> impl Iterator<Item = &RolloutNode> {
+        let changes_kubelets = self.stage.is_none_or(|stage| stage == UpgradeStage::Kubelets);
+        self.disrupted()
+            .filter(move |node| self.disruption.ends_pods() || node.needs_drain && changes_kubelets)
     }
 
     /// Returns true while the canaries are disrupted: no other node may follow before they are done.

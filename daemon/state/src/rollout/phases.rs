@@ -32,6 +32,7 @@ impl ClusterState {
                 progress: NodeProgress::Waiting,
                 since: self.now(),
                 domain,
+                needs_drain: false,
             })
             .collect();
         nodes.sort_by_key(|node| !self.member(&node.node).is_some_and(Member::is_control_plane));

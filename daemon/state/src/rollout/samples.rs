@@ -28,6 +28,7 @@ fn start() -> StartRollout {
         nodes: vec![id(1)],
         by: fixtures::by(ADMIN),
         domains: Vec::new(),
+        drains: Vec::new(),
         replacement: None,
         stage: None,
     }
@@ -101,12 +102,14 @@ pub(crate) fn newer_starts() -> [(&'static str, Command); 6] {
     })
 }
 
-/// The start of an upgrade of Kubernetes.
-pub(crate) fn start_in_stages() -> (&'static str, Command) {
+/// The starts of upgrades of Kubernetes.
+pub(crate) fn starts_in_stages() -> [(&'static str, Command); 2] {
     let disruption = Disruption::Upgrade { release: Digest::from_bytes([7; 32]) };
     let stage = Some(UpgradeStage::ApiServers);
     let start = StartRollout { disruption, stage, ..start() };
-    ("start-upgrade-in-stages", Command::StartRollout(Box::new(start)))
+    let with_drain = StartRollout { drains: vec![true], ..start.clone() };
+    [("start-upgrade-in-stages", start), ("start-upgrade-with-drain", with_drain)]
+        .map(|(name, start)| (name, Command::StartRollout(Box::new(start))))
 }
 
 /// The commands of a rotation of the key for Secrets. The new keys have a sample of their own.

@@ -24,6 +24,7 @@ fn rotate(nonce: u64, pauses: bool, operator: u8) -> Command {
         nodes: vec![id(1)],
         by: by(operator),
         domains: Vec::new(),
+        drains: Vec::new(),
         stage: None,
         replacement: Some(ReplacementKeys {
             authorities: new.authorities,

@@ -179,6 +179,26 @@ fn each_stage_passes_the_whole_control_plane_and_the_canaries_pause_once() {
 }
 
 #[test]
+fn a_marked_node_is_drained_only_in_the_stage_of_its_kubelet() {
+    let (replica, Command::StartRollout(start)) = plan(fitting()) else { unreachable!() };
+    // The plan puts the worker last.
+    let (nodes, drains) = ([4, 2, 3].map(id).to_vec(), vec![true, false, true]);
+    let start = StartRollout { nodes, drains, ..*start };
+    let mut rollout = replica.state.planned_rollout(&start).unwrap();
+    assert_eq!(Command::StartRollout(Box::new(start)).feature_level(), FeatureLevel(4));
+    assert_eq!(rollout.draining().count(), 0, "no node holds the slot");
+    for node in &mut rollout.nodes {
+        node.progress = NodeProgress::Disrupted { instance: 1 };
+    }
+    let mut drained_in = |stage| {
+        rollout.stage = stage;
+        rollout.draining().map(|node| node.node).collect::<Vec<_>>()
+    };
+    assert_eq!([drained_in(Some(ApiServers)), drained_in(Some(Controllers))], [[]; 2]);
+    assert_eq!([drained_in(Some(Kubelets)), drained_in(None)], [[id(3), id(4)]; 2]);
+}
+
+#[test]
 fn an_api_server_that_stays_old_needs_a_resume_of_its_own() {
     let skip = |node| RolloutAction::Skip { node: id(node) };
     for (has_one, actions) in [
