@@ -19,7 +19,7 @@ use crate::certificate::generate_authorities;
 use crate::imported_authorities;
 use crate::raft::RaftGroup;
 use muster_state::Operator;
-use muster_state::command::{FoundCluster, Founder, InstallAuthorities};
+use muster_state::command::{FoundCluster, FoundingMember, InstallAuthorities};
 use muster_state::{ClusterState, Command};
 
 /// Interval of a check without events.
@@ -40,7 +40,7 @@ impl FoundingInputs {
         token: &Token,
         digest: [u8; 32],
     ) -> Self {
-        let founders = certificate.founders().iter().map(|founder| Founder {
+        let founders = certificate.founders().iter().map(|founder| FoundingMember {
             public_key: founder.public_key,
             name: founder.name.clone(),
             addresses: founder.addresses.clone(),

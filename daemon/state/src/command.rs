@@ -144,7 +144,7 @@ pub struct FoundCluster {
     /// The encoded `muster.hello.v1.BirthCertificate`.
     pub certificate: Vec<u8>,
     /// The certificate's founders, in its order.
-    pub founders: Vec<Founder>,
+    pub founders: Vec<FoundingMember>,
     pub operators: Vec<Operator>,
     pub token: TokenId,
     pub verifier: TokenVerifier,
@@ -154,7 +154,7 @@ pub struct FoundCluster {
 
 /// A founder, as the birth certificate names it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct FoundingMember {
     pub public_key: PublicKey,
     pub name: NodeName,
     /// At least one, preferred first.

@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use crate::codec::{decode, encode};
 use crate::command::{
     AddRelease, AdmitMember, ApplyConfig, ConfirmConfig, ConsentToReset, ControlRollout,
-    CreateToken, EndTrial, FoundCluster, Founder, PutOperator, RaiseFeatureLevel, RecordAudit,
-    RemoveMember, RemoveOperator, RemoveRelease, RevokeToken, RolloutAction, RolloutStep,
-    StartRollout, StepRollout, TokenGrant,
+    CreateToken, EndTrial, FoundCluster, FoundingMember, PutOperator, RaiseFeatureLevel,
+    RecordAudit, RemoveMember, RemoveOperator, RemoveRelease, RevokeToken, RolloutAction,
+    RolloutStep, StartRollout, StepRollout, TokenGrant,
 };
 use crate::etcd::{EtcdChange, EtcdReport};
 use crate::fixtures::{
@@ -89,7 +89,8 @@ fn commands() -> Vec<(&'static str, Command)> {
     let generation = EtcdGeneration::FIRST;
     let (node, member_id) = (id(4), etcd_id(44));
     let raise = RaiseFeatureLevel { level: FeatureLevel(2), by: by(ADMIN) };
-    let founders = vec![Founder { public_key: key(1), name: name(1), addresses: vec![address(1)] }];
+    let founders =
+        vec![FoundingMember { public_key: key(1), name: name(1), addresses: vec![address(1)] }];
     let operator = |n, role| Operator::of_founding(operator_key(n), format!("person-{n}"), role);
     let grant = TokenGrant {
         roles: [Role::ControlPlane, Role::Worker].into(),
@@ -146,8 +147,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("raise-feature-level", Command::RaiseFeatureLevel(raise)),
         ("checkpoint", Command::Checkpoint),
     ];
-    commands.extend(commands_of_level_two());
-    commands.extend(crate::rollout::samples::commands());
+    commands.extend(commands_of_level_two().into_iter().chain(crate::rollout::samples::commands()));
     commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };

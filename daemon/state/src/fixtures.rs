@@ -17,7 +17,8 @@ use muster_types::{
 };
 
 use super::command::{
-    AdmitMember, CreateToken, FoundCluster, Founder, InstallAuthorities, RemoveMember, TokenGrant,
+    AdmitMember, CreateToken, FoundCluster, FoundingMember, InstallAuthorities, RemoveMember,
+    TokenGrant,
 };
 use super::etcd::EtcdChange;
 use super::{
@@ -167,7 +168,8 @@ pub fn release(number: u8) -> Release {
 }
 
 pub fn found(founders: u8) -> FoundCluster {
-    let founder = |n| Founder { public_key: key(n), name: name(n), addresses: vec![address(n)] };
+    let founder =
+        |n| FoundingMember { public_key: key(n), name: name(n), addresses: vec![address(n)] };
     let operator =
         |n, role: OperatorRole| Operator::of_founding(operator_key(n), role.to_string(), role);
     FoundCluster {

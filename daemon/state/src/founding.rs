@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_types::{ClusterId, ConfigVersion, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::command::{FoundCluster, Founder};
+use super::command::{FoundCluster, FoundingMember};
 use super::members::check_addresses;
 use super::{
     ApplyContext, ClusterState, CommandOutcome, CommandRefusal, Member, Operator, RefusalKind,
@@ -74,7 +74,7 @@ impl ClusterState {
     }
 }
 
-fn founding_member(at: ApplyContext, found: &FoundCluster, founder: &Founder) -> Member {
+fn founding_member(at: ApplyContext, found: &FoundCluster, founder: &FoundingMember) -> Member {
     Member {
         id: super::node_id(&founder.public_key),
         public_key: founder.public_key,

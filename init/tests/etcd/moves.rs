@@ -1,7 +1,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
-use muster_init::units::etcd::{PeerRoute, PeerRoutes};
+use muster_init::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes};
 use muster_types::NodeId;
 use muster_types::etcd::EtcdPeer;
 
@@ -25,17 +25,17 @@ fn place(
     nodes: &mut [TestEtcdNode],
     at: &[(SocketAddr, SocketAddr)],
 ) -> Result<()> {
-    let mut routes = PeerRoutes::default();
+    let mut routes = EtcdPeerRoutes::default();
     let peers = nodes[0].spec.initial.members.clone();
     for ((node, peer), (address, client)) in nodes.iter_mut().zip(&peers).zip(at) {
         let host = peer.host().context("a URL of Muster")?;
         (node.spec.peer, node.spec.client) = (*address, *client);
         node.spec.credentials = cluster.authority.credentials(&[host.ip(), address.ip()])?;
-        routes.members.insert(host, PeerRoute { name: peer.name.clone(), address: *address });
+        routes.members.insert(host, EtcdPeerRoute { name: peer.name.clone(), address: *address });
     }
     for node in nodes {
         let source = Some(node.spec.peer.ip());
-        node.handle.set_peers(PeerRoutes { source, ..routes.clone() });
+        node.handle.set_peers(EtcdPeerRoutes { source, ..routes.clone() });
     }
     Ok(())
 }

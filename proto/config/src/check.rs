@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::field::{Content, FieldDefinition, PatchRule};
+use super::field::{Content, FieldDefinition, Patchability};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
 use super::problem::Problems;
@@ -354,13 +354,13 @@ impl Checker<'_> {
         self.schema.fields().find_map(|entry| {
             let below = entry.path().strip_prefix(&wanted)?;
             match entry.patchable() {
-                PatchRule::Never(reason) if below.is_empty() || below.starts_with('.') => {
+                Patchability::Never(reason) if below.is_empty() || below.starts_with('.') => {
                     Some(reason)
                 }
-                PatchRule::Never(_)
-                | PatchRule::ByName(_)
-                | PatchRule::NotByLabel(_)
-                | PatchRule::Always => None,
+                Patchability::Never(_)
+                | Patchability::ByName(_)
+                | Patchability::NotByLabel(_)
+                | Patchability::Always => None,
             }
         })
     }

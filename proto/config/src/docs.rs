@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::{
-    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, PatchRule,
+    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, Patchability,
     RestartTarget,
 };
 
@@ -33,11 +33,11 @@ fn table(schema: &ConfigSchema) -> String {
     text
 }
 
-fn patch(patchable: PatchRule) -> &'static str {
+fn patch(patchable: Patchability) -> &'static str {
     match patchable {
-        PatchRule::Always | PatchRule::NotByLabel(_) => "yes",
-        PatchRule::ByName(_) => "by name",
-        PatchRule::Never(_) => "no",
+        Patchability::Always | Patchability::NotByLabel(_) => "yes",
+        Patchability::ByName(_) => "by name",
+        Patchability::Never(_) => "no",
     }
 }
 

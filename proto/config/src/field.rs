@@ -32,7 +32,7 @@ pub struct FieldDefinition {
     path: &'static str,
     content: Content,
     presence: Presence,
-    patchable: Option<PatchRule>,
+    patchable: Option<Patchability>,
     disturbs: Option<ChangeImpact>,
     is_birth_field: bool,
     level: FeatureLevel,
@@ -90,7 +90,7 @@ pub(super) enum Presence {
 
 /// Rule for patches of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PatchRule {
+pub enum Patchability {
     Always,
     /// Only by patches that do not select by role. The text is the message for others.
     ByName(&'static str),
@@ -206,7 +206,7 @@ impl FieldDefinition {
         }
     }
 
-    pub const fn patchable(&self) -> PatchRule {
+    pub const fn patchable(&self) -> Patchability {
         self.patchable.expect("`declared` has checked it")
     }
 
@@ -241,7 +241,7 @@ impl FieldDefinition {
 }
 
 impl<V> Field<V> {
-    pub(super) const fn patchable(mut self, patchable: PatchRule) -> Self {
+    pub(super) const fn patchable(mut self, patchable: Patchability) -> Self {
         self.entry.patchable = Some(patchable);
         self
     }

@@ -54,7 +54,7 @@ pub use effective::{
     AuditConfig, ClusterSection, DiscoveryConfig, DnsDiscoveryConfig, EtcdConfig,
     ImportedAuthority, NetworkConfig, NodeConfig, OperatorConfig,
 };
-pub use field::{ChangeImpact, FieldDefinition, PatchRule, RestartTarget};
+pub use field::{ChangeImpact, FieldDefinition, Patchability, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::field::PatchRule;
+use super::field::Patchability;
 use super::fields::patches::{MATCH_LABELS, MATCH_NAME, MATCH_ROLE, PATCH, PATCHES};
 use super::pattern::Pattern;
 use super::problem::Problems;
@@ -68,8 +68,8 @@ impl Patches {
             let Some(change) = item.at(PATCH.entry().local_path()) else { continue };
             for entry in schema.fields() {
                 let message = match entry.patchable() {
-                    PatchRule::ByName(message) if has_role => message,
-                    PatchRule::NotByLabel(message) if !labels.is_empty() => message,
+                    Patchability::ByName(message) if has_role => message,
+                    Patchability::NotByLabel(message) if !labels.is_empty() => message,
                     _ => continue,
                 };
                 if let Some(node) = change.at(entry.path()) {

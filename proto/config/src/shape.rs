@@ -1,6 +1,6 @@
 //! The nesting of the document's mappings and lists, derived from the paths of the table of fields.
 
-use super::field::{Content, FieldDefinition, PatchRule};
+use super::field::{Content, FieldDefinition, Patchability};
 use super::tree::child_path;
 
 /// Shape of a value in the document.
@@ -30,7 +30,7 @@ impl Map {
     /// The nesting of a document's fields.
     pub(super) fn of(fields: &[&'static FieldDefinition]) -> Self {
         let is_patchable =
-            |entry: &&&FieldDefinition| !matches!(entry.patchable(), PatchRule::Never(_));
+            |entry: &&&FieldDefinition| !matches!(entry.patchable(), Patchability::Never(_));
         let patchable: Vec<_> = fields.iter().filter(is_patchable).copied().collect();
         Self::with_patches(fields, &patchable)
     }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_pki::identity::{IdentityKey, node_id};
 use muster_pki::token::Token;
 use muster_state::command::{
-    AdmitMember, FoundCluster, Founder, MemberReport, StartRollout, StepRollout,
+    AdmitMember, FoundCluster, FoundingMember, MemberReport, StartRollout, StepRollout,
 };
 use muster_state::feature_level::SUPPORTED;
 use muster_state::rollout::{
@@ -176,9 +176,9 @@ fn commands() -> Result<Vec<Command>> {
     let token = Token::generate();
     let (id, verifier) = (token.id().clone(), token.verifier());
     let keys: Vec<_> = (0..MEMBERS).map(|_| IdentityKey::generate().public_key()).collect();
-    let founder = |number: u16| -> Result<Founder> {
+    let founder = |number: u16| -> Result<FoundingMember> {
         let public_key = keys[usize::from(number)];
-        Ok(Founder { public_key, name: name(number)?, addresses: vec![address(number)] })
+        Ok(FoundingMember { public_key, name: name(number)?, addresses: vec![address(number)] })
     };
     let mut commands = vec![Command::FoundCluster(Box::new(FoundCluster {
         cluster_id: ClusterId::from_bytes([2; 32]),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use muster_config::{
-    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, PatchRule,
+    CLUSTER_CONFIG, ChangeImpact, ConfigSchema, FieldDefinition, NODE_FILE, Patchability,
     RestartTarget,
 };
 use serde::Serialize;
@@ -110,12 +110,12 @@ const fn change(disturbs: ChangeImpact) -> &'static str {
     }
 }
 
-const fn patch(patchable: PatchRule) -> &'static str {
+const fn patch(patchable: Patchability) -> &'static str {
     match patchable {
-        PatchRule::Always => "yes",
-        PatchRule::ByName(_) => "by name only",
-        PatchRule::NotByLabel(_) => "by name or role",
-        PatchRule::Never(_) => "no",
+        Patchability::Always => "yes",
+        Patchability::ByName(_) => "by name only",
+        Patchability::NotByLabel(_) => "by name or role",
+        Patchability::Never(_) => "no",
     }
 }
 

@@ -372,15 +372,15 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use muster_state::command::{AdmitMember, FoundCluster, Founder};
+    use muster_state::command::{AdmitMember, FoundCluster, FoundingMember};
     use muster_state::{Command, CommandOutcome, TimestampedCommand};
 
     const fn key(number: u8) -> muster_types::PublicKey {
         muster_types::PublicKey::from_bytes([number; 32])
     }
 
-    fn founder(number: u8) -> Founder {
-        Founder {
+    fn founder(number: u8) -> FoundingMember {
+        FoundingMember {
             public_key: key(number),
             name: format!("cp-{number}").parse().unwrap(),
             addresses: vec![([192, 0, 2, number], 50_000).into()],

@@ -9,7 +9,7 @@ use muster_types::{ClusterId, LogIndex, OperatorRole, PublicKey, UnixMillis};
 use prost::Message as _;
 
 use super::{config, etcd, operators, rollout_request, tokens};
-use muster_state::command::{FoundCluster, Founder, PutOperator};
+use muster_state::command::{FoundCluster, FoundingMember, PutOperator};
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, Operator, TimestampedCommand, limits, view,
 };
@@ -29,7 +29,7 @@ fn founded() -> ClusterState {
         cluster_id: ClusterId::from_bytes([9; 32]),
         cluster_name: "demo".to_owned(),
         certificate: vec![1],
-        founders: vec![Founder {
+        founders: vec![FoundingMember {
             public_key: key(1),
             name: "cp-1".parse().expect("a node name"),
             addresses: vec!["192.0.2.1:50000".parse().expect("an address")],

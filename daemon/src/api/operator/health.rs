@@ -20,7 +20,7 @@ use muster_state::{ClusterState, PendingOperatorReset, QuorumEvidence, failure_t
 
 /// Maximum clock offset between two nodes, in milliseconds. Certificates are backdated by more;
 /// beyond this offset, logs and leases become confusing.
-const MAX_CLOCK_OFFSET: u64 = 2_000;
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(2);
 
 /// Time limit for the group to confirm that it has a majority.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -298,7 +298,8 @@ fn resets(state: &ClusterState) -> Vec<String> {
 
 fn clocks(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
     let off = nodes.iter().filter(|node| {
-        node.unreachable.is_empty() && node.clock_offset_ms.unsigned_abs() > MAX_CLOCK_OFFSET
+        node.unreachable.is_empty()
+            && Duration::from_millis(node.clock_offset_ms.unsigned_abs()) > MAX_CLOCK_OFFSET
     });
     off.map(|node| {
         let seconds = node.clock_offset_ms.unsigned_abs() / 1000;

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_NODES: usize = 10;
 
 /// Units and lines of each that are taken from one node's answer.
-const MAX_UNITS: usize = 8;
+const MAX_UNITS_WITH_LINES: usize = 8;
 const MAX_LINES: usize = 5;
 
 impl OperatorContext {
@@ -66,7 +66,8 @@ fn to_ask<'a>(
 
 /// Copies the lines of a node's answer. One node must not make the reply about all too large.
 fn copy_lines(listed: &[wire::Unit], status: &mut wire::NodeStatusReply) {
-    for found in listed.iter().filter(|unit| !unit.last_lines.is_empty()).take(MAX_UNITS) {
+    for found in listed.iter().filter(|unit| !unit.last_lines.is_empty()).take(MAX_UNITS_WITH_LINES)
+    {
         if let Some(unit) = status.units.iter_mut().find(|unit| unit.name == found.name) {
             let last = &found.last_lines[found.last_lines.len().saturating_sub(MAX_LINES)..];
             unit.last_lines = last.iter().map(String::as_str).map(sanitize).collect();

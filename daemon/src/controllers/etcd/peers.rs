@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_init::units::etcd::{EtcdUnit, PeerRoute, PeerRoutes};
+use muster_init::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes, EtcdUnit};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::RaftGroup;
@@ -17,10 +17,10 @@ pub async fn run(group: RaftGroup, etcd: EtcdUnit, own: StatusReader, stop: Canc
     loop {
         let state = states.borrow_and_update().clone();
         members.extend(state.etcd_peers().filter_map(|(peer, address)| {
-            Some((peer.host()?, PeerRoute { name: peer.name.clone(), address }))
+            Some((peer.host()?, EtcdPeerRoute { name: peer.name.clone(), address }))
         }));
         let source = own.get(|node| node.local_address);
-        etcd.set_peers(PeerRoutes { source, members: members.clone() });
+        etcd.set_peers(EtcdPeerRoutes { source, members: members.clone() });
         drop(state);
         tokio::select! {
             biased;

@@ -4,7 +4,7 @@ use muster_pki::identity::IdentityKey;
 use muster_types::{OperatorRole, UnixMillis};
 
 use super::*;
-use crate::command::{ConsentToReset, FoundCluster, Founder};
+use crate::command::{ConsentToReset, FoundCluster, FoundingMember};
 use crate::{OPERATOR_CHANGES, RESET_WINDOW, ResetConsent};
 
 const NEW: u8 = 210;
@@ -12,7 +12,7 @@ const NEW: u8 = 210;
 /// A cluster whose nodes have real keys, at the level at which operators can change.
 fn founded(founders: u8) -> (TestReplica, Vec<IdentityKey>) {
     let nodes: Vec<_> = (0..founders).map(|_| IdentityKey::generate()).collect();
-    let founder = |(number, node): (u8, &IdentityKey)| Founder {
+    let founder = |(number, node): (u8, &IdentityKey)| FoundingMember {
         public_key: node.public_key(),
         name: name(number),
         addresses: vec![address(number)],

@@ -13,7 +13,7 @@ use muster_kit::until;
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
 use muster_state::command::{
-    AdmitMember, CreateToken, FoundCluster, Founder, InstallAuthorities, TokenGrant,
+    AdmitMember, CreateToken, FoundCluster, FoundingMember, InstallAuthorities, TokenGrant,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome, MemberReport};
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
@@ -214,7 +214,7 @@ impl Lab {
     }
 
     pub(crate) fn found(&self) -> Command {
-        let founder = |node: &LabNode| Founder {
+        let founder = |node: &LabNode| FoundingMember {
             public_key: node.plan.identity.public_key(),
             name: node.plan.name.clone(),
             addresses: vec![node.plan.address],

@@ -4,7 +4,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::client::EtcdTlsError;
 use super::dir::EtcdDirError;
-use super::peer_relay::{PeerRelay, PeerRoutes};
+use super::peer_relay::{EtcdPeerRoutes, PeerRelay};
 use super::spec::EtcdSpec;
 use super::status::EtcdStatus;
 use crate::logs::ProcessLog;
@@ -42,7 +42,7 @@ impl EtcdUnit {
     }
 
     /// Sets the addresses of the members. Restarts nothing.
-    pub fn set_peers(&self, routes: PeerRoutes) {
+    pub fn set_peers(&self, routes: EtcdPeerRoutes) {
         self.peers.set_routes(routes);
     }
 

@@ -52,16 +52,16 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Addresses of etcd's members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PeerRoutes {
+pub struct EtcdPeerRoutes {
     /// This node's address. The other members accept its certificate from there only.
     pub source: Option<IpAddr>,
     /// By the host and port of the member's peer URL.
-    pub members: BTreeMap<SocketAddr, PeerRoute>,
+    pub members: BTreeMap<SocketAddr, EtcdPeerRoute>,
 }
 
 /// A member and its current address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerRoute {
+pub struct EtcdPeerRoute {
     pub name: NodeName,
     pub address: SocketAddr,
 }
@@ -70,14 +70,14 @@ pub struct PeerRoute {
 #[derive(Clone)]
 pub(super) struct PeerRelay {
     url: String,
-    routes: watch::Sender<PeerRoutes>,
+    routes: watch::Sender<EtcdPeerRoutes>,
 }
 
 /// The relay itself.
 pub(super) struct PeerRelayTask {
     listener: std::net::TcpListener,
     password: Password,
-    routes: watch::Receiver<PeerRoutes>,
+    routes: watch::Receiver<EtcdPeerRoutes>,
 }
 
 impl PeerRelay {
@@ -87,12 +87,12 @@ impl PeerRelay {
         listener.set_nonblocking(true)?;
         let password = Password::generate();
         let url = password.url(listener.local_addr()?);
-        let (sender, routes) = watch::channel(PeerRoutes::default());
+        let (sender, routes) = watch::channel(EtcdPeerRoutes::default());
         Ok((Self { url, routes: sender }, PeerRelayTask { listener, password, routes }))
     }
 
     /// Replaces the routes. A connection to a member's former address is closed.
-    pub(super) fn set_routes(&self, routes: PeerRoutes) {
+    pub(super) fn set_routes(&self, routes: EtcdPeerRoutes) {
         self.routes.send_if_modified(|current| {
             let changed = *current != routes;
             *current = routes;
@@ -170,7 +170,7 @@ impl PeerRelayTask {
 async fn relay(
     mut etcd: TcpStream,
     password: &Password,
-    mut routes: watch::Receiver<PeerRoutes>,
+    mut routes: watch::Receiver<EtcdPeerRoutes>,
 ) -> io::Result<()> {
     etcd.set_nodelay(true)?;
     let (peer, address, mut member) = match connect(&mut etcd, password, &routes).await {
@@ -183,8 +183,9 @@ async fn relay(
         }
     };
     etcd.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-    let is_elsewhere =
-        |routes: &PeerRoutes| routes.members.get(&peer).is_none_or(|now| now.address != address);
+    let is_elsewhere = |routes: &EtcdPeerRoutes| {
+        routes.members.get(&peer).is_none_or(|now| now.address != address)
+    };
     tokio::select! {
         copied = copy_bidirectional(&mut etcd, &mut member) => copied.map(drop),
         _ = routes.wait_for(is_elsewhere) => Ok(()),
@@ -195,12 +196,12 @@ async fn relay(
 async fn connect(
     etcd: &mut TcpStream,
     password: &Password,
-    routes: &watch::Receiver<PeerRoutes>,
+    routes: &watch::Receiver<EtcdPeerRoutes>,
 ) -> Result<(SocketAddr, SocketAddr, TcpStream), Refusal> {
     let peer = timeout(REQUEST_TIMEOUT, read_request(etcd, password)).await;
     let peer = peer.unwrap_or(Err(Refusal::Malformed))?;
-    let PeerRoutes { source, members } = routes.borrow().clone();
-    let PeerRoute { name, address } = members.get(&peer).ok_or(Refusal::UnknownPeer)?;
+    let EtcdPeerRoutes { source, members } = routes.borrow().clone();
+    let EtcdPeerRoute { name, address } = members.get(&peer).ok_or(Refusal::UnknownPeer)?;
     let connected = timeout(DIAL_TIMEOUT, dial(source, *address)).await;
     let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let unreachable =

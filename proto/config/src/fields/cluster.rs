@@ -1,14 +1,14 @@
 //! Fields of `cluster`: settings that are the same for every node. They count at the birth; later
 //! the cluster's replicated state holds them.
 
-use super::super::field::PatchRule::Never;
-use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList, PatchRule};
+use super::super::field::Patchability::Never;
+use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList, Patchability};
 use super::super::kind;
 use super::super::limits::{MAX_FOUNDERS, MAX_FOUNDING_OPERATORS};
 use super::table;
 use muster_types::{NodeName, OperatorKey, OperatorRole};
 
-pub(super) const SAME_FOR_ALL: PatchRule =
+pub(super) const SAME_FOR_ALL: Patchability =
     Never("the cluster's settings are the same for every node and cannot be patched");
 
 table! {

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use super::super::field::PatchRule::Always;
+use super::super::field::Patchability::Always;
 use super::super::field::RestartTarget::Musterd;
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::{SecretText, kind};

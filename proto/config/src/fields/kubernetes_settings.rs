@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::super::field::PatchRule::Always;
+use super::super::field::Patchability::Always;
 use super::super::field::RestartTarget::Kubernetes;
 use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList};
 use super::super::kind;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use super::super::field::PatchRule::{Always, ByName, Never};
+use super::super::field::Patchability::{Always, ByName, Never};
 use super::super::field::RestartTarget::{Etcd, Musterd};
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};

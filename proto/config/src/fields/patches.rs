@@ -1,9 +1,9 @@
 //! Fields of `patches`: changes for some nodes only. The patchable fields themselves are those of
 //! the other sections.
 
-use super::super::field::PatchRule::Never;
+use super::super::field::Patchability::Never;
 use super::super::field::{
-    ChangeImpact, Field, FieldDefinition, MappingList, PatchMapping, PatchRule,
+    ChangeImpact, Field, FieldDefinition, MappingList, PatchMapping, Patchability,
 };
 use super::super::kind;
 use super::super::limits::{MAX_LABELS, MAX_PATCHES};
@@ -12,7 +12,7 @@ use super::table;
 use muster_types::Role;
 use std::collections::BTreeMap;
 
-const NO_PATCH_IN_PATCH: PatchRule = Never("a patch cannot contain patches");
+const NO_PATCH_IN_PATCH: Patchability = Never("a patch cannot contain patches");
 
 table! {
     PATCHES: MappingList = Field::items("patches", MAX_PATCHES)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::super::field::PatchRule::{Always, NotByLabel};
+use super::super::field::Patchability::{Always, NotByLabel};
 use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList};
 use super::super::kind;
 use super::super::limits::{MAX_FILES, MAX_INTERFACES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};

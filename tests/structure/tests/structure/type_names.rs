@@ -7,9 +7,7 @@ use anyhow::{Result, ensure};
 use muster_structure::{layers, type_names, workspace};
 
 /// Names that two crates define with one meaning, and those crates in alphabetical order.
-const EXCEPTIONS: [(&str, [&str; 2]); 4] = [
-    // The same founder in a proposal and in the log. Neither crate may link the other.
-    ("Founder", ["muster-formation", "muster-state"]),
+const EXCEPTIONS: [(&str, [&str; 2]); 3] = [
     // Aliases in the daemon, which only fill in the type parameters.
     ("LogReader", ["muster-storage", "musterd"]),
     ("LogStore", ["muster-storage", "musterd"]),

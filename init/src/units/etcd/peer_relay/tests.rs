@@ -27,10 +27,10 @@ impl Relay {
     }
 
     fn set_address(&self, address: SocketAddr) {
-        let route = PeerRoute { name: "cp-2".parse().unwrap(), address };
+        let route = EtcdPeerRoute { name: "cp-2".parse().unwrap(), address };
         let members = BTreeMap::from([(PEER.parse().unwrap(), route)]);
         let source = Some(Ipv4Addr::new(127, 0, 0, 9).into());
-        self.handle.set_routes(PeerRoutes { source, members });
+        self.handle.set_routes(EtcdPeerRoutes { source, members });
     }
 
     /// Sends a request. Returns the connection and the status line.
