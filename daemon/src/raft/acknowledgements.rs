@@ -1,4 +1,4 @@
-//! Acknowledgements of this leader's appends: who answers it, since when others do not, and the clocks
+//! Acknowledgements of this leader's appends: which nodes answer it, since when others do not, and the clocks
 //! of those that do. Pure bookkeeping; [`super::evidence`] collects the evidence from it, and
 //! [`super::agreed_time`] the time.
 

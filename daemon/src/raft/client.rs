@@ -190,7 +190,7 @@ impl RaftGroup {
     }
 
     /// Returns a state that has every write acknowledged until `MAX_STATE_AGE` ago. For decisions
-    /// about strangers, who must not cause a read from the leader each time.
+    /// about strangers, which must not cause a read from the leader each time.
     pub async fn recent_state(&self) -> Result<Arc<ClusterState>, GroupError> {
         let mut confirmed_at = self.confirmed_at.lock().await;
         let now = Instant::now();

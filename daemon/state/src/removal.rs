@@ -132,7 +132,7 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         let (node, name) = (remove.node, self.check_membership(remove)?);
         if self.members.get(&node).is_some() {
-            // Who answers is known to the leader only, and differs from replica to replica.
+            // Only the leader knows which nodes answer, and all replicas must decide alike.
             let etcd = EtcdQuorum::without(&node, self, |_| true);
             if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
                 return Err(refusal);

@@ -82,8 +82,8 @@ impl OperatorContext {
         Ok(plan_message(&state, &evidence, plan, member))
     }
 
-    /// Collects the evidence for the removal of a node: who acknowledges Raft's leader, and, if it
-    /// runs etcd, whose etcd answers.
+    /// Collects the evidence for the removal of a node: the nodes that acknowledge Raft's leader and, if it
+    /// runs etcd, the members of etcd that answer.
     async fn removal_evidence(
         &self,
         state: &ClusterState,
