@@ -15,6 +15,7 @@ mod node_map;
 mod node_selector;
 pub mod number;
 mod operator_key;
+pub mod rate;
 pub mod role;
 mod subnet;
 pub mod text;

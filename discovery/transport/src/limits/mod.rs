@@ -6,9 +6,8 @@
 //! - [`SourceAddress`]: the key of unauthenticated peers.
 
 pub(crate) mod handshakes;
-mod rate;
 mod source;
 
 pub use muster_types::concurrency::{ConcurrencyLimiter, ConcurrencyPermit};
-pub use rate::RateLimiter;
+pub use muster_types::rate::RateLimiter;
 pub use source::SourceAddress;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use muster_init::facts::is_container_interface;
+use muster_types::rate::RateLimiter;
 use tokio::time::Instant;
 
 use crate::spec::NodeSpec;
@@ -15,8 +16,8 @@ const VERDICT_TTL: Duration = Duration::from_secs(5);
 /// Time for which a client without a query stays known, and so needs no lookup during a flood.
 const CLIENT_IDLE_TIME: Duration = Duration::from_mins(5);
 
-/// Most lookups in one second. Each blocks the receive loop for an exchange with the kernel.
-const MAX_LOOKUPS: usize = 256;
+/// Most lookups at once, and on average in one second. Each blocks the receive loop for an exchange with the kernel.
+const MAX_LOOKUPS: u16 = 256;
 
 /// Most verdicts: the rejections of a flood within [`VERDICT_TTL`], and several times the pods of a node.
 const MAX_VERDICTS: usize = 4096;
@@ -49,12 +50,20 @@ struct SourceVerdict {
 }
 
 /// Recent verdicts by source. Limits the rate of lookups, so that forged sources cannot delay known pods.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SourceCache {
     verdicts: BTreeMap<IpAddr, SourceVerdict>,
-    /// Start of the second that `lookups` counts.
-    window: Option<Instant>,
-    lookups: usize,
+    /// Time at which old verdicts were last dropped.
+    pruned_at: Option<Instant>,
+    lookups: RateLimiter<()>,
+}
+
+impl Default for SourceCache {
+    fn default() -> Self {
+        let burst = u32::from(MAX_LOOKUPS);
+        let lookups = RateLimiter::new(burst, Duration::from_secs(1) / burst, 1);
+        Self { verdicts: BTreeMap::new(), pruned_at: None, lookups }
+    }
 }
 
 impl SourceCache {
@@ -66,14 +75,14 @@ impl SourceCache {
         now: Instant,
         look_up: impl FnOnce() -> bool,
     ) -> bool {
-        if self.window.is_none_or(|start| now >= start + Duration::from_secs(1)) {
-            (self.window, self.lookups) = (Some(now), 0);
+        if self.pruned_at.is_none_or(|at| now >= at + Duration::from_secs(1)) {
+            self.pruned_at = Some(now);
             self.verdicts.retain(|_, verdict| {
                 now < verdict.used_at
                     + if verdict.is_client { CLIENT_IDLE_TIME } else { VERDICT_TTL }
             });
         }
-        let may_look_up = self.lookups < MAX_LOOKUPS;
+        let may_look_up = !self.lookups.is_limited(&(), now.into_std());
         if let Some(verdict) = self.verdicts.get_mut(&source)
             && (!may_look_up || now < verdict.checked_at + VERDICT_TTL)
         {
@@ -83,7 +92,7 @@ impl SourceCache {
         if !may_look_up {
             return false;
         }
-        self.lookups += 1;
+        self.lookups.record((), now.into_std());
         let is_client = look_up();
         // A new source displaces no known one.
         if self.verdicts.len() < MAX_VERDICTS || self.verdicts.contains_key(&source) {
@@ -143,7 +152,7 @@ mod tests {
             for _ in 0..30 {
                 now += Duration::from_secs(1);
                 let mut lookups = 0;
-                for source in forged.by_ref().take(2 * MAX_LOOKUPS) {
+                for source in forged.by_ref().take(2 * usize::from(MAX_LOOKUPS)) {
                     cache.is_client(source, now, || {
                         lookups += 1;
                         is_routed
