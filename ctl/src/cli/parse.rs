@@ -73,7 +73,7 @@ pub(crate) fn operator(text: &str) -> Result<String, String> {
 
 /// Parses the description of a token.
 pub(crate) fn description(text: &str) -> Result<String, String> {
-    if text.len() <= MAX_DESCRIPTION && !text.chars().any(char::is_control) {
+    if muster_types::text::is_line(text, MAX_DESCRIPTION) {
         return Ok(text.to_owned());
     }
     let start: String = text.chars().take(20).collect();

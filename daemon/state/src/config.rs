@@ -247,9 +247,7 @@ fn check_bounds(apply: &ApplyConfig) -> Result<(), CommandRefusal> {
     };
     let problem = if bytes > limits::MAX_CONFIG {
         format!("the configuration has {bytes} bytes, at most {} are allowed", limits::MAX_CONFIG)
-    } else if apply.message.len() > limits::MAX_DESCRIPTION
-        || apply.message.chars().any(char::is_control)
-    {
+    } else if !muster_types::text::is_line(&apply.message, limits::MAX_DESCRIPTION) {
         format!("a message is one line of at most {} bytes", limits::MAX_DESCRIPTION)
     } else if apply.trial.is_some_and(is_wrong_time) {
         "a trial takes 10 seconds to 1 day".to_owned()

@@ -310,9 +310,7 @@ fn check_grant(grant: &TokenGrant) -> Result<(), CommandRefusal> {
             .to_owned()
     } else if grant.uses_allowed.is_some_and(|uses| uses == 0 || uses > limits::MAX_TOKEN_USES) {
         format!("a token has 1 to {} uses; omit the number for no limit", limits::MAX_TOKEN_USES)
-    } else if grant.description.len() > limits::MAX_DESCRIPTION
-        || grant.description.chars().any(char::is_control)
-    {
+    } else if !muster_types::text::is_line(&grant.description, limits::MAX_DESCRIPTION) {
         format!("a token's description is one line of at most {} bytes", limits::MAX_DESCRIPTION)
     } else {
         return Ok(());

@@ -441,7 +441,7 @@ pub(super) fn flag(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn flag_value(text: &str) -> Result<String, String> {
-    if text.len() > MAX_FLAG_VALUE || text.chars().any(char::is_control) {
+    if !muster_types::text::is_line(text, MAX_FLAG_VALUE) {
         return Err(format!("{} is not one line of at most {MAX_FLAG_VALUE} bytes", quoted(text)));
     }
     Ok(text.to_owned())

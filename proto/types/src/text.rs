@@ -51,6 +51,12 @@ pub fn is_safe(c: char) -> bool {
         && !matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{200e}' | '\u{200f}')
 }
 
+/// Returns true for an operator's text of at most `max` bytes without control characters. The replicated state applies
+/// this rule, so a change needs a feature level.
+pub fn is_line(text: &str, max: usize) -> bool {
+    text.len() <= max && !text.chars().any(char::is_control)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
