@@ -35,6 +35,9 @@ pub const NODE_LIFETIME: Duration = Duration::from_hours(24);
 /// Raft group that renews them has no leader for days.
 pub const ETCD_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
+/// Age at which they are replaced, as those of the other units are. So they always have more than six days left.
+pub const ETCD_RENEWAL_AGE: Duration = Duration::from_hours(12);
+
 /// The public key that a leaf certifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubjectKey(RawPublicKey);

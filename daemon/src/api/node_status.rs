@@ -10,7 +10,7 @@ use muster_messages::operator as wire;
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect::describe;
-use muster_pki::leaf::LeafCertificate;
+use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
 use muster_release::Digest;
 use muster_state::view::authority_kind;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
@@ -242,6 +242,10 @@ fn leaf_message(unit_leaf: UnitCertificate) -> Option<wire::Leaf> {
     let described = describe(&certificate).ok()?;
     let leaf = LeafCertificate::from_chain(vec![certificate]).ok()?;
     let ms = |time| UnixMillis::from(time).as_millis();
+    let renew_at = match authority {
+        AuthorityKind::Etcd => leaf.renew_at().min(leaf.issued_at() + ETCD_RENEWAL_AGE),
+        _ => leaf.renew_at(),
+    };
     Some(wire::Leaf {
         name: name.to_owned(),
         authority: authority_kind(authority).into(),
@@ -249,7 +253,7 @@ fn leaf_message(unit_leaf: UnitCertificate) -> Option<wire::Leaf> {
         alternative_names: described.alternative_names,
         not_before_ms: ms(leaf.not_before),
         not_after_ms: ms(leaf.not_after),
-        renew_at_ms: ms(leaf.renew_at()),
+        renew_at_ms: ms(renew_at),
         fingerprint: described.fingerprint,
     })
 }

@@ -34,10 +34,6 @@ use muster_types::error::chain;
 /// Time after which an unchanged spec is submitted again.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Age at which etcd's certificates are replaced, as those of the other units are. So they are always valid for more
-/// than six days.
-const RENEWAL_AGE: Duration = Duration::from_hours(12);
-
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
@@ -331,7 +327,7 @@ impl Leaves {
         let leaves = [&self.server, &self.peer, &self.client];
         self.name != member.name
             || self.addresses != addresses
-            || self.issued_at + RENEWAL_AGE <= now
+            || self.issued_at + leaf::ETCD_RENEWAL_AGE <= now
             || leaves.iter().any(|(leaf, _)| leaf.is_due(now))
     }
 
