@@ -47,7 +47,7 @@ pub async fn run(group: RaftGroup, status: StatusWriter, stop: CancellationToken
         }
         let state = group.state();
         if !group.is_leader() || state.authorities().is_none() {
-            learner = LearnerWatch::default();
+            learner.restart_turn();
             status.set_etcd_rejection(None);
             continue;
         }
@@ -55,7 +55,7 @@ pub async fn run(group: RaftGroup, status: StatusWriter, stop: CancellationToken
         let Some(reconciled) = stop.run_until_cancelled(attempt).await else { return };
         if let Err(error) = &reconciled {
             debug!(error, "cannot read etcd's membership");
-            learner = LearnerWatch::default();
+            learner.restart_turn();
         }
         let rejection = reconciled.unwrap_or_default();
         status.set_etcd_rejection(rejection.as_ref().map(ToString::to_string));
