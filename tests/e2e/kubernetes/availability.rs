@@ -55,7 +55,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
             return no_request_fails_during_a_rotation(&mut cluster);
         }
 
-        endpoint::serve_without_a_killed_server(&cluster, &embedded, "cp-3")?;
+        endpoint::a_distant_version_does_not_join(&cluster, &embedded, "cp-3")?;
         names_and_writes_are_served_while_a_node_dies(lab, &mut cluster, &embedded)?;
         status::shows_a_lost_node(&cluster)?;
         images::a_lost_node_does_not_stop_an_import(&cluster)?;

@@ -5,11 +5,12 @@ use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
 use muster_tests::lab::{inside, run};
+use muster_tests::machines::PROGRAMS;
 use muster_tests::{LabCluster, eventually};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::kubectl::{Kubectl, until_shown};
-use super::machine::{pid, shell};
+use super::machine::{minor, pid, shell};
 
 const CONNECTIONS: usize = 5000;
 
@@ -32,7 +33,7 @@ pub(super) fn serves_many_connections_at_a_time(cluster: &LabCluster) -> Result<
 }
 
 /// Every node's first write after the kill succeeds.
-pub(super) fn serve_without_a_killed_server(
+fn serve_without_a_killed_server(
     cluster: &LabCluster,
     kubectl: &Kubectl,
     node: &str,
@@ -47,6 +48,26 @@ pub(super) fn serve_without_a_killed_server(
         kubectl.on(&node.host).run(&format!("create configmap through-{name}"))?.success()?;
     }
     Ok(())
+}
+
+/// Kills the API server of a node, which then looks like a new machine with programs of a distant version.
+pub(super) fn a_distant_version_does_not_join(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+    node: &str,
+) -> Result<()> {
+    let (host, present) = (&cluster.node(node).host, minor()?);
+    let distant = if present > 21 { present - 2 } else { present + 2 };
+    cluster.write_hook("distant", &format!("echo Kubernetes v1.{distant}.0"))?;
+    let (script, program) =
+        (cluster.operator.dir().join("distant"), format!("{PROGRAMS}/kube-apiserver"));
+    shell(host, &format!("mount --bind {} {program}", script.display()))?.success()?;
+    serve_without_a_killed_server(cluster, kubectl, node)?;
+    std::fs::remove_file(host.dir().join("state/kubernetes/version"))?;
+    let refusal = format!("1.{distant}.0 cannot run next to the cluster's 1.{present}.");
+    cluster.until_shown("status -o json", &refusal)?;
+    shell(host, &format!("umount --lazy {program}"))?.success()?;
+    cluster.until_healthy().map(drop)
 }
 
 pub(super) fn a_kubelet_reads_the_secrets_of_its_own_pods_only(

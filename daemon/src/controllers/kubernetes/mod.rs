@@ -314,7 +314,8 @@ impl KubernetesController {
         let definitions =
             units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
         for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
-            let (unit, supervisor) = SupervisedUnit::new(definition, &shared.host, &shared.specs);
+            let (unit, supervisor) =
+                SupervisedUnit::new(definition, &shared.host, &shared.specs, &shared.balancer);
             let (name, nodes) = (definition.name, shared.nodes.clone());
             self.node_calls.add_log(name, unit.log.clone());
             let controller = UnitController {

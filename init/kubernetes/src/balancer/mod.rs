@@ -74,6 +74,12 @@ impl ApiServerBalancer {
         self.servers.borrow().has_ready()
     }
 
+    /// Returns the API servers of the other nodes, whatever their health.
+    pub(crate) fn other_servers(&self) -> Vec<SocketAddr> {
+        let own = self.specs.borrow().address;
+        self.servers.borrow().0.keys().copied().filter(|server| server.ip() != own).collect()
+    }
+
     /// Takes gossip's view: the number of members, and the servers whose node is down.
     pub fn set_liveness(&self, members: usize, down: BTreeSet<SocketAddr>) {
         self.schedule.send_modify(|schedule| {

@@ -3,21 +3,27 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
 use muster_init::units::ProgramVersion;
-use muster_types::kubernetes::{API_SERVER, CommandLineFlags, KUBELET, PROXY};
+use muster_types::kubernetes::{
+    API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
+};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::definition::UnitDefinition;
 use super::proxy::{grant_access, has_nftables};
 use super::version::check_upgrade;
+use crate::api::KubernetesApiClient;
+use crate::balancer::ApiServerBalancer;
 use crate::host::{KubernetesHost, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
-use crate::spec::{NodeSpec, SpecReceiver};
+use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, SpecReceiver};
 
 /// Mode of the files of a unit with a user of its own: its group reads them, and only root changes them.
 const FILE_MODE: u32 = 0o640;
@@ -25,12 +31,22 @@ const FILE_MODE: u32 = 0o640;
 /// Mode of its directory. New files get the group of the directory.
 const DIRECTORY_MODE: u32 = 0o2750;
 
+/// File with the last version of the API server that has served on this node.
+const VERSION_FILE: &str = "version";
+
+/// Time limit for a ready API server to report its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same while none is known to be ready. At a birth the others are still starting.
+const UNPROBED_VERSION_TIMEOUT: Duration = Duration::from_millis(300);
+
 /// Prepares the starts of one unit. Its methods block.
 #[derive(Debug)]
 pub(super) struct Launcher {
     pub(super) unit: &'static UnitDefinition,
     pub(super) host: KubernetesHost,
     pub(super) specs: SpecReceiver,
+    balancer: ApiServerBalancer,
     /// The inputs of the last start.
     pub(super) started: watch::Sender<Option<(ProgramVersion, Arc<NodeSpec>)>>,
     /// Time of the last start: after the exit of the former process, and before the present one ran.
@@ -44,11 +60,13 @@ impl Launcher {
         unit: &'static UnitDefinition,
         host: &KubernetesHost,
         specs: &SpecReceiver,
+        balancer: &ApiServerBalancer,
     ) -> Self {
         Self {
             unit,
             host: host.clone(),
             specs: specs.clone(),
+            balancer: balancer.clone(),
             started: watch::Sender::default(),
             started_at: watch::Sender::default(),
             writing: Mutex::default(),
@@ -88,11 +106,7 @@ impl Launcher {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let host = self.host.for_unit(self.unit.name.as_str());
         let version = runtime.block_on(self.unit.version(&host))?;
-        if let Some(last) =
-            self.version_file().and_then(|path| parse_version_file(&fs::read_to_string(path).ok()?))
-        {
-            check_upgrade(last, version).map_err(io::Error::other)?;
-        }
+        runtime.block_on(self.check_version(version)).map_err(io::Error::other)?;
         create_private_directory(&self.log_dir())?;
         let spec = self.write_keys()?;
         if self.unit.name.as_str() == KUBELET {
@@ -128,6 +142,42 @@ impl Launcher {
         Ok(())
     }
 
+    /// Rejects an API server that is too far from the last one of this node. Until one has served here, it and the
+    /// controllers are compared with another node's: a new machine may have an image from before several upgrades.
+    async fn check_version(&self, own: ProgramVersion) -> Result<(), String> {
+        let recorded = fs::read_to_string(self.host.state_dir.join(VERSION_FILE));
+        let last = recorded.ok().as_deref().and_then(parse_version_file);
+        let limit = match (self.unit.name.as_str(), last, self.balancer.has_ready_server()) {
+            (API_SERVER, Some(last), _) => return check_upgrade(last, own),
+            (API_SERVER | CONTROLLER_MANAGER | SCHEDULER, None, true) => VERSION_TIMEOUT,
+            (API_SERVER, None, false) => UNPROBED_VERSION_TIMEOUT,
+            _ => return Ok(()),
+        };
+        match timeout(limit, self.version_of_cluster()).await.ok().flatten() {
+            Some(other) if check_upgrade(other, own).is_err() => Err(format!(
+                "version {own} cannot run next to the cluster's {other}: install that, or run \
+                 `musterctl upgrade --kubernetes {other} -n {}`",
+                self.specs.borrow().name
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the version of the first other API server that answers.
+    async fn version_of_cluster(&self) -> Option<ProgramVersion> {
+        let mut replies = JoinSet::new();
+        for server in self.balancer.other_servers() {
+            let tls = Some((API_SERVER_NAME, KeyFile::AdminClient));
+            let mut client = KubernetesApiClient::new(&self.specs, server, tls);
+            replies.spawn(async move { client.get("/version").await });
+        }
+        loop {
+            if let Ok(Ok(reply)) = replies.join_next().await? {
+                return reply["gitVersion"].as_str()?.strip_prefix('v')?.parse().ok();
+            }
+        }
+    }
+
     /// Writes the unit's keys, and returns the spec that they are from.
     pub(super) fn write_keys(&self) -> io::Result<Arc<NodeSpec>> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,7 +205,7 @@ impl Launcher {
 
     /// Only the API server has data that depend on its version.
     fn version_file(&self) -> Option<PathBuf> {
-        (self.unit.name.as_str() == API_SERVER).then(|| self.host.state_dir.join("version"))
+        (self.unit.name.as_str() == API_SERVER).then(|| self.host.state_dir.join(VERSION_FILE))
     }
 
     fn file_mode(&self) -> u32 {

@@ -25,6 +25,7 @@ use super::launch::Launcher;
 use super::{cgroup, kubelet};
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
+use crate::balancer::ApiServerBalancer;
 use crate::host::KubernetesHost;
 use crate::spec::{KeyFile, SpecReceiver};
 
@@ -54,8 +55,9 @@ impl SupervisedUnit {
         definition: &'static UnitDefinition,
         host: &KubernetesHost,
         specs: &SpecReceiver,
+        balancer: &ApiServerBalancer,
     ) -> (Self, SupervisorTask) {
-        let launcher = Arc::new(Launcher::new(definition, host, specs));
+        let launcher = Arc::new(Launcher::new(definition, host, specs, balancer));
         let log = ProcessLog::new(LogConfig::new(
             launcher.log_dir().join(format!("{}.log", definition.name)),
         ));
