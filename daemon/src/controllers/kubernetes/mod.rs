@@ -1,6 +1,7 @@
 //! Kubernetes on this node: waits until the machine and the cluster are ready for it, then runs its units and
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
+mod api_server_restart;
 mod images;
 mod kubelet_restart;
 mod manifests;
@@ -29,7 +30,7 @@ use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
-use muster_types::kubernetes::{CONTAINERD, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
 use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -339,6 +340,7 @@ impl KubernetesController {
                     _ = controller.run(&unit) => {}
                     () = unit.monitor(&nodes) => {}
                     () = Box::pin(kubelet_restart::run(&unit, &node_calls)), if name.as_str() == KUBELET => {}
+                    () = api_server_restart::run(&unit, &node_calls.status.status), if name.as_str() == API_SERVER => {}
                 }
             });
         }

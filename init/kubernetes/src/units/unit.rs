@@ -1,7 +1,7 @@
 //! One unit under its supervisor: probes it, keeps its keys current, and publishes its status.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use muster_init::logs::{LogConfig, ProcessLog};
 use muster_init::supervisor::{
@@ -96,6 +96,12 @@ impl SupervisedUnit {
     /// Returns the version of the program at its last start; `None` before the first.
     pub fn started_version(&self) -> Option<ProgramVersion> {
         self.launcher.started.borrow().as_ref().map(|(version, _)| *version)
+    }
+
+    /// Returns the time at which its process started; `None` while it has none.
+    pub fn running_since(&self) -> Option<SystemTime> {
+        let is_running = self.supervisor.status().borrow().phase == ProcessPhase::Running;
+        self.launcher.started_at.borrow().filter(|_| is_running)
     }
 
     /// Returns the server certificate of a running kubelet, if it needs a restart to serve a newer one.
