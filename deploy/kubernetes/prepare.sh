@@ -8,7 +8,7 @@ version=1.34.3 to=target/${MUSTER_PREPARED:-kubernetes}
 # It is deleted below.
 [[ $to =~ ^target/kubernetes(-[a-z]+)?$ ]] ||
   { echo "prepare.sh: cannot use $to: set MUSTER_PREPARED to kubernetes-WORD" >&2; exit 64; }
-packages=(containernetworking-plugins catatonit iptables iproute2 kmod busybox-static curl ca-certificates)
+packages=(containernetworking-plugins catatonit iptables conntrack iproute2 kmod busybox-static curl ca-certificates)
 # Debian's would replace the one of Docker's own packages.
 command -v containerd >/dev/null || packages+=(containerd)
 deploy/prerequisites.sh "${packages[@]}"
