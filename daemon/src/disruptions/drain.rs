@@ -1,5 +1,6 @@
 //! The drain before a disruption, as the orders report it.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use muster_messages::node::disrupt_request::Drain;
@@ -19,16 +20,17 @@ pub(super) fn progress(drain: Drain) -> DisruptionProgress {
 /// The first result of an attempt's drain. Every control-plane node sends orders, and they may disagree. A node that has
 /// begun must not give up its slot, and one that has given it up must not begin.
 #[derive(Debug, Default)]
-pub(super) struct DrainLatch(Mutex<(Attempt, Drain)>);
+pub(super) struct DrainLatch(Mutex<BTreeMap<Attempt, Drain>>);
 
 impl DrainLatch {
     /// Notes the drain of an order, and returns the progress that counts.
     pub(super) fn update(&self, attempt: Attempt, drain: Drain) -> DisruptionProgress {
-        let mut first = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if first.0 != attempt || first.1 == Drain::Unspecified {
-            *first = (attempt, drain);
+        let mut results = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = results.entry(attempt).or_default();
+        if *first == Drain::Unspecified {
+            *first = drain;
         }
-        progress(first.1)
+        progress(*first)
     }
 }
 
@@ -42,6 +44,7 @@ mod tests {
         for (attempt, first) in [((1, 1), Drain::Done), ((1, 2), Drain::Cancelled)] {
             assert_eq!(latch.update(attempt, Drain::Unspecified), DisruptionProgress::Working);
             for drain in [first, Drain::Unspecified, Drain::Cancelled, Drain::Done] {
+                latch.update((1, 0), drain);
                 assert_eq!(latch.update(attempt, drain), progress(first));
             }
         }

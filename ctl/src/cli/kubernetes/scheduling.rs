@@ -135,7 +135,7 @@ impl Render for Cordoned {
         match self.cordon {
             None => format!("{node} takes new pods."),
             Some(_) if self.by_rollout => format!(
-                "{node} stays cordoned until a rollout has restarted its machine. The rollout then uncordons it: \
+                "{node} stays cordoned until its turn in a rollout is over. The rollout then uncordons it: \
                  see `musterctl rollout status`."
             ),
             Some(_) => format!("{node} takes no new pods until `musterctl uncordon {node}`."),

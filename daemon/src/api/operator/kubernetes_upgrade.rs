@@ -131,15 +131,17 @@ fn warnings_of(nodes: &[wire::KubernetesNode]) -> Vec<String> {
     warnings
 }
 
-/// Returns the nodes whose kubelet may have another minor version than the target. Kubernetes does not support that
-/// change under running pods (version skew policy, "kubelet"). The pods of an only node could run nowhere else.
+/// Returns the nodes whose kubelet has another minor version than the target, and if there are any, those where that is
+/// unknown. Kubernetes does not support that change under running pods (version skew policy, "kubelet"). The pods of an
+/// only node could run nowhere else.
 fn nodes_to_drain(nodes: &[wire::KubernetesNode], target: ProgramVersion) -> BTreeSet<&str> {
-    let is_current = |unit: &wire::KubernetesUnit| {
-        unit.name == KUBELET
-            && unit.version.parse::<ProgramVersion>().is_ok_and(|own| own.minor == target.minor)
+    let changes = |node: &wire::KubernetesNode| {
+        let kubelet = node.units.iter().find(|unit| unit.name == KUBELET)?;
+        Some(kubelet.version.parse::<ProgramVersion>().ok()?.minor != target.minor)
     };
-    let others = nodes.iter().filter(|node| nodes.len() > 1 && !node.units.iter().any(is_current));
-    others.map(|node| node.name.as_str()).collect()
+    let is_needed = nodes.len() > 1 && nodes.iter().any(|node| changes(node) == Some(true));
+    let drained = nodes.iter().filter(|node| is_needed && changes(node) != Some(false));
+    drained.map(|node| node.name.as_str()).collect()
 }
 
 /// Lets a plan drain those of its nodes that have these names. Returns a warning if there are any.
@@ -157,7 +159,7 @@ fn add_drains(
     if state.feature_level() < UPGRADE_DRAINS {
         return Some(format!(
             "the new kubelet may restart the containers of {nodes}: a drain needs feature level {UPGRADE_DRAINS}; \
-             see `musterctl version`"
+             `musterctl upgrade finish` raises it"
         ));
     }
     plan.drains = drains;
@@ -289,11 +291,12 @@ mod tests {
 
     #[test]
     fn a_node_is_drained_unless_its_kubelet_has_the_minor_version_or_it_is_alone() {
-        let nodes = [("older", "1.34.2"), ("patch", "1.35.0"), ("newer", "1.36.0"), ("silent", "")]
+        let nodes = [("older", "1.34.2"), ("newer", "1.36.0"), ("patch", "1.35.0"), ("silent", "")]
             .map(|(name, version)| node(name, KUBELET, version, ""));
         let target = "1.35.1".parse().unwrap();
         assert_eq!(nodes_to_drain(&nodes, target), ["older", "newer", "silent"].into());
         assert_eq!(nodes_to_drain(&nodes[..1], target), [].into());
+        assert_eq!(nodes_to_drain(&nodes[2..], target), [].into(), "a patch release");
     }
 
     #[test]
