@@ -10,7 +10,8 @@ use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, 
 use muster_services::node::node_client::NodeClient;
 use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_state::rollout::{
-    DisruptionBlocker, NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutPhase,
+    DisruptionBlocker, NOT_DRAINED, NodeHealth, NodeProgress, Rollout, RolloutObservation,
+    RolloutPhase, obstacles_after_drain,
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_transport::endpoint::Endpoint;
@@ -23,13 +24,16 @@ use crate::api::node_calls::NodeCalls;
 use crate::clock;
 use crate::etcd_clients::EtcdClients;
 use crate::raft::{GroupError, RaftGroup};
-use crate::rollout_orders;
+use crate::rollout_orders::{self, HolderOrder};
 
 /// Time limit for a node to answer. One that needs longer does not count as healthy.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit for etcd to list its alarms.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Age up to which an observation of the gate lets a drained node go down.
+const MAX_GATE_AGE: Duration = Duration::from_secs(2);
 
 /// Workers that wait for their disruption and are asked at a time, beyond those that may get the slot.
 const SPARE_WORKERS: usize = 16;
@@ -45,6 +49,8 @@ pub struct RolloutObserver {
     /// Time since when each node has been ready, with the instance that is. `None` on a node that answers
     /// an operator: it does not know.
     ready: Option<BTreeMap<NodeId, (u64, Instant)>>,
+    /// The last observation of the second gate: its node, its time and the obstacles.
+    gate: Option<(NodeId, Instant, Vec<String>)>,
 }
 
 /// An answer of a node about its health.
@@ -56,7 +62,7 @@ struct Answer {
 impl RolloutObserver {
     pub fn new(group: &RaftGroup, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
         let (group, endpoint, own) = (group.clone(), endpoint.clone(), Arc::clone(own));
-        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None }
+        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None, gate: None }
     }
 
     /// Notes since when nodes are ready. Observations must then follow each other closely.
@@ -112,6 +118,7 @@ impl RolloutObserver {
         };
         let (evidence, alarms, answers) =
             tokio::join!(self.group.quorum_evidence(), alarms, join_all(answers));
+        self.gate = None;
         let evidence: QuorumEvidence = evidence?;
         let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
         let unprepared = answers
@@ -122,7 +129,10 @@ impl RolloutObserver {
         let denied =
             denied.map(|(node, answer)| (*node, sanitize(&answer.health.denial))).collect();
         let nodes = self.note(answers, Instant::now());
-        Ok(RolloutObservation { evidence, nodes, alarms, unprepared, denied })
+        let observed = RolloutObservation { evidence, nodes, alarms, unprepared, denied };
+        let gate = |node| (node, Instant::now(), obstacles_after_drain(state, &observed, &node));
+        self.gate = state.holder_before_second_gate().map(gate);
+        Ok(observed)
     }
 
     /// Notifies a node that the cluster accepts it as it is now, or rejects its release for a reason. Returns true if
@@ -133,7 +143,9 @@ impl RolloutObserver {
         node: NodeId,
         rejection: Option<String>,
     ) -> bool {
-        let Some((order, _)) = self.order_for(state, node) else { return false };
+        let Some(HolderOrder { request: order, .. }) = self.order_for(state, node) else {
+            return false;
+        };
         let order = DisruptRequest {
             accepted: rejection.is_none(),
             rejection: rejection.unwrap_or_default(),
@@ -175,18 +187,16 @@ impl RolloutObserver {
         Ok(client.disrupt(order).await?.into_inner())
     }
 
-    fn order_for(
-        &self,
-        state: &ClusterState,
-        node: NodeId,
-    ) -> Option<(DisruptRequest, Option<String>)> {
+    fn order_for(&self, state: &ClusterState, node: NodeId) -> Option<HolderOrder> {
         let drains = self.own.status.status.get(|own| own.kubernetes.drains.clone());
-        let (order, undrained) =
-            rollout_orders::for_holder(state, node, &drains, clock::cluster_now(state))?;
+        let gate =
+            self.gate.as_ref().filter(|(of, at, _)| *of == node && at.elapsed() < MAX_GATE_AGE);
+        let known = (&drains, gate.map(|(_, _, obstacles)| obstacles.as_slice()));
+        let mut order = rollout_orders::for_holder(state, node, known, clock::cluster_now(state))?;
         let mut others = state.control_plane_ids();
         let is_ready = |other| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
-        let defers_restart = others.remove(&node) && !others.iter().all(is_ready);
-        Some((DisruptRequest { defers_restart, ..order }, undrained))
+        order.request.defers_restart = others.remove(&node) && !others.iter().all(is_ready);
+        Some(order)
     }
 
     async fn ask(
@@ -195,8 +205,9 @@ impl RolloutObserver {
         rollout: Option<&Rollout>,
         node: NodeId,
     ) -> Result<Answer, Status> {
-        if let Some((order, undrained)) = self.order_for(state, node) {
-            return Ok(read_reply(self.order(node, order).await?, undrained));
+        if let Some(HolderOrder { request, undrained, cancellation }) = self.order_for(state, node)
+        {
+            return Ok(read_reply(self.order(node, request).await?, undrained, &cancellation));
         }
         let running = rollout.filter(|rollout| rollout.phase == RolloutPhase::Running);
         let request = CheckHealthRequest {
@@ -254,10 +265,13 @@ fn unprepared(health: &CheckHealthReply) -> Option<DisruptionBlocker> {
     refused.or(health.is_preparing.then_some(DisruptionBlocker::NotYet))
 }
 
-fn read_reply(reply: DisruptReply, undrained: Option<String>) -> Answer {
+fn read_reply(reply: DisruptReply, undrained: Option<String>, cancellation: &str) -> Answer {
     let disrupted = match reply.result() {
         Outcome::Unspecified => None,
         Outcome::Done => Some(Ok(())),
+        Outcome::Failed if reply.failure == NOT_DRAINED => {
+            Some(Err(sanitize_within(cancellation, MAX_ROLLOUT_REASON)))
+        }
         Outcome::Failed => Some(Err(sanitize(&reply.failure))),
     };
     let mut health = reply.health.unwrap_or_default();

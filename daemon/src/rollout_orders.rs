@@ -6,7 +6,8 @@ use muster_messages::node::DisruptRequest;
 use muster_messages::node::disrupt_request::{Action, Drain, Reboot, Rotate, Stage};
 use muster_state::ClusterState;
 use muster_state::rollout::{
-    Disruption, DrainPolicy, NodeProgress, Rollout, RolloutNode, RolloutOptions, RolloutPhase,
+    Disruption, DrainPolicy, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode,
+    RolloutOptions, RolloutPhase,
 };
 use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
@@ -32,31 +33,77 @@ pub(crate) fn for_waiting(
         .then(|| order(state, rollout, found, Drain::Unspecified))
 }
 
-/// Returns the order for a node that holds the disruption slot, and the reason why it is not drained yet.
+/// The order for a node that holds the disruption slot.
+pub(crate) struct HolderOrder {
+    pub request: DisruptRequest,
+    /// The reason why the node is not drained yet.
+    pub undrained: Option<String>,
+    /// The failure to record if the node gives the order up.
+    pub cancellation: String,
+}
+
+/// Returns the order for a node that holds the slot. `obstacles`: those of its gate now; `None` if they are unknown.
 pub(crate) fn for_holder(
     state: &ClusterState,
     node: NodeId,
-    drains: &DrainBlockers,
+    (drains, obstacles): (&DrainBlockers, Option<&[String]>),
     now: UnixMillis,
-) -> Option<(DisruptRequest, Option<String>)> {
+) -> Option<HolderOrder> {
     let rollout = state.rollout()?;
     let found = rollout.nodes.iter().find(|found| found.node == node)?;
     let NodeProgress::Disrupted { instance } = found.progress else { return None };
-    let has_pods =
-        rollout.draining().any(|holder| holder.node == node) && state.kubernetes().is_some();
+    let is_draining = rollout.draining().any(|holder| holder.node == node);
+    let has_pods = is_draining && state.kubernetes().is_some();
     let undrained = drains.get(&(node, found.since)).cloned();
     let undrained =
         undrained.unwrap_or_else(|| has_pods.then(|| "the drain has not begun".to_owned()));
-    let is_late =
-        now.saturating_duration_since(found.since) > rollout.options.deadline.as_duration() / 2;
-    let drain = match rollout.options.drain_policy {
-        _ if undrained.is_none() => Drain::Done,
-        _ if rollout.phase == RolloutPhase::Aborted => Drain::Cancelled,
-        DrainPolicy::Force if is_late => Drain::Done,
-        DrainPolicy::Skip if is_late => Drain::Cancelled,
-        DrainPolicy::Pause | DrainPolicy::Force | DrainPolicy::Skip => Drain::Unspecified,
+    let is_gated = state.holder_before_second_gate() == Some(node);
+    let obstacles = if is_gated { obstacles } else { Some(&[][..]) };
+    let turn = DrainState {
+        is_drained: undrained.is_none(),
+        is_gate_open: obstacles.map(<[String]>::is_empty),
+        is_aborted: rollout.phase == RolloutPhase::Aborted,
+        elapsed: now.saturating_duration_since(found.since),
     };
-    Some((DisruptRequest { instance, ..order(state, rollout, found, drain) }, undrained))
+    let cancellation = match (&undrained, obstacles.and_then(<[String]>::first)) {
+        (_, Some(why)) => format!("{NOT_DISRUPTED}: {why}"),
+        _ if has_pods && rollout.options.drain_policy == DrainPolicy::Skip => {
+            NOT_DRAINED.to_owned()
+        }
+        (Some(why), None) => format!("{NOT_DRAINED}: {why}"),
+        (None, None) => format!("{NOT_DISRUPTED}: it could not go on in time"),
+    };
+    let order = order(state, rollout, found, turn.decide(&rollout.options));
+    let request = DisruptRequest { instance, drain: order.drain.filter(|_| is_draining), ..order };
+    Some(HolderOrder { request, undrained, cancellation })
+}
+
+/// The state of a node between the grant of the slot and its disruption.
+#[derive(Debug, Clone, Copy)]
+struct DrainState {
+    is_drained: bool,
+    /// `None` if it is unknown.
+    is_gate_open: Option<bool>,
+    is_aborted: bool,
+    /// Time since the grant.
+    elapsed: Duration,
+}
+
+impl DrainState {
+    /// Decides whether the node goes on, waits or gives up.
+    fn decide(self, options: &RolloutOptions) -> Drain {
+        let deadline = options.deadline.as_duration();
+        let policy = (self.elapsed > deadline / 2).then_some(options.drain_policy);
+        let is_forced = policy == Some(DrainPolicy::Force) && !self.is_aborted;
+        match (self.is_drained || is_forced, self.is_gate_open) {
+            (true, Some(true)) => Drain::Done,
+            (false, _) if policy == Some(DrainPolicy::Skip) => Drain::Cancelled,
+            (false, _) | (true, Some(false)) if self.is_aborted || self.elapsed > deadline => {
+                Drain::Cancelled
+            }
+            _ => Drain::Unspecified,
+        }
+    }
 }
 
 fn order(
@@ -89,7 +136,7 @@ fn order(
                 Some(UpgradeStage::Kubelets) | None => Stage::Unspecified,
             };
             let release = release.as_bytes().to_vec();
-            let drain = node.needs_drain.then_some(drain.into());
+            let drain = Some(drain.into());
             return DisruptRequest { release, starts_twice, stage: last.into(), drain, ..order };
         }
         Disruption::Reboot { os } => {
@@ -114,4 +161,46 @@ fn order(
         }
     };
     DisruptRequest { action: Some(action), unit: NO_UNIT.to_owned(), ..order }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::DurationMillis;
+
+    use super::Drain::{Cancelled, Done, Unspecified as Waits};
+    use super::DrainPolicy::{Force, Pause, Skip};
+    use super::*;
+
+    /// Returns the decisions at the grant, after half of the deadline, after the deadline, and after an abort.
+    fn decisions(
+        drain_policy: DrainPolicy,
+        is_drained: bool,
+        is_gate_open: Option<bool>,
+    ) -> [Drain; 4] {
+        let [settle, deadline] = [1000, 10_000].map(DurationMillis::from_millis);
+        let options = RolloutOptions { drain_policy, ..RolloutOptions::new(settle, deadline) };
+        [(0, false), (6, false), (11, false), (6, true)].map(|(seconds, is_aborted)| {
+            let elapsed = Duration::from_secs(seconds);
+            DrainState { is_drained, is_gate_open, is_aborted, elapsed }.decide(&options)
+        })
+    }
+
+    /// The bug: the node stayed cordoned in a paused rollout, and rebooted whenever the budget allowed it.
+    #[test]
+    fn a_drain_ends_by_its_policy_and_at_the_deadline_at_the_latest() {
+        assert_eq!(decisions(Pause, false, Some(true)), [Waits, Waits, Cancelled, Cancelled]);
+        assert_eq!(decisions(Skip, false, Some(true)), [Waits, Cancelled, Cancelled, Cancelled]);
+        assert_eq!(decisions(Force, false, Some(true)), [Waits, Done, Done, Cancelled]);
+    }
+
+    /// The bug: a node rebooted after its drain although another voter had failed meanwhile.
+    #[test]
+    fn a_drained_node_goes_on_only_while_the_gate_is_known_to_be_open() {
+        for policy in [Pause, Skip, Force] {
+            assert_eq!(decisions(policy, true, Some(true)), [Done; 4]);
+            assert_eq!(decisions(policy, true, None), [Waits; 4]);
+            assert_eq!(decisions(policy, true, Some(false)), [Waits, Waits, Cancelled, Cancelled]);
+        }
+        assert!(!decisions(Force, false, Some(false)).contains(&Done));
+    }
 }

@@ -11,6 +11,7 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::command::StartRollout;
 use muster_state::rollout::{
     Disruption, Rollout, RolloutOptions, is_slot_kept_for_operator, kubelet_obstacles,
+    obstacles_after_drain,
 };
 use muster_state::{AuditActor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
@@ -89,7 +90,7 @@ pub async fn answer(
         let reason = Box::pin(restart_kubelet(group, own, node)).await?.unwrap_or_default();
         return Ok(RequestSlotReply { is_held: false, reason });
     }
-    request_slot(group, &own.status.status, node, request.is_done).await
+    Box::pin(request_slot(group, own, node, request.is_done)).await
 }
 
 /// Starts the rollout that restarts the kubelet of `node`. Returns the reason if it cannot begin now.
@@ -131,7 +132,7 @@ async fn restart_kubelet(
 /// Asks for the slot for the machine of `node`, or for its end.
 async fn request_slot(
     group: &RaftGroup,
-    status: &StatusReader,
+    own: &Arc<NodeCalls>,
     node: NodeId,
     is_done: bool,
 ) -> Result<RequestSlotReply, Status> {
@@ -159,7 +160,10 @@ async fn request_slot(
     let granted = changes.wait_for(|state| holds_slot(state, &node));
     let limit = if node == group.me() { OWN_GRANT_TIMEOUT } else { GRANT_TIMEOUT };
     if timeout(limit, granted).await.is_ok_and(|state| state.is_ok()) {
-        let reason = undrained(group, status, &node).await?;
+        let reason = match undrained(group, &own.status.status, &node).await? {
+            None if is_held => closed_gate(group, own, node).await?,
+            reason => reason,
+        };
         return Ok(RequestSlotReply {
             is_held: reason.is_none(),
             reason: reason.unwrap_or_default(),
@@ -167,6 +171,21 @@ async fn request_slot(
     }
     let reason = "the cluster needs this node now; see `musterctl rollout status`".to_owned();
     Ok(RequestSlotReply { is_held: false, reason })
+}
+
+/// Returns the reason why a control-plane node must not go down now. Its updater may ask long after the grant.
+async fn closed_gate(
+    group: &RaftGroup,
+    own: &Arc<NodeCalls>,
+    node: NodeId,
+) -> Result<Option<String>, Status> {
+    let state = group.state();
+    if state.holder_before_second_gate() != Some(node) {
+        return Ok(None);
+    }
+    let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+    let found = observer.observe(&state, None, []).await.map_err(|error| unavailable(&error))?;
+    Ok(obstacles_after_drain(&state, &found, &node).into_iter().next())
 }
 
 /// Returns the reason why the pods of the node are not ready for the restart.

@@ -114,7 +114,8 @@ impl DisruptionExecutor {
         is_ready: bool,
     ) -> DisruptReply {
         let attempt = (request.rollout, request.granted_ms);
-        let end_boot = |order| reboot::proceed(&self.paths, &self.reboot, attempt, order);
+        let is_new = request.instance == self.instance;
+        let end_boot = |order| reboot::proceed(&self.paths, &self.reboot, (attempt, is_new), order);
         let progress = match &request.action {
             _ if request.by_updater && updater::is_pending(&self.paths.state_dir).await => {
                 DisruptionProgress::Working

@@ -12,6 +12,7 @@ use tokio::fs::read_to_string;
 use tokio::task::spawn_blocking;
 use tracing::info;
 
+use super::drain;
 use super::job::{Attempt, DisruptionProgress, Job};
 use crate::hooks::HookProgram;
 use crate::node_paths::NodePaths;
@@ -49,11 +50,12 @@ pub(super) async fn run_driver(config_dir: &Path, action: &str, os: &str) -> Res
     driver(config_dir)?.run(&[action, os], DRIVER_TIMEOUT).await.map_err(|error| error.to_string())
 }
 
-/// Carries out an order as far as it is not yet, without waiting for long.
+/// Carries out an order as far as it is not yet, without waiting for long. `is_new`: this `musterd` runs since
+/// before the order was given.
 pub(super) async fn proceed(
     paths: &NodePaths,
     RebootJobs { switch: job, reboot: last }: &RebootJobs,
-    attempt: Attempt,
+    (attempt, is_new): (Attempt, bool),
     (order, action): (&Reboot, PowerAction),
 ) -> DisruptionProgress {
     let (path, config_dir, os) =
@@ -74,14 +76,28 @@ pub(super) async fn proceed(
         }
         _ => {
             let record = (path, encode(attempt, &boot));
-            match job.poll(attempt, async move { switch(&config_dir, record, &os).await.into() }) {
-                DisruptionProgress::Done => {
+            let switched =
+                job.poll(attempt, async move { switch(&config_dir, record, &os).await.into() });
+            // The driver may have taken an hour, so the present order decides.
+            match (switched, drain::progress(after_switch(order.drain(), is_new))) {
+                (DisruptionProgress::Done, DisruptionProgress::Working)
+                    if !last.has_begun(attempt) =>
+                {
+                    DisruptionProgress::Working
+                }
+                (DisruptionProgress::Done, DisruptionProgress::Done) => {
                     last.poll(attempt, end_boot(paths.config_dir.clone(), action))
                 }
-                progress => progress,
+                (DisruptionProgress::Done, cancelled) => last.poll(attempt, async { cancelled }),
+                (progress, _) => progress,
             }
         }
     }
+}
+
+/// Ignores a cancellation if an earlier process may have asked the driver to reboot: the machine may still go down.
+const fn after_switch(drain: Drain, is_new: bool) -> Drain {
+    if matches!(drain, Drain::Cancelled) && !is_new { Drain::Unspecified } else { drain }
 }
 
 /// Returns the text of [`RECORD`].
@@ -125,6 +141,13 @@ async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgres
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_restarted_musterd_gives_up_no_order_that_has_begun() {
+        use super::Drain::{Cancelled, Done, Unspecified};
+        let taken = |is_new| [Done, Cancelled].map(|drain| super::after_switch(drain, is_new));
+        assert_eq!([taken(true), taken(false)], [[Done, Cancelled], [Done, Unspecified]]);
+    }
+
     #[test]
     fn a_record_is_read_as_it_was_written() {
         let written = super::encode((9, 12), "a-b");

@@ -8,6 +8,7 @@ use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 const DRIVER: &str = r#"echo "$(hostname) $*" >>calls
 case "$(hostname) $*" in
 "cp-1 prepare missing") echo no such image >&2; exit 1 ;;
+"cp-3 apply slow") until rm go; do sleep 0.1; done 2>/dev/null; echo applied >>calls ;;
 "worker-1 status"*) echo it fell back >&2; exit 1 ;;
 esac"#;
 
@@ -79,6 +80,30 @@ fn a_machine_that_is_off_holds_the_slot(cluster: &mut LabCluster) -> Result<()> 
     cluster.until_shown("rollout status", "is finished")
 }
 
+/// The bug: the gate was checked only before the drain and the update, so the reboot ended the majority.
+fn a_reboot_waits_for_a_voter_that_fails_after_the_grant(cluster: &mut LabCluster) -> Result<()> {
+    let go = cluster.operator.dir().join("go");
+    for (round, is_aborted) in [(1, true), (2, false)] {
+        cluster.until_complete()?;
+        cluster.run("upgrade --os slow -n cp-3 --settle 1s")?.success()?;
+        until_called(cluster, "cp-3 apply", round)?;
+        cluster.kill("cp-2")?;
+        cluster.until_shown("rollout status", "cp-2 does not answer")?;
+        fs::write(&go, "")?;
+        until_called(cluster, "applied", round)?;
+        cluster.until_shown("rollout status", "cp-3 waits for its disruption")?;
+        if is_aborted {
+            eventually("the abort", || cluster.run("rollout abort")?.success())?;
+            cluster.until_shown("rollout status", "it was not disrupted")?;
+        }
+        until_called(cluster, "cp-3 reboot", 0)?;
+        cluster.start("cp-2")?;
+    }
+    until_called(cluster, "cp-3 reboot", 1)?;
+    cluster.reboot("cp-3")?;
+    cluster.until_shown("rollout status", "is finished")
+}
+
 #[test]
 fn a_control_plane_node_is_reset_and_joins_as_a_new_one() {
     scenario("reset", |lab| {
@@ -87,6 +112,7 @@ fn a_control_plane_node_is_reset_and_joins_as_a_new_one() {
         cluster.until_complete()?;
         cluster.etcd_put("kept", "1")?;
         cluster.write_hook("driver", DRIVER)?;
+        a_reboot_waits_for_a_voter_that_fails_after_the_grant(&mut cluster)?;
         let state = cluster.node("cp-2").host.dir().join("state");
         let key = fs::read(state.join("identity.key"))?;
         ensure!(cluster.run("reset cp-2")?.failure(2)?.contains("--yes"));

@@ -262,6 +262,16 @@ fn updaters_restart_one_machine_at_a_time_through_fleet_lock() {
         ensure!(status == "409" && answer.contains("is not over"), "{status} {answer}");
         let (status, _) = ask_fleet_lock(&cluster, "worker-1", "pre-reboot")?;
         ensure!(status == "409", "{status}");
+        // The holder of the slot asks again after another voter has failed.
+        cluster.kill("cp-3")?;
+        let (status, answer) = eventually("a decision", || {
+            let (status, answer) = ask_fleet_lock(&cluster, "cp-1", "pre-reboot")?;
+            ensure!(status != "503", "{answer}");
+            Ok((status, answer))
+        })?;
+        ensure!(status == "409", "{status} {answer}");
+        cluster.start("cp-3")?;
+        until_allowed(&cluster, "cp-1", "pre-reboot")?;
         // The update restarts `musterd` before it reboots the machine.
         cluster.stop("cp-1")?;
         cluster.start("cp-1")?;

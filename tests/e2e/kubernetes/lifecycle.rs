@@ -239,8 +239,17 @@ fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut LabCluster) ->
     cluster.write_hook("driver", "touch rebooted")?;
     let (rebooted, reboot) =
         (cluster.operator.dir().join("rebooted"), "reboot -n worker-1 --settle 1s");
-    cluster.run(&format!("{reboot} --deadline 2s --watch"))?.failure(1)?;
-    until_shown("budget both", || cluster.run("rollout status"))?;
+    let kubectl = Kubectl::new(cluster, &[])?;
+    // On a busy machine the deadline may come before the first eviction.
+    eventually("a failure that names the budget", || {
+        cluster.run("rollout abort")?.success()?;
+        cluster.run(&format!("{reboot} --deadline 6s --watch"))?.failure(1)?;
+        cluster.until_shown("rollout status", "it was not drained")?;
+        let status = cluster.run("rollout status")?.out;
+        ensure!(status.contains("budget both"), "{status}");
+        Ok(())
+    })?;
+    kubectl.until("get node worker-1 -o jsonpath={.spec.unschedulable}", "")?;
     cluster.run("rollout abort")?.success()?;
     eventually("the slot", || {
         cluster.run("shutdown worker-1 --settle 1s --deadline 2s --drain-policy skip")?.success()
@@ -251,6 +260,5 @@ fn a_budget_holds_a_reboot_back_unless_it_is_forced(cluster: &mut LabCluster) ->
     eventually("the driver", || Ok(rebooted.metadata()?))?;
     cluster.reboot("worker-1")?;
     until_shown("is finished", || cluster.run("rollout status"))?;
-    Kubectl::new(cluster, &[])?
-        .until("get poddisruptionbudget both -o jsonpath={.status.currentHealthy}", "2")
+    kubectl.until("get poddisruptionbudget both -o jsonpath={.status.currentHealthy}", "2")
 }

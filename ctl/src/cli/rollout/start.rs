@@ -69,7 +69,7 @@ pub(crate) struct Start {
 /// The treatment of a node that is not drained after half of the deadline.
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
 pub(crate) enum DrainPolicy {
-    /// Wait; the deadline pauses the rollout
+    /// Wait until the deadline; then uncordon the node and pause the rollout
     #[default]
     Pause,
     /// Leave the node out

@@ -192,6 +192,9 @@ impl RolloutData {
             ("paused", "disrupted") if self.action == "shut down" => format!(
                 "logs musterd -n {name}, for its drain and its driver; then musterctl rollout resume, or abort --force to free its slot"
             ),
+            ("paused" | "aborted", "disrupted") if lacks_majority => format!(
+                "health, and start the other nodes; if one is gone for good, musterctl rollout abort --force frees the slot of {name} for its removal"
+            ),
             ("paused", "disrupted") => format!(
                 "describe {name}; then musterctl rollout resume, or abort; if it is gone for good, musterctl node remove {name}"
             ),

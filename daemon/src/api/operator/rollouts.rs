@@ -203,9 +203,10 @@ impl OperatorContext {
         let mut switched_off = Vec::new();
         let holders = rollout.disrupted().filter(|_| rollout.disruption == Disruption::Shutdown);
         for holder in holders.filter(|holder| !observed.nodes.contains_key(&holder.node)) {
-            let order = rollout_orders::for_holder(state, holder.node, &drains, cluster_now(state));
+            let order =
+                rollout_orders::for_holder(state, holder.node, (&drains, None), cluster_now(state));
             let name = state.name_or_id(&holder.node);
-            match order.and_then(|(_, undrained)| undrained) {
+            match order.and_then(|order| order.undrained) {
                 Some(why) if rollout.options.drain_policy != DrainPolicy::Force => {
                     reasons.retain(|one| *one != format!("{name} {IS_OFF}"));
                     reasons.push(format!("{name} does not answer; {why}"));

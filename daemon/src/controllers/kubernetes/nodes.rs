@@ -50,7 +50,9 @@ pub(super) async fn run(
         let seen = inputs(&group.state());
         nodes.mark_unchanged();
         let result = reconcile(&group, &mut client, &status).await;
-        let mut drains = DrainBlockers::new();
+        // A node stays drained for its turn: a later error of the API must not cancel its order.
+        let mut drains: DrainBlockers = status.reader().get(|own| own.kubernetes.drains.clone());
+        drains.retain(|holder, why| why.is_none() && seen.2.values().any(|now| now == holder));
         // Without a leader this node's state may be old.
         if !draining(&group.state()).is_empty()
             && let Ok(state) = group.catch_up().await
@@ -58,7 +60,8 @@ pub(super) async fn run(
             let stays_off =
                 state.rollout().is_some_and(|rollout| rollout.disruption == Disruption::Shutdown);
             for (name, holder) in draining(&state) {
-                drains.insert(holder, drain::run(&mut client, &name, stays_off).await);
+                let blocker = drain::run(&mut client, &name, stays_off).await;
+                drains.entry(holder).or_insert(blocker);
             }
         }
         failures = if result.is_ok() { 0 } else { failures + 1 };

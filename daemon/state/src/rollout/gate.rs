@@ -130,6 +130,17 @@ pub fn obstacles(
     found
 }
 
+/// Returns the reasons why a node that has the slot must not go down after its drain. Another node may have failed since
+/// the grant.
+pub fn obstacles_after_drain(
+    state: &ClusterState,
+    observed: &RolloutObservation,
+    node: &NodeId,
+) -> Vec<String> {
+    let allow_outage = state.rollout().is_some_and(|rollout| rollout.options.allow_outage);
+    obstacles(state, observed, node, (SettleTime(Duration::ZERO), allow_outage))
+}
+
 /// Returns the reasons why `node` must not start the rollout that restarts its kubelet. No person has asked for
 /// that rollout, and it holds back all others. So it begins only if it can end at once. It stops no voter.
 pub fn kubelet_obstacles(

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
-    kubelet_obstacles, obstacles,
+    kubelet_obstacles, obstacles, obstacles_after_drain,
 };
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
@@ -99,13 +99,16 @@ impl Disruption {
 /// Prefix of a check that is a program, not a URL.
 pub const EXEC_CHECK: &str = "exec:";
 
-/// The failure of a node that was not disrupted, because its pods have not left.
+/// The failure of a node that was not disrupted, because its pods have not left. The reason may follow.
 pub const NOT_DRAINED: &str = "it was not drained";
+
+/// The beginning of the failure of a node that was not disrupted, because its gate had closed again.
+pub const NOT_DISRUPTED: &str = "it was not disrupted";
 
 /// The treatment of a node that is not drained after half of the deadline.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainPolicy {
-    /// It keeps waiting, and the deadline pauses the rollout.
+    /// It waits until the deadline. Then it fails, which pauses the rollout.
     #[default]
     Pause,
     Skip,
@@ -333,6 +336,15 @@ impl ClusterState {
             |node: &NodeId| self.member(node).is_some_and(super::Member::is_control_plane);
         let mut disrupted = self.rollout()?.disrupted().map(|node| node.node);
         disrupted.find(is_control_plane)
+    }
+
+    /// The control-plane node that holds the slot and must pass the gate again after its drain. A reset has the checks
+    /// of a removal instead.
+    pub fn holder_before_second_gate(&self) -> Option<NodeId> {
+        let rollout = self
+            .rollout()
+            .filter(|rollout| !matches!(rollout.disruption, Disruption::Reset { .. }));
+        rollout?.draining().map(|holder| holder.node).find(|node| self.is_control_plane(node))
     }
 
     /// Returns the end of the reset for which this node holds the slot.

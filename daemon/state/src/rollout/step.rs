@@ -6,8 +6,8 @@ use std::time::Duration;
 use muster_types::{NodeId, UnixMillis};
 
 use super::{
-    Disruption, NodeProgress, Rollout, RolloutNode, RolloutObservation, RolloutPhase, SettleTime,
-    obstacles, window,
+    Disruption, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode, RolloutObservation,
+    RolloutPhase, SettleTime, obstacles, obstacles_after_drain, window,
 };
 use crate::command::RolloutStep;
 use crate::{ClusterState, Member};
@@ -77,28 +77,34 @@ pub fn next_step(
             return RolloutDecision::Propose(RolloutStep::Halt { reason });
         }
         waits.push(problem);
+        if health.is_some()
+            && result.is_none()
+            && state.holder_before_second_gate() == Some(node.node)
+        {
+            waits.extend(obstacles_after_drain(state, observed, &node.node));
+        }
     }
     if rollout.phase != RolloutPhase::Running {
         return RolloutDecision::Wait(waits);
     }
     if rollout.must_reencrypt() {
-        // An etcd that is behind would keep Secrets of the old key, and a recovery might take its data.
-        let found = obstacles(
-            state,
-            observed,
-            &observed.evidence.leader,
-            (SettleTime(Duration::ZERO), true),
-        );
-        return if found.is_empty() {
-            RolloutDecision::Propose(RolloutStep::Reencrypt)
-        } else {
-            RolloutDecision::Wait(found)
-        };
+        return reencryption(state, observed);
     }
     next_grant(state, rollout, observed, now).unwrap_or_else(|gate| {
         waits.extend(gate);
         RolloutDecision::Wait(waits)
     })
+}
+
+fn reencryption(state: &ClusterState, observed: &RolloutObservation) -> RolloutDecision {
+    // An etcd that is behind would keep Secrets of the old key, and a recovery might take its data.
+    let found =
+        obstacles(state, observed, &observed.evidence.leader, (SettleTime(Duration::ZERO), true));
+    if found.is_empty() {
+        RolloutDecision::Propose(RolloutStep::Reencrypt)
+    } else {
+        RolloutDecision::Wait(found)
+    }
 }
 
 /// Returns true if the disruption is over and the node is ready, perhaps not for long enough.
@@ -123,6 +129,12 @@ fn settled(
     let reason =
         || health.problem(SettleTime(Duration::ZERO)).unwrap_or_else(|| pending.to_owned());
     let result = health.disrupted.as_ref().ok_or_else(reason)?;
+    // A node that was never down need not be healthy, and must take pods again at once.
+    if let Err(why) = result
+        && [NOT_DRAINED, NOT_DISRUPTED].iter().any(|cancelled| why.starts_with(cancelled))
+    {
+        return Ok(Some(why.clone()));
+    }
     if let Some(problem) = health.problem(settle) {
         return Err(problem);
     }

@@ -35,6 +35,25 @@ fn decide(replica: &TestReplica, is_done: bool) -> RolloutDecision {
     next_step(&replica.state, last(replica), &observed, replica.now)
 }
 
+/// The bug: a node with a broken kubelet kept the slot, also after an abort.
+#[test]
+fn a_node_that_gives_its_order_up_frees_the_slot_although_it_is_not_healthy() {
+    let mut replica = cluster();
+    replica.done(start(Disruption::Reboot { os: None }, &[4], ADMIN));
+    replica.done(grant(&replica, 4));
+    for (failure, is_freed) in [(NOT_DRAINED, true), (NOT_DISRUPTED, true), ("its driver", false)] {
+        let mut observed = observed();
+        let health = observed.nodes.get_mut(&id(4)).unwrap();
+        health.waiting_for = Some("its kubelet".into());
+        health.disrupted = Some(Err(format!("{failure}: a reason")));
+        let next = next_step(&replica.state, last(&replica), &observed, replica.now);
+        assert_eq!(
+            matches!(next, RolloutDecision::Propose(RolloutStep::FreeSlot { .. })),
+            is_freed
+        );
+    }
+}
+
 #[test]
 fn a_machine_that_is_off_keeps_the_slot_without_a_deadline() {
     let mut replica = cluster();
