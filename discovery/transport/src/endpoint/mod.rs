@@ -14,6 +14,7 @@ mod close;
 mod connections;
 mod parameters;
 mod rpc;
+mod runtime;
 mod sessions;
 mod tls;
 
@@ -136,7 +137,7 @@ impl Endpoint {
         };
         let socket = socket(address).map_err(failed)?;
         let config = parameters::endpoint_config(&identity);
-        let runtime = Arc::new(quinn::TokioRuntime);
+        let runtime = Arc::new(runtime::QuicRuntime);
         let quic = quinn::Endpoint::new(config, None, socket, runtime).map_err(failed)?;
         let (inbox, requests) = mpsc::channel(REQUEST_QUEUE);
         let datagram_sink = Arc::new(watch::Sender::new(None));

@@ -35,6 +35,10 @@ use crate::limits::handshakes::{
 };
 use crate::limits::{ConcurrencyLimiter, ConcurrencyPermit, RateLimiter, SourceAddress};
 
+/// Time for which the check of the connections waits for another event, to share its wake-up. A probe of gossip is
+/// one. Tokio's timer wheel wakes up to 64 ms before a deadline.
+const CHECK_SLACK: Duration = Duration::from_millis(70);
+
 /// Limits on authenticated hello sessions, in total and per identity.
 const MAX_AUTHENTICATED: usize = 1024;
 const MAX_PER_IDENTITY: usize = 8;
@@ -142,10 +146,14 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         stop: CancellationToken,
     ) {
         let mut trust = self.services.trust.clone();
-        let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
-        check_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check_at = Instant::now();
         let quic = self.quic.clone();
         loop {
+            let now = Instant::now();
+            if now >= check_at {
+                self.connections.check(&self.known.directory, now);
+                check_at = now + CHECK_INTERVAL;
+            }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -156,7 +164,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
                 }
                 Some(ended) = self.tasks.join_next() => self.on_task_end(ended),
                 Some(request) = inbox.recv() => self.on_request(request),
-                _ = check_timer.tick() => self.connections.check(&self.known.directory, Instant::now()),
+                () = sleep_until(check_at + CHECK_SLACK) => {}
                 incoming = quic.accept() => match incoming {
                     Some(incoming) => self.on_incoming(incoming),
                     None => break,
