@@ -260,7 +260,9 @@ impl GossipEngine {
                 self.unknown_origin = swim.unknown_origin;
                 self.call_foca(now, |foca, out| foca.handle_data(&swim.packet, out));
                 self.unknown_origin = None;
-                self.prober.on_packet(&*swim.packet);
+                if self.prober.on_packet(&*swim.packet) {
+                    self.timers.remove_indirect_probe();
+                }
             }
             DatagramBody::Control(control) => {
                 self.bump_run_number(now, preamble.to_run_number);

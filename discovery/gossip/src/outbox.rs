@@ -115,6 +115,11 @@ impl TimerQueue {
         self.waiting.retain(|Reverse(waiting)| !matches!(waiting.task, Task::Reconnect));
     }
 
+    /// Removes the scheduled [`Task::ProbeIndirectly`], if any.
+    pub(super) fn remove_indirect_probe(&mut self) {
+        self.waiting.retain(|Reverse(waiting)| !matches!(waiting.task, Task::ProbeIndirectly(_)));
+    }
+
     /// Moves every timer by `lost`, as if that time had not passed.
     pub(super) fn postpone(&mut self, lost: Duration) {
         let all = std::mem::take(&mut self.waiting);

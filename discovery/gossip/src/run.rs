@@ -19,6 +19,8 @@ use muster_transport::endpoint::{ClusterTrust, Endpoint};
 
 /// Interval at which the view is refreshed when only `last_heard` has changed.
 const REFRESH: Duration = Duration::from_secs(1);
+/// Time before its end in which any other event refreshes the view, and so saves a wake-up.
+const REFRESH_SLACK: Duration = Duration::from_millis(250);
 /// Datagrams processed in a row before timers run.
 const BATCH: usize = 64;
 
@@ -116,12 +118,11 @@ impl<D: DatagramTransport> GossipTask<D> {
     /// Gossips until `stop`, then announces that this node leaves.
     pub async fn run(mut self) {
         self.on_directory();
-        let mut refresh = tokio::time::interval(REFRESH);
+        let mut refresh_at = Instant::now();
         let mut batch = Vec::with_capacity(BATCH);
         let (mut inbox_open, mut was_congested) = (true, false);
         let stop = self.stop.clone();
         loop {
-            let mut due = false;
             let deadline = self.engine.as_ref().and_then(GossipEngine::next_deadline);
             tokio::select! {
                 biased;
@@ -138,8 +139,7 @@ impl<D: DatagramTransport> GossipTask<D> {
                     let meta = self.metadata.borrow_and_update().clone();
                     self.with_engine(|engine, now| engine.set_meta(now, &meta));
                 }
-                _ = refresh.tick() => due = true,
-                () = sleep_until(deadline.map_or_else(far, Instant::from_std)) => {}
+                () = sleep_until(deadline.map_or(refresh_at, |at| refresh_at.min(at.into()))) => {}
             }
             self.with_engine(GossipEngine::tick);
             let is_congested = self.engine.as_ref().is_some_and(GossipEngine::is_congested);
@@ -147,8 +147,11 @@ impl<D: DatagramTransport> GossipTask<D> {
                 info!(is_congested, "limit on new sessions changed");
                 was_congested = is_congested;
             }
-            if self.engine.as_mut().is_none_or(GossipEngine::take_changed) || due {
+            if self.engine.as_mut().is_none_or(GossipEngine::take_changed)
+                || Instant::now() + REFRESH_SLACK >= refresh_at
+            {
                 self.publish();
+                refresh_at = Instant::now() + REFRESH;
             }
         }
         self.with_engine(GossipEngine::leave);
@@ -250,11 +253,6 @@ fn differs(old: &NodeMap<Liveness>, new: &NodeMap<Liveness>) -> bool {
                 || old.run_number != new.run_number
                 || old.meta != new.meta
         })
-}
-
-/// No deadline: the refresh comes first anyway.
-fn far() -> Instant {
-    Instant::now() + REFRESH * 2
 }
 
 #[cfg(test)]

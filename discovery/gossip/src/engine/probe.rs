@@ -64,13 +64,15 @@ impl Prober {
         self.targets = None;
     }
 
-    /// Notes an answer to the probe in progress, from the target or through a helper.
-    pub(super) fn on_packet(&mut self, packet: impl Buf) {
-        let Some(probe) = &mut self.current else { return };
-        let Ok(Header { src, message, .. }) = MemberIndexCodec.decode_header(packet) else {
-            return;
+    /// Notes an answer to the probe in progress, from the target or through a helper. Returns true for the first.
+    pub(super) fn on_packet(&mut self, packet: impl Buf) -> bool {
+        let Some(probe) = self.current.as_mut().filter(|probe| !probe.is_answered) else {
+            return false;
         };
-        probe.is_answered |= match message {
+        let Ok(Header { src, message, .. }) = MemberIndexCodec.decode_header(packet) else {
+            return false;
+        };
+        probe.is_answered = match message {
             Message::Ack(number) => src == probe.target && number == self.number,
             Message::ForwardedAck { origin, probe_number } => {
                 origin == probe.target
@@ -79,6 +81,7 @@ impl Prober {
             }
             _ => false,
         };
+        probe.is_answered
     }
 
     fn next_target(&mut self) -> Option<MemberIndex> {
