@@ -38,8 +38,8 @@ run_tests() {
 
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
 in_background target/background.log sh -ec \
-  'tests/other-versions.sh; tests/defects.sh future-certificate-kept text-reverses-terminal; tests/drivers.sh
-  tests/download.sh'
+  'tests/other-versions.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal
+  tests/drivers.sh; tests/download.sh'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 step 'demo' in_memory deploy/demo.sh --upgrade --check

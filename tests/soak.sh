@@ -72,7 +72,9 @@ step "histories of the cluster state: $cases of each kind" \
   env MUSTER_CASES=$cases timeout 1h cargo test --locked --workspace --lib state::
 step 'upload of snapshots to S3' tests/upload-snapshot.sh
 step 'systemd, apt and a reboot' tests/systemd.sh
-step 'defects of the past' tests/defects.sh
+defects=()
+[[ ${1-} != --short ]] || mapfile -t defects < <(cd tests/defects && grep -L '^Test: muster-tests ' -- * | shuf -n 20)
+step 'defects of the past' tests/defects.sh "${defects[@]}"
 step "fuzz targets, $fuzz s each" tests/fuzz.sh $fuzz
 # Optimised: it takes time with the cube of the members.
 step "gossip of $members members" env MUSTER_GOSSIP_MEMBERS=$members timeout 2h \
