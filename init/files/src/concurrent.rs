@@ -123,6 +123,8 @@ mod tests {
         file.as_file().write_all(b"half").unwrap();
         let has_name = fs::read_dir(dir.path()).unwrap().next().is_some();
         assert_eq!(has_name, matches!(file.0, Temporary::Named(_)));
+        let unnamed = rustix::fs::open(dir.path(), OFlags::TMPFILE | OFlags::WRONLY, Mode::RUSR);
+        assert_eq!(has_name, unnamed.is_err(), "a name is only for systems without O_TMPFILE");
         file.commit_new(&dir.path().join("x")).unwrap();
         assert_eq!(fs::read(dir.path().join("x")).unwrap(), b"half");
     }
