@@ -188,6 +188,8 @@ fn upgrade_after_a_canary(
     kubectl
         .run("create poddisruptionbudget both --selector=app=web --min-available=2")?
         .success()?;
+    cluster
+        .until_shown(&format!("{upgrade} --dry-run"), "budget default/both allows no eviction")?;
     under_load(cluster, kubectl, &format!("{upgrade} --canary 1{outage}"))?.success()?;
     // The new release has started twice by now, so the stage is on the node's disk.
     until_minors(cluster, [&servers, &[present], &[present]])?;

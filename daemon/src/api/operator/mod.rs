@@ -10,6 +10,7 @@ mod config;
 mod context;
 mod cordon;
 mod debug;
+mod drain_preview;
 mod etcd;
 mod files;
 mod forward;

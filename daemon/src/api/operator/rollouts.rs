@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use super::drain_preview;
 use super::rollout_request::{parse_start, select};
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
@@ -65,9 +66,12 @@ impl OperatorContext {
             user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
-        let warnings =
+        let mut warnings =
             self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?;
         let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
+        warnings.extend(
+            drain_preview::warnings(&self.node_calls.status.status, &state, &planned).await,
+        );
         let observed = self.check_plan(&state, &planned, upgrade.retries_failed).await?;
         if dry_run {
             let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);

@@ -66,7 +66,7 @@ pub enum Disruption {
 
 impl Disruption {
     /// Returns true if it ends the node's pods.
-    const fn ends_pods(&self) -> bool {
+    pub const fn ends_pods(&self) -> bool {
         matches!(
             self,
             Self::RestartMachine | Self::Reboot { .. } | Self::Shutdown | Self::Reset { .. }

@@ -60,10 +60,7 @@ async fn evict(
     let mut pods = Vec::new();
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
     client.list(&path, |pod| pods.extend(DrainedPod::of(pod, stays_off))).await?;
-    let resources = client.get("/api/v1").await?;
-    let eviction =
-        items(&resources["resources"]).find(|resource| resource["name"] == "pods/eviction");
-    let version = eviction.map_or("v1", |resource| text(&resource["version"]));
+    let version = &policy_version(client).await?;
     let (mut refused, mut stopping, mut staying) = (Vec::new(), Vec::new(), Vec::new());
     for drained in &pods {
         let DrainedPod { namespace, name, uid, treatment, .. } = drained;
@@ -112,6 +109,40 @@ async fn evict(
             .await?;
     }
     Ok(Some(PodsLeft { waiting: [refused, stopping].concat(), staying }))
+}
+
+/// Returns warnings for a drain of these nodes: the budgets that allow no eviction now, and the pods that would stay.
+/// Changes nothing.
+pub async fn preview(
+    client: &mut KubernetesApiClient,
+    nodes: &BTreeSet<String>,
+) -> Result<Vec<String>, ApiError> {
+    let version = policy_version(client).await?;
+    let (mut exhausted, mut warnings) = (Vec::new(), BTreeSet::new());
+    let keep = |budget: &Value| {
+        if budget["status"]["disruptionsAllowed"] == 0 {
+            exhausted.push(budget.clone());
+        }
+    };
+    client.list(&format!("/apis/policy/{version}/poddisruptionbudgets"), keep).await?;
+    let only = nodes.first().filter(|_| nodes.len() == 1);
+    let query = only.map(|node| format!("?fieldSelector=spec.nodeName%3D{node}"));
+    let check = |pod: &Value| {
+        let is_planned = nodes.contains(text(&pod["spec"]["nodeName"]));
+        if let Some(pod) = DrainedPod::of(pod, false).filter(|_| is_planned) {
+            warnings.extend(pod.warnings(&exhausted, &version));
+        }
+    };
+    client.list(&format!("/api/v1/pods{}", query.unwrap_or_default()), check).await?;
+    Ok(warnings.into_iter().collect())
+}
+
+/// Returns the version of the API `policy` in which the server takes evictions.
+async fn policy_version(client: &mut KubernetesApiClient) -> Result<String, ApiError> {
+    let resources = client.get("/api/v1").await?;
+    let eviction =
+        items(&resources["resources"]).find(|resource| resource["name"] == "pods/eviction");
+    Ok(eviction.map_or("v1", |resource| text(&resource["version"])).to_owned())
 }
 
 /// Every server has budgets in the `version` of its evictions.

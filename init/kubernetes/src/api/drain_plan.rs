@@ -53,6 +53,22 @@ impl DrainedPod {
         selects(&budget["spec"]["selector"], version, &self.labels).then(|| watch::key(budget).1)
     }
 
+    /// Returns the warnings before its drain. `exhausted`: the budgets of all namespaces that allow no disruption.
+    pub(super) fn warnings(&self, exhausted: &[Value], version: &str) -> Vec<String> {
+        let Self { namespace, name, .. } = self;
+        let own = exhausted.iter().filter(|budget| watch::key(budget).0 == *namespace);
+        let budgets = own.filter_map(|budget| self.budget_name(budget, version)).map(|budget| {
+            format!("disruption budget {namespace}/{budget} allows no eviction now, so a drain would wait")
+        });
+        let stays = match self.treatment {
+            PodTreatment::Keep(why) => {
+                Some(format!("pod {namespace}/{name} {why}, so no drain moves it"))
+            }
+            PodTreatment::Evict | PodTreatment::Block => None,
+        };
+        budgets.chain(stays).collect()
+    }
+
     /// Returns the refusal of its eviction, with the budgets that the server's `message` does not name.
     pub(super) fn refusal(&self, message: &str, budgets: &[String]) -> String {
         let (namespace, name) = (&self.namespace, &self.name);
@@ -158,6 +174,21 @@ mod tests {
             "spec": {"tolerations": tolerations},
             "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
         })
+    }
+
+    #[test]
+    fn a_plan_warns_of_a_pod_that_stays_and_of_the_budgets_that_select_it() {
+        let metadata = json!({"namespace": "a", "name": "bare", "labels": {"app": "web"}});
+        let pod = DrainedPod::of(&json!({"metadata": metadata}), false).unwrap();
+        let budgets = [("a", "web"), ("a", "db"), ("b", "web")].map(|(namespace, app)| {
+            let spec = json!({"selector": {"matchLabels": {"app": app}}});
+            json!({"metadata": {"namespace": namespace, "name": app}, "spec": spec})
+        });
+        let expected = [
+            "disruption budget a/web allows no eviction now, so a drain would wait",
+            "pod a/bare has no controller, so no drain moves it",
+        ];
+        assert_eq!(pod.warnings(&budgets, "v1"), expected);
     }
 
     #[test]
