@@ -202,7 +202,8 @@ async fn undrained(
         Some(specs) => {
             let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
             let stays_off = false;
-            Ok(Box::pin(drain::run(&mut client, &member.name, stays_off)).await)
+            let reason = Box::pin(drain::run(&mut client, &member.name, stays_off)).await;
+            Ok(reason.map(|reason| format!("{} is not drained: {reason}", member.name)))
         }
         None if *node == group.me() => Ok(None),
         None => {

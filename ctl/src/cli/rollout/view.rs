@@ -180,12 +180,18 @@ impl RolloutData {
         self.id?;
         let worst = self.nodes.iter().filter(|node| Some(&node.progress) == self.status.as_ref());
         // Of several, the last one has caused the pause.
-        let NodeData { name, progress, .. } = worst.max_by_key(|node| node.since)?;
+        let NodeData { name, progress, failure, .. } = worst.max_by_key(|node| node.since)?;
         let is_silent =
             |node: &&NodeData| waiting_for.contains(&format!("{} does not answer", node.name));
         let lacks_majority =
             waiting_for.iter().any(|reason| reason.ends_with("which is no majority"));
         let next = match (self.phase.as_str(), progress.as_str()) {
+            ("paused", "failed")
+                if failure.as_ref().is_some_and(|why| why.starts_with("it was not drained")) =>
+            {
+                let advice = "let its pods leave (kubectl get pdb -A); then musterctl rollout retry, or abort";
+                return Some(format!("\ntry: {advice}"));
+            }
             ("paused", "failed") => format!(
                 "logs musterd -n {name}; then musterctl rollout retry, or abort; resume goes on with the other nodes"
             ),

@@ -213,7 +213,7 @@ impl OperatorContext {
             match order.and_then(|order| order.undrained) {
                 Some(why) if rollout.options.drain_policy != DrainPolicy::Force => {
                     reasons.retain(|one| *one != format!("{name} {IS_OFF}"));
-                    reasons.push(format!("{name} does not answer; {why}"));
+                    reasons.push(format!("{name} does not answer, and is not drained: {why}"));
                 }
                 _ => switched_off.push(name),
             }

@@ -106,9 +106,7 @@ impl HealthInputs {
             checks.push(warning(
                 "every node takes pods",
                 "kubernetes status",
-                self.cordoned
-                    .iter()
-                    .map(|node| format!("{node} is cordoned (`musterctl uncordon {node}`)")),
+                self.cordoned.iter().map(|node| cordon(state, node)),
             ));
         }
         checks
@@ -156,6 +154,14 @@ fn warning(name: &str, next: &str, findings: impl IntoIterator<Item = String>) -
         warning,
         next,
     }
+}
+
+fn cordon(state: &ClusterState, node: &NodeName) -> String {
+    let mut drained = state.rollout().into_iter().flat_map(|rollout| rollout.draining());
+    if drained.any(|holder| state.name_or_id(&holder.node) == node.as_str()) {
+        return format!("{node} is cordoned (`musterctl rollout status`)");
+    }
+    format!("{node} is cordoned (`musterctl uncordon {node}`)")
 }
 
 fn is_control_plane(state: &ClusterState, name: &str) -> bool {

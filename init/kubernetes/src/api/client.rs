@@ -271,8 +271,10 @@ fn reason(body: &[u8]) -> String {
     let body = String::from_utf8_lossy(body);
     let messages = [&status].into_iter().chain(items(&status["details"]["causes"]));
     let checks = body.lines().filter_map(|line| line.strip_prefix("[-]")?.split(':').next());
-    let parts: Vec<_> =
-        messages.filter_map(|part| part["message"].as_str()).chain(checks).collect();
+    let parts: Vec<_> = messages
+        .filter_map(|part| Some(part["message"].as_str()?.trim_end_matches('.')))
+        .chain(checks)
+        .collect();
     if parts.is_empty() { sanitize(body.trim()) } else { sanitize(&parts.join("; ")) }
 }
 

@@ -17,11 +17,10 @@ pub async fn run(
     node: &NodeName,
     stays_off: bool,
 ) -> Option<String> {
-    let reason = match pass(client, node, stays_off).await {
-        Some(left) => left.waiting.into_iter().next()?,
-        None => "it is not cordoned yet".to_owned(),
-    };
-    Some(format!("{node} is not drained: {reason}"))
+    match pass(client, node, stays_off).await {
+        Some(left) => left.waiting.into_iter().next(),
+        None => Some("it is not cordoned yet".to_owned()),
+    }
 }
 
 /// The pods that are still on a node.
