@@ -313,7 +313,9 @@ mod tests {
                 last_error: Some("a line".to_owned()),
                 ..UnitStatus::STOPPED
             };
-            let unit = unit_message(UnitName::new("kubelet"), &status);
+            let published = PublishedUnit { status, ..PublishedUnit::STOPPED };
+            let unit = unit_with_reason(UnitName::new("kubelet"), &published);
+            assert_eq!(unit.waiting_for.contains("a line"), !is_exit_planned);
             (unit.restarts, unit.last_exit)
         };
         assert_eq!(shown(0, true), (0, format!("planned ({})", ProcessExit::Signal(9))));

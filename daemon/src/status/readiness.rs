@@ -113,7 +113,8 @@ pub fn unit_reason(name: UnitName, unit: &PublishedUnit) -> Option<String> {
         return Some(blocked.clone());
     }
     let UnitStatus { phase, health, last_error, problem, .. } = &unit.status;
-    let because = |words: String| match problem.as_ref().or(last_error.as_ref()) {
+    let last_error = last_error.as_ref().filter(|_| !unit.status.is_exit_planned);
+    let because = |words: String| match problem.as_ref().or(last_error) {
         Some(reason) => Some(format!("{words}: {reason}")),
         None => Some(words),
     };
