@@ -185,20 +185,20 @@ async fn lab() -> Lab {
     lab
 }
 
-async fn machine_authority(lab: &Lab) -> Authority {
+pub(crate) async fn machine_authority(lab: &Lab) -> Authority {
     let state = lab.group(0).catch_up().await.unwrap();
     state.authorities().unwrap().machine.clone()
 }
 
 /// A node's certificate chain from this authority.
-fn chain(authority: &Authority, node: &LabNode) -> Vec<CertificateDer<'static>> {
+pub(crate) fn chain(authority: &Authority, node: &LabNode) -> Vec<CertificateDer<'static>> {
     let profile = CertificateProfile::Node { id: node.id(), role: node.plan.role };
     let key = node.plan.identity.public_key().into();
     leaf::issue(authority, &profile, &key, musterd::clock::now()).unwrap().chain
 }
 
 /// Makes a node present this chain and check others against `trusted`.
-fn certify(node: &LabNode, chain: Vec<CertificateDer<'static>>, trusted: &Authority) {
+pub(crate) fn certify(node: &LabNode, chain: Vec<CertificateDer<'static>>, trusted: &Authority) {
     let bundle = TrustBundle::new(vec![trusted.certificate().clone()]).unwrap();
     let credentials = NodeCredentials::new(&node.plan.identity, chain, bundle).unwrap();
     node.trust.send_modify(|trust| {

@@ -99,8 +99,10 @@ async fn a_removal_and_the_voters_controller_exclude_each_other() -> Test {
     let (proposer, mut removal) = (group.clone(), tokio::task::JoinSet::new());
     removal.spawn(async move { proposer.propose(Command::Remove(remove)).await });
     // Other commands proceed meanwhile, the removal does not.
-    group.propose(Command::Barrier).await?.into_result()?;
-    assert_eq!(voters(&group)[0].len(), 2, "a voter was removed without the lock");
+    for _ in 0..20 {
+        group.propose(Command::Barrier).await?.into_result()?;
+        assert_eq!(voters(&group), [lab.ids(0..2)], "a voter was removed without the lock");
+    }
     drop(turn);
     removal.join_next().await.expect("it was spawned")??.into_result()?;
     group.propose(Command::Barrier).await?.into_result()?;
@@ -285,4 +287,16 @@ async fn a_leader_hands_over_before_its_lease_ends() -> Test {
         lab.group(0).propose(lab.numbered_write(1)).await?.into_result()?;
     }
     Ok(())
+}
+
+/// The bug: a command that was under way made the leader's log longer than the candidate's. The leader refused its
+/// vote, and writes paused until an election timer ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_appends_nothing_once_its_handover_has_begun() {
+    let lab = Lab::founded(LabOptions::default()).await;
+    let group = lab.group(lab.leader().await);
+    let mut handover = Box::pin(group.hand_over());
+    assert!(futures::poll!(&mut handover).is_pending());
+    // Like a command under way, its barrier is past the check for leadership.
+    assert!(group.lock_membership().await.is_err(), "an entry was appended during the handover");
 }

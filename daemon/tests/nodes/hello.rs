@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::attacks::{certify, chain, machine_authority};
 use crate::support::{Lab, LabOptions, new_token};
 use muster_kit::until;
 use muster_messages::hello::refusal::Reason;
@@ -343,5 +344,29 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     lab.nodes[4].status.set_removed();
     lab.nodes[4].trust.send_replace(Arc::new(ClusterTrust::default()));
     assert!(!accepts(&lab, 4, &lab.token).await, "a removed node");
+    Ok(())
+}
+
+/// The bug: until its Raft ran, a member accepted the token of its file, revoked or not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_control_plane_node_that_starts_again_accepts_no_token() {
+    let lab = lab().await;
+    let starting = &lab.nodes[3];
+    assert!(accepts(&lab, 3, &lab.token).await, "at genesis no token is revoked");
+    let authority = machine_authority(&lab).await;
+    certify(starting, chain(&authority, starting), &authority);
+    assert!(!accepts(&lab, 3, &lab.token).await, "it cannot know whether the token is revoked");
+}
+
+/// The bug: the reply listed all members, and exceeded the size limit in a very large cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reply_to_a_join_lists_no_other_worker() -> Test {
+    let lab = lab().await;
+    lab.admit(4).await;
+    let outcome = join(&lab, 5, &lab.token, me(&lab, 5, "n6", Role::Worker)).await?;
+    let join_reply::Outcome::Admitted(admitted) = outcome else { panic!("{outcome:?}") };
+    let mut names: Vec<_> = admitted.peers.iter().map(|peer| peer.name.as_str()).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["n1", "n2", "n3", "n6"]);
     Ok(())
 }
