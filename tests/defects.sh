@@ -13,6 +13,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
+# A package that the copy builds first would stay tied to the files of the copy.
+cargo build --locked --workspace --all-targets --quiet
 patches=$PWD/tests/defects copy=$PWD/target/defects/source
 CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$PWD/target/defects MUSTER_BIN=$PWD/target/defects/debug
