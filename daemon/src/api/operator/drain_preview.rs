@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_kubernetes::api::{KubernetesApiClient, drain};
 use muster_kubernetes::spec::KeyFile;
+use muster_state::rollout::Disruption;
 use muster_state::{ClusterState, Rollout};
 use muster_types::text::sanitize;
 use tokio::time::timeout;
@@ -26,8 +27,8 @@ pub(super) async fn warnings(
     let specs = status.get(|own| own.kubernetes.specs.clone());
     let Some(specs) = specs.filter(|_| !names.is_empty()) else { return Vec::new() };
     let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
-    let Ok(Ok(found)) = timeout(TIMEOUT, Box::pin(drain::preview(&mut client, &names))).await
-    else {
+    let preview = drain::preview(&mut client, &names, plan.disruption == Disruption::Shutdown);
+    let Ok(Ok(found)) = timeout(TIMEOUT, Box::pin(preview)).await else {
         return vec![format!(
             "disruption budgets are not checked: the API has not listed them within {TIMEOUT:?}"
         )];

@@ -115,6 +115,7 @@ async fn evict(
 pub async fn preview(
     client: &mut KubernetesApiClient,
     nodes: &BTreeSet<String>,
+    stays_off: bool,
 ) -> Result<Vec<String>, ApiError> {
     let version = policy_version(client).await?;
     let (mut exhausted, mut warnings) = (Vec::new(), BTreeSet::new());
@@ -128,7 +129,7 @@ pub async fn preview(
     let query = only.map(|node| format!("?fieldSelector=spec.nodeName%3D{node}"));
     let check = |pod: &Value| {
         let is_planned = nodes.contains(text(&pod["spec"]["nodeName"]));
-        if let Some(pod) = DrainedPod::of(pod, false).filter(|_| is_planned) {
+        if let Some(pod) = DrainedPod::of(pod, stays_off).filter(|_| is_planned) {
             warnings.extend(pod.warnings(&exhausted, &version));
         }
     };

@@ -64,7 +64,10 @@ impl DrainedPod {
             PodTreatment::Keep(why) => {
                 Some(format!("pod {namespace}/{name} {why}, so no drain moves it"))
             }
-            PodTreatment::Evict | PodTreatment::Block => None,
+            PodTreatment::Block => {
+                Some(format!("pod {namespace}/{name} would not be replaced, so a drain would wait"))
+            }
+            PodTreatment::Evict => None,
         };
         budgets.chain(stays).collect()
     }
