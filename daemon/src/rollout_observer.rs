@@ -192,7 +192,8 @@ impl RolloutObserver {
         let gate =
             self.gate.as_ref().filter(|(of, at, _)| *of == node && at.elapsed() < MAX_GATE_AGE);
         let known = (&drains, gate.map(|(_, _, obstacles)| obstacles.as_slice()));
-        let mut order = rollout_orders::for_holder(state, node, known, clock::cluster_now(state))?;
+        let (may_cancel, now) = (self.ready.is_some(), clock::cluster_now(state));
+        let mut order = rollout_orders::for_holder(state, node, known, may_cancel, now)?;
         let mut others = state.control_plane_ids();
         let is_ready = |other| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
         order.request.defers_restart = others.remove(&node) && !others.iter().all(is_ready);

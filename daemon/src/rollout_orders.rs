@@ -43,10 +43,12 @@ pub(crate) struct HolderOrder {
 }
 
 /// Returns the order for a node that holds the slot. `obstacles`: those of its gate now; `None` if they are unknown.
+/// Only the leader `may_cancel`: another node may have just started, and not know that the drain is done.
 pub(crate) fn for_holder(
     state: &ClusterState,
     node: NodeId,
     (drains, obstacles): (&DrainBlockers, Option<&[String]>),
+    may_cancel: bool,
     now: UnixMillis,
 ) -> Option<HolderOrder> {
     let rollout = state.rollout()?;
@@ -73,7 +75,11 @@ pub(crate) fn for_holder(
         (Some(why), None) => format!("{NOT_DRAINED}: {why}"),
         (None, None) => format!("{NOT_DISRUPTED}: it could not go on in time"),
     };
-    let order = order(state, rollout, found, turn.decide(&rollout.options));
+    let drain = match turn.decide(&rollout.options) {
+        Drain::Cancelled if !may_cancel => Drain::Unspecified,
+        drain => drain,
+    };
+    let order = order(state, rollout, found, drain);
     let request = DisruptRequest { instance, drain: order.drain.filter(|_| is_draining), ..order };
     Some(HolderOrder { request, undrained, cancellation })
 }
