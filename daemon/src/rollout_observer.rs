@@ -11,7 +11,7 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_state::rollout::{
     DisruptionBlocker, NOT_DRAINED, NodeHealth, NodeProgress, Rollout, RolloutObservation,
-    RolloutPhase, obstacles_after_drain,
+    RolloutPhase, obstacles_of_holder,
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_transport::endpoint::Endpoint;
@@ -32,7 +32,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for etcd to list its alarms.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Age up to which an observation of the gate lets a drained node go down.
+/// Age up to which an observation of the gate lets the holder of the slot go down.
 const MAX_GATE_AGE: Duration = Duration::from_secs(2);
 
 /// Workers that wait for their disruption and are asked at a time, beyond those that may get the slot.
@@ -49,8 +49,8 @@ pub struct RolloutObserver {
     /// Time since when each node has been ready, with the instance that is. `None` on a node that answers
     /// an operator: it does not know.
     ready: Option<BTreeMap<NodeId, (u64, Instant)>>,
-    /// The last observation of the second gate: its node, its time and the obstacles.
-    gate: Option<(NodeId, Instant, Vec<String>)>,
+    /// The last observation with its time, for the second gate.
+    last: Option<(Instant, RolloutObservation)>,
 }
 
 /// An answer of a node about its health.
@@ -62,7 +62,7 @@ struct Answer {
 impl RolloutObserver {
     pub fn new(group: &RaftGroup, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
         let (group, endpoint, own) = (group.clone(), endpoint.clone(), Arc::clone(own));
-        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None, gate: None }
+        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None, last: None }
     }
 
     /// Notes since when nodes are ready. Observations must then follow each other closely.
@@ -118,7 +118,7 @@ impl RolloutObserver {
         };
         let (evidence, alarms, answers) =
             tokio::join!(self.group.quorum_evidence(), alarms, join_all(answers));
-        self.gate = None;
+        self.last = None;
         let evidence: QuorumEvidence = evidence?;
         let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
         let unprepared = answers
@@ -130,8 +130,7 @@ impl RolloutObserver {
             denied.map(|(node, answer)| (*node, sanitize(&answer.health.denial))).collect();
         let nodes = self.note(answers, Instant::now());
         let observed = RolloutObservation { evidence, nodes, alarms, unprepared, denied };
-        let gate = |node| (node, Instant::now(), obstacles_after_drain(state, &observed, &node));
-        self.gate = state.holder_before_second_gate().map(gate);
+        self.last = Some((Instant::now(), observed.clone()));
         Ok(observed)
     }
 
@@ -189,9 +188,9 @@ impl RolloutObserver {
 
     fn order_for(&self, state: &ClusterState, node: NodeId) -> Option<HolderOrder> {
         let drains = self.own.status.status.get(|own| own.kubernetes.drains.clone());
-        let gate =
-            self.gate.as_ref().filter(|(of, at, _)| *of == node && at.elapsed() < MAX_GATE_AGE);
-        let known = (&drains, gate.map(|(_, _, obstacles)| obstacles.as_slice()));
+        let recent = self.last.as_ref().filter(|(at, _)| at.elapsed() < MAX_GATE_AGE);
+        let obstacles = recent.map(|(_, observed)| obstacles_of_holder(state, observed, &node));
+        let known = (&drains, obstacles.as_deref());
         let (may_cancel, now) = (self.ready.is_some(), clock::cluster_now(state));
         let mut order = rollout_orders::for_holder(state, node, known, may_cancel, now)?;
         let mut others = state.control_plane_ids();

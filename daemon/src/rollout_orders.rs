@@ -79,8 +79,11 @@ pub(crate) fn for_holder(
         Drain::Cancelled if !may_cancel => Drain::Unspecified,
         drain => drain,
     };
-    let order = order(state, rollout, found, drain);
-    let request = DisruptRequest { instance, drain: order.drain.filter(|_| is_draining), ..order };
+    let request = DisruptRequest {
+        instance,
+        drain: (is_draining || is_gated).then_some(drain.into()),
+        ..order(state, rollout, found, drain)
+    };
     Some(HolderOrder { request, undrained, cancellation })
 }
 
@@ -142,8 +145,7 @@ fn order(
                 Some(UpgradeStage::Kubelets) | None => Stage::Unspecified,
             };
             let release = release.as_bytes().to_vec();
-            let drain = Some(drain.into());
-            return DisruptRequest { release, starts_twice, stage: last.into(), drain, ..order };
+            return DisruptRequest { release, starts_twice, stage: last.into(), ..order };
         }
         Disruption::Reboot { os } => {
             Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })

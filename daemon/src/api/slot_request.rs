@@ -11,7 +11,7 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::command::StartRollout;
 use muster_state::rollout::{
     Disruption, Rollout, RolloutOptions, is_slot_kept_for_operator, kubelet_obstacles,
-    obstacles_after_drain,
+    obstacles_of_holder,
 };
 use muster_state::{AuditActor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId};
@@ -185,7 +185,7 @@ async fn closed_gate(
     }
     let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
     let found = observer.observe(&state, None, []).await.map_err(|error| unavailable(&error))?;
-    Ok(obstacles_after_drain(&state, &found, &node).into_iter().next())
+    Ok(obstacles_of_holder(&state, &found, &node).into_iter().next())
 }
 
 /// Returns the reason why the pods of the node are not ready for the restart.

@@ -1,4 +1,4 @@
-//! The drain before a disruption, as the orders report it.
+//! The drain and the second gate before a disruption, as the orders report them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -17,7 +17,7 @@ use std::time::Duration;
 use muster_init::units::UnitName;
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::disrupt_reply::Result as Outcome;
-use muster_messages::node::disrupt_request::{Action, Stage};
+use muster_messages::node::disrupt_request::{Action, Drain, Stage};
 use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
 use muster_state::PowerAction;
@@ -121,7 +121,7 @@ impl DisruptionExecutor {
                 DisruptionProgress::Working
             }
             _ if request.by_updater => DisruptionProgress::Done,
-            None if request.release.is_empty() => return self.restart(request, status, orders),
+            None if request.release.is_empty() => self.restart(request, status, orders),
             None => self.switch(request, &request.release, (status, orders), is_ready).await,
             Some(Action::Rollback(release)) => {
                 self.switch(request, release, (status, orders), is_ready).await
@@ -213,10 +213,26 @@ impl DisruptionExecutor {
         {
             return DisruptionProgress::Done;
         }
-        if !self.restart.send_replace(true) {
-            info!(rollout = request.rollout, "a rotation restarts musterd");
+        self.restart_node(request)
+    }
+
+    fn restart_node(&self, request: &DisruptRequest) -> DisruptionProgress {
+        self.once_permitted(request, || {
+            if !self.restart.send_replace(true) {
+                info!(rollout = request.rollout, "a rollout restarts musterd");
+            }
+        })
+    }
+
+    /// Calls `begin` if an order of this attempt has let the node go on.
+    fn once_permitted(&self, request: &DisruptRequest, begin: impl FnOnce()) -> DisruptionProgress {
+        match self.drain.update((request.rollout, request.granted_ms), permission(request)) {
+            DisruptionProgress::Done => {
+                begin();
+                DisruptionProgress::Working
+            }
+            progress => progress,
         }
-        DisruptionProgress::Working
     }
 
     async fn switch(
@@ -232,10 +248,8 @@ impl DisruptionExecutor {
         let attempt = (request.rollout, request.granted_ms);
         let order = UpgradeOrder {
             attempt,
-            drain: match request.drain {
-                Some(_) => self.drain.update(attempt, request.drain()),
-                None => DisruptionProgress::Done,
-            },
+            drain: self.drain.update(attempt, permission(request)),
+            permission: permission(request),
             release,
             is_rollback: request.action.is_some(),
             is_new: request.instance == self.instance,
@@ -273,33 +287,31 @@ impl DisruptionExecutor {
         request: &DisruptRequest,
         status: &StatusReader,
         orders: &UnitOrders,
-    ) -> DisruptReply {
+    ) -> DisruptionProgress {
         let mut last = self.unit.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(failure) = missing_unit(request, status) {
-            return DisruptReply { result: Outcome::Failed.into(), failure, health: None };
+            return DisruptionProgress::Failed(failure);
         }
         let process = status.get(|node| process(node, &request.unit));
         let pid = process.and_then(|(_, pid)| pid);
-        let done = match need(request, self.instance, *last, pid) {
-            DisruptionStep::Nothing => Outcome::Done,
-            DisruptionStep::RestartNode => {
-                if !self.restart.send_replace(true) {
-                    info!(rollout = request.rollout, "a rollout restarts musterd");
-                }
-                Outcome::Unspecified
-            }
-            DisruptionStep::RestartUnit => {
+        match need(request, self.instance, *last, pid) {
+            DisruptionStep::Nothing => DisruptionProgress::Done,
+            DisruptionStep::RestartNode => self.restart_node(request),
+            DisruptionStep::RestartUnit => self.once_permitted(request, || {
                 if let Some((name, _)) = process {
                     info!(rollout = request.rollout, unit = %name, "a rollout restarts a unit");
                     *last = Some(UnitRestart { order: (request.rollout, request.granted_ms), pid });
                     orders.restart(name);
                 }
-                Outcome::Unspecified
-            }
-            DisruptionStep::Wait => Outcome::Unspecified,
-        };
-        DisruptReply { result: done.into(), failure: String::new(), health: None }
+            }),
+            DisruptionStep::Wait => DisruptionProgress::Working,
+        }
     }
+}
+
+/// Returns whether an order lets the node go on. One without a drain and without a gate does.
+fn permission(request: &DisruptRequest) -> Drain {
+    if request.drain.is_some() { request.drain() } else { Drain::Done }
 }
 
 /// Returns the identity of the check before a switch, and this node's role and spec if it runs Kubernetes.
@@ -355,10 +367,36 @@ fn need(
 
 #[cfg(test)]
 mod tests {
+    use muster_messages::node::disrupt_request::Rotate;
+
     use super::*;
+    use crate::status::StatusWriter;
 
     fn order(rollout: u64, instance: u64, unit: &str) -> DisruptRequest {
         DisruptRequest { rollout, instance, unit: unit.to_owned(), ..DisruptRequest::default() }
+    }
+
+    /// The bug: an order that arrived late restarted the node although another voter had failed since the grant.
+    #[tokio::test]
+    async fn a_restart_waits_for_an_open_gate_and_is_not_made_after_a_cancellation() {
+        let (status, orders) =
+            (StatusWriter::new(None, Vec::new()).reader(), UnitOrders::default());
+        for action in [None, Some(Action::Rotate(Rotate::default()))] {
+            let releases = NodeReleases::new("unused".as_ref());
+            let (node, restart) = DisruptionExecutor::new(NodePaths::default(), releases);
+            for (rollout, drain, expected) in [
+                (1, Drain::Unspecified, (Outcome::Unspecified, false)),
+                (1, Drain::Cancelled, (Outcome::Failed, false)),
+                (1, Drain::Done, (Outcome::Failed, false)),
+                (2, Drain::Done, (Outcome::Unspecified, true)),
+                (2, Drain::Cancelled, (Outcome::Unspecified, true)),
+            ] {
+                let (action, drain) = (action.clone(), Some(drain.into()));
+                let order = DisruptRequest { drain, action, ..order(rollout, node.instance, "") };
+                let reply = node.disrupt(&order, &status, &orders, true).await;
+                assert_eq!((reply.result(), *restart.borrow()), expected, "{order:?}");
+            }
+        }
     }
 
     #[test]

@@ -196,6 +196,7 @@ mod tests {
 
     use muster_init::units::UnitStatus;
     use muster_kubernetes::spec::NodeSpec;
+    use muster_messages::node::disrupt_request::Drain;
     use muster_release::Digest;
     use muster_types::kubernetes::SCHEDULER;
     use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
@@ -211,6 +212,7 @@ mod tests {
         UpgradeOrder {
             attempt: (1, 1),
             drain: Done,
+            permission: Drain::Done,
             release: Digest::of(b""),
             is_rollback: false,
             is_new: true,

@@ -15,6 +15,7 @@ use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::spec::NodeSpec;
+use muster_messages::node::disrupt_request::Drain;
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::drain::DrainLatch;
 use super::job::{Attempt, DisruptionProgress, Job};
 use crate::node_paths::NodePaths;
 use crate::releases::NodeReleases;
@@ -63,6 +65,8 @@ pub struct UpgradeOrder {
     pub attempt: (u64, i64),
     /// Progress of the node's drain. The node changes nothing until it is done.
     pub drain: DisruptionProgress,
+    /// The permission to go down, as this repetition of the order has it.
+    pub permission: Drain,
     /// Digest of the release's manifest.
     pub release: Digest,
     /// True to leave that release, for the one before it.
@@ -87,7 +91,15 @@ pub struct NodeUpgrader {
     releases: NodeReleases,
     /// Ordered once a switch is prepared.
     restart: watch::Sender<bool>,
-    job: Arc<Job>,
+    steps: Arc<InstallSteps>,
+}
+
+/// The steps of an installation. Another voter may fail during the copy, so the switch needs a later order.
+#[derive(Debug, Default)]
+struct InstallSteps {
+    copy: Job,
+    permission: DrainLatch,
+    switch: Job,
 }
 
 /// The next action for an order.
@@ -156,7 +168,7 @@ impl NodeUpgrader {
         releases: NodeReleases,
         restart: watch::Sender<bool>,
     ) -> Self {
-        Self { paths, releases, restart, job: Arc::default() }
+        Self { paths, releases, restart, steps: Arc::default() }
     }
 
     /// Carries out an order as far as it is not yet, without waiting for long.
@@ -229,16 +241,25 @@ impl NodeUpgrader {
         slots.map_err(|error| error.to_string())
     }
 
-    /// Begins the installation, unless it has begun. Returns the failure of the last one.
+    /// Begins the next step of the installation, unless it has begun. Returns the failure of the last one.
     fn install(&self, order: UpgradeOrder) -> DisruptionProgress {
+        let mut progress = DisruptionProgress::Done;
+        if !order.is_rollback {
+            let (this, order) = (self.clone(), order.clone());
+            progress = self.steps.copy.poll(order.attempt, async move {
+                let copied = this.copy(order).await;
+                copied.inspect_err(|why| warn!(why, "cannot install the release")).into()
+            });
+        }
+        if progress == DisruptionProgress::Done {
+            progress = self.steps.permission.update(order.attempt, order.permission);
+        }
+        if progress != DisruptionProgress::Done {
+            return progress;
+        }
         let this = self.clone();
-        self.job.poll(order.attempt, async move {
-            let switched = if order.is_rollback {
-                this.switch_back(order).await
-            } else {
-                this.switch(order).await
-            };
-            match switched {
+        self.steps.switch.poll(order.attempt, async move {
+            match this.switch(order).await {
                 Ok(version) => {
                     info!(version, "the release is installed; musterd restarts with it");
                     this.restart.send_replace(true);
@@ -344,18 +365,24 @@ impl NodeUpgrader {
         .map_err(|error| error.to_string())
     }
 
-    /// Asks `muster-init` to start the release before. Returns its version.
-    async fn switch_back(&self, order: UpgradeOrder) -> Result<String, String> {
+    /// Asks `muster-init` to start the release, or the one before it. Returns its version.
+    async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
         let slots = self.slots()?;
         let switched = spawn_blocking(move || {
-            let (_, release) = previous(slots.status().map_err(|error| chain(&error))?)?;
+            let status = slots.status().map_err(|error| chain(&error))?;
+            let release = if order.is_rollback {
+                previous(status)?.1
+            } else {
+                let copy = status.others.into_iter().find(|other| other.digest == order.release);
+                copy.ok_or("the release is no longer in its slot")?
+            };
             request_switch(&slots, &release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
 
-    /// Installs a release into the idle slot and asks `muster-init` to start it. Returns its version.
-    async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
+    /// Copies a release into the idle slot.
+    async fn copy(&self, order: UpgradeOrder) -> Result<(), String> {
         let stored = self.releases.staged(&order.release).await.ok_or("the release was removed")?;
         let mut programs = Vec::new();
         for name in self.programs() {
@@ -365,7 +392,7 @@ impl NodeUpgrader {
             programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
         let this = self.clone();
-        let switched = spawn_blocking(move || {
+        let copied = spawn_blocking(move || {
             let manifest = stored.signed().manifest();
             let release = InstalledRelease {
                 version: manifest.version.to_string().into(),
@@ -376,10 +403,10 @@ impl NodeUpgrader {
             if this.paths.kubernetes.is_some() {
                 super::kubernetes::hold_back(&this.paths, order.stage)?;
             }
-            slots.install(&release, &programs).map_err(|error| chain(&error))?;
-            request_switch(&slots, &release, &order)
+            info!(version = %release.version, "copying the release into its slot");
+            slots.install(&release, &programs).map_err(|error| chain(&error))
         });
-        switched.await.map_err(|error| error.to_string())?
+        copied.await.map_err(|error| error.to_string())?
     }
 }
 

@@ -1,5 +1,6 @@
 //! Upgrades by a rollout: a good release reaches every node, a bad one stops at the first.
 
+use std::fs::{File, create_dir_all, read_to_string};
 use std::path::Path;
 use std::time::Duration;
 
@@ -94,6 +95,36 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         let violations = invariants::check(&history);
         ensure!(violations.is_empty(), "{violations:?}");
         Ok(())
+    });
+}
+
+/// The bug: the node restarted whenever the copy ended, which could end the majority.
+#[test]
+fn a_restart_waits_for_a_voter_that_fails_while_the_release_is_copied() {
+    scenario("slow-copy", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        start_with_slots(&mut cluster)?;
+        import_script(&cluster, "0.2.0", "", DaemonVersion::Current)?;
+        let slots = cluster.node("cp-3").host.dir().join("state/slots");
+        // The copy waits for this lock.
+        create_dir_all(&slots)?;
+        let lock = File::create(slots.join("lock"))?;
+        lock.lock()?;
+        cluster.run("upgrade --release 0.2.0 -n cp-3 --settle 1s")?.success()?;
+        let log = cluster.node("cp-3").host.dir().join("musterd.log");
+        eventually("the copy to begin", || {
+            read_to_string(&log)?.find("copying the release").context("it is not in the log")
+        })?;
+        cluster.kill("cp-2")?;
+        cluster.until_shown("rollout status", "cp-2 does not answer")?;
+        eventually("the abort", || cluster.run("rollout abort")?.success())?;
+        // A node keeps the slot while it copies. By the end of this, the leader has observed the failure too.
+        cluster.until_shown("rollout status", "cp-3 waits for its disruption")?;
+        lock.unlock()?;
+        cluster.until_shown("rollout status", "it was not disrupted")?;
+        cluster.start("cp-2")?;
+        cluster.until_complete()?;
+        cluster.run("upgrade --release 0.2.0 -n cp-3 --settle 1s --watch")?.success().map(drop)
     });
 }
 

@@ -35,6 +35,7 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
     UpgradeOrder {
         attempt: (1, 1),
         drain: DisruptionProgress::Done,
+        permission: Drain::Done,
         release: release(2).digest,
         is_rollback: false,
         is_new,
@@ -86,7 +87,7 @@ fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() 
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
     let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
     let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
-    assert_eq!(upgrades.switch(order(true, false)).now_or_never(), None);
+    assert_eq!(upgrades.copy(order(true, false)).now_or_never(), None);
     assert_eq!(upgrades.check_upgrade(release(2).digest, None).now_or_never(), None);
 }
 

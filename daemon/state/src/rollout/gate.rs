@@ -130,9 +130,8 @@ pub fn obstacles(
     found
 }
 
-/// Returns the reasons why a node that has the slot must not go down after its drain. Another node may have failed since
-/// the grant.
-pub fn obstacles_after_drain(
+/// Returns the reasons why a node that has the slot must not go down now. Another node may have failed since the grant.
+pub fn obstacles_of_holder(
     state: &ClusterState,
     observed: &RolloutObservation,
     node: &NodeId,

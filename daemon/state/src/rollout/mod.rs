@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
-    kubelet_obstacles, obstacles, obstacles_after_drain,
+    kubelet_obstacles, obstacles, obstacles_of_holder,
 };
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
@@ -338,13 +338,13 @@ impl ClusterState {
         disrupted.find(is_control_plane)
     }
 
-    /// The control-plane node that holds the slot and must pass the gate again after its drain. A reset has the checks
-    /// of a removal instead.
+    /// The control-plane node that holds the slot and must pass the gate again before it goes down. A reset has the
+    /// checks of a removal instead, and kubelet is no voter.
     pub fn holder_before_second_gate(&self) -> Option<NodeId> {
-        let rollout = self
-            .rollout()
-            .filter(|rollout| !matches!(rollout.disruption, Disruption::Reset { .. }));
-        rollout?.draining().map(|holder| holder.node).find(|node| self.is_control_plane(node))
+        match self.rollout()?.disruption {
+            Disruption::Reset { .. } | Disruption::RestartKubelet => None,
+            _ => self.disrupted_control_plane(),
+        }
     }
 
     /// Returns the end of the reset for which this node holds the slot.

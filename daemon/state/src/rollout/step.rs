@@ -7,7 +7,7 @@ use muster_types::{NodeId, UnixMillis};
 
 use super::{
     Disruption, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode, RolloutObservation,
-    RolloutPhase, SettleTime, obstacles, obstacles_after_drain, window,
+    RolloutPhase, SettleTime, obstacles, obstacles_of_holder, window,
 };
 use crate::command::RolloutStep;
 use crate::{ClusterState, Member};
@@ -81,7 +81,7 @@ pub fn next_step(
             && result.is_none()
             && state.holder_before_second_gate() == Some(node.node)
         {
-            waits.extend(obstacles_after_drain(state, observed, &node.node));
+            waits.extend(obstacles_of_holder(state, observed, &node.node));
         }
     }
     if rollout.phase != RolloutPhase::Running {
