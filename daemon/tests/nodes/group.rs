@@ -132,6 +132,19 @@ async fn a_leader_that_is_to_be_removed_hands_over_before_its_vote_is_taken() ->
     Ok(())
 }
 
+/// The vote was taken first, and the removal was checked when it was applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_removal_takes_no_vote() -> Test {
+    // The voters controller would give the vote back.
+    let lab = Lab::founded(LabOptions { voters: false, ..LabOptions::default() }).await;
+    let leader = lab.leader().await;
+    let stranger = AuditActor::Operator(lab.nodes[0].plan.identity.public_key().into());
+    let remove = RemoveMember { node: lab.id(lab.others(leader)[0]), by: stranger, force: false };
+    lab.group(leader).propose(Command::Remove(remove)).await?.into_result().unwrap_err();
+    assert_eq!(voters(&lab.group(leader)), [lab.ids(0..3)], "a refused removal took a vote");
+    Ok(())
+}
+
 /// A dead voter was unknown to a leader that had been restarted since, and counted as up. The
 /// removal of one of the two others then left a majority that needed the dead one: no leader until
 /// it returned. Only what the leader hears now counts, and force does not override that.

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
-use muster_kit::bounded;
+use muster_kit::{bounded, until};
 use muster_messages::node::{
-    CheckQuorumRequest, ForwardRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
-    ReportRequest, SnapshotChunk, WatchRequest,
+    CheckQuorumRequest, FetchConfigRequest, ForwardRequest, ProposeRequest, RaftMessage,
+    ReadIndexRequest, ReportRequest, RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_storage::MAX_SNAPSHOT;
 use muster_types::{FeatureLevel, NodeId};
@@ -70,6 +70,23 @@ async fn a_worker_may_report_and_watch_and_nothing_else() -> Test {
     let view = client.watch(WatchRequest {}).await?.into_inner().message().await?.unwrap();
     assert_eq!(view.members.len(), 4);
     Ok(())
+}
+
+/// The bug: all calls of a member shared one rate limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_updater_that_asks_often_does_not_keep_its_worker_from_the_configuration() {
+    let lab = lab_with_worker().await;
+    let mut client = lab.nodes[3].client(&lab.nodes[0]);
+    let request = RequestSlotRequest { is_done: true, restarts_kubelet: false };
+    until("the updater is limited", async || {
+        let refusal = client.request_slot(request).await.err()?;
+        (refusal.code() == Code::ResourceExhausted).then_some(())
+    })
+    .await;
+    // A shared limit may have recovered enough for one call.
+    for _ in 0..5 {
+        client.fetch_config(FetchConfigRequest {}).await.expect("it gets the configuration");
+    }
 }
 
 /// A worker that had just joined reported to a node that had not applied the admission yet. The

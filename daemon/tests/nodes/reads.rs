@@ -36,7 +36,10 @@ async fn a_leader_reads_everything_it_had_committed_before_a_power_cut() -> anyh
     lab.kill(old);
     lab.kill(witness);
     delete_committed_index(&lab.nodes[old].raft_dir()).await;
+    // A read takes one round trip, and the repair of a log several.
+    lab.delay(50);
     lab.restart(old).await;
+    let leader_at_start = lab.group(old).metrics().borrow().current_leader;
     // Reads continue while the other node restarts.
     let group = lab.group(old);
     let mut read = JoinSet::new();
@@ -50,5 +53,6 @@ async fn a_leader_reads_everything_it_had_committed_before_a_power_cut() -> anyh
     lab.restart(away).await;
     let state = bounded("a read", read.join_next()).await.unwrap()?;
     assert_eq!(lab.number(&state), Some(200), "an acknowledged write was not read");
+    assert_eq!(leader_at_start, None, "the old leader continued without an election");
     Ok(())
 }

@@ -41,9 +41,13 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         }
         cluster.ctl(&["etcd", "client-config", "--out", &client])?.success()?;
         cluster.ctl(&["etcd", "defrag", "-n", "cp-1"])?.success()?;
-        let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?.to_string();
-        for action in ["etcd-client-certificate", "etcd-defragment"] {
-            ensure!(audit.contains(action), "{action}: {audit}");
+        cluster.ctl(&["etcd", "snapshot", &snapshot])?.success()?;
+        // The entries above exist only if cp-1 was the leader. These always do.
+        let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
+        for action in ["etcd-snapshot", "etcd-client-certificate", "etcd-defragment"] {
+            let mut entries = audit["entries"].as_array().into_iter().flatten();
+            let is_begun = entries.any(|e| e["action"] == action && e["outcome"] == "begun");
+            ensure!(is_begun, "{action} was not recorded as begun: {audit}");
         }
         Ok(())
     });

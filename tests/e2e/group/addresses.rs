@@ -118,6 +118,8 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         cluster.until_members("the worker to join", |members| {
             members["members"].as_array().is_some_and(|list| list.len() == 2)
         })?;
+        // Without its membership on disk, it would return by its token.
+        cluster.until_healthy()?;
         cluster.kill("worker-1")?;
         cluster.start("cp-2")?;
         until("cp-1 to be replaced by cp-2", HEALTHY, || {

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
+use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use serde_json::Value;
 
@@ -139,7 +141,11 @@ fn a_worker_whose_clock_is_hours_behind_keeps_its_certificate_and_connects_later
             let log = fs::read_to_string(dir.join("musterd.log")).map_err(|e| e.to_string())?;
             if log.contains("this machine's clock is 4 h behind") { Ok(()) } else { Err(log) }
         })?;
-        ensure!(certificate()? == first, "the worker replaced its certificate");
+        // The write may follow the log line. It was repeated every five seconds.
+        always("the first certificate", Duration::from_secs(7), || {
+            let is_kept = certificate().map_err(|e| e.to_string())? == first;
+            if is_kept { Ok(()) } else { Err("the worker replaced its certificate".to_owned()) }
+        })?;
         cluster.node("worker-1").host.set_clock(0)?;
         cluster.until_healthy()
     });

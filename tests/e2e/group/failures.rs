@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use muster_messages::operator::NodeStatusRequest;
 use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
@@ -53,6 +53,48 @@ fn the_leader_is_killed_and_the_cluster_continues() {
         })?;
         cluster.until_healthy()
     });
+}
+
+/// The bug: the sessions ended before gossip's goodbye, so every stop looked like a death.
+#[test]
+fn a_node_that_is_stopped_is_down_without_being_suspected() {
+    scenario("goodbye", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        // A goodbye may be lost, and a busy machine may cause a suspicion.
+        for _ in 0..3 {
+            cluster.until_healthy()?;
+            let witness = leader(&cluster)?;
+            let name = if witness == "cp-3" { "cp-2" } else { "cp-3" };
+            if first_state_after_stop(&mut cluster, name, &witness)? == "down" {
+                return Ok(());
+            }
+            cluster.start(name)?;
+        }
+        bail!("every stop looked like a death: the node was suspected first")
+    });
+}
+
+/// Stops a node. Returns the first state other than `alive` in which the witness shows it.
+fn first_state_after_stop(cluster: &mut LabCluster, name: &str, witness: &str) -> Result<Value> {
+    let mut process = cluster.node_mut(name).process.take().context("it was started")?;
+    let cluster = &*cluster;
+    let until_state = |is_alive: bool| {
+        eventually("another state of the node", || {
+            let shown = cluster.ctl_at(witness, &["members", "-o", "json"])?.json()?;
+            let mut members = shown["members"].as_array().into_iter().flatten();
+            let member = members.find(|member| member["name"] == name).context("no member")?;
+            ensure!((member["state"] == "alive") == is_alive, "{member}");
+            Ok(member["state"].clone())
+        })
+    };
+    until_state(true)?;
+    // The stop may take longer than a suspicion.
+    std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| until_state(false));
+        process.stop(HEALTHY)?;
+        watcher.join().map_err(|_| anyhow!("the watcher panicked"))?
+    })
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::lab::Lab;
-use muster_tests::machines::prepared;
+use muster_tests::machines::{PROGRAMS, prepared};
 use muster_tests::{LabCluster, LabHost, eventually};
 use serde_json::{Value, json};
 
@@ -160,6 +160,28 @@ pub(super) fn a_damaged_archive_changes_no_image(cluster: &LabCluster) -> Result
         "ctr --address containerd/containerd.sock --namespace muster-import content list --quiet";
     let left = shell(&cluster.node("cp-1").host, trial)?.success()?;
     ensure!(left.is_empty(), "{left}");
+    a_damaged_archive_next_to_the_programs_changes_no_image(cluster, name)
+}
+
+/// The bug: such an archive was imported without a trial.
+fn a_damaged_archive_next_to_the_programs_changes_no_image(
+    cluster: &LabCluster,
+    name: &str,
+) -> Result<()> {
+    let (host, before) = (&cluster.node("cp-1").host, listed(cluster, name, "digest")?);
+    let damage = format!("sed -i 's/BusyBox/Damaged/' layer.tar; {AS_DOCKER}");
+    let archive = with_image(&cluster.operator, name, &damage)?;
+    // All machines share the real directory.
+    shell(host, &format!("mount -t tmpfs images {PROGRAMS}/images"))?.success()?;
+    let path = format!("{PROGRAMS}/images/damaged.tar");
+    shell(host, &format!("cp {archive} {path}.new && mv {path}.new {path}"))?.success()?;
+    eventually("the import to fail", || {
+        let log = fs::read_to_string(host.dir().join("musterd.log"))?;
+        ensure!(log.lines().any(|line| line.contains("cannot import") && line.contains(&path)));
+        Ok(())
+    })?;
+    shell(host, &format!("rm {path}"))?.success()?;
+    ensure!(listed(cluster, name, "digest")? == before, "{path} has replaced {name}");
     Ok(())
 }
 

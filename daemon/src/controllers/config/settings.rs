@@ -204,3 +204,39 @@ fn update(
     status.drift.drain(..excess);
     (status.version, status.problems) = (version, all);
 }
+
+#[cfg(test)]
+mod tests {
+    use muster_messages::node::ConfigFallback;
+
+    use super::*;
+
+    /// The bug: it was applied again until the leader ended the trial.
+    #[tokio::test(start_paused = true)]
+    async fn a_trial_that_is_over_does_not_begin_again_when_the_node_reconnects() {
+        let dir = tempfile::tempdir().unwrap();
+        let fallback = Some(ConfigFallback { version: 2, files: Vec::new(), left_ms: 0 });
+        let tried = FetchConfigReply { version: 3, files: Vec::new(), fallback };
+        let (_source, current) = watch::channel(Some(Arc::new(tried)));
+        let (status, stop) = (StatusWriter::new(None, Vec::new()), CancellationToken::new());
+        let controller = SettingsController {
+            name: "worker-1".parse().unwrap(),
+            role: Role::Worker,
+            state_dir: dir.path().to_owned(),
+            has_kubernetes: false,
+            current,
+            status: status.clone(),
+        };
+        let reconnect = async {
+            for connected in [false, true] {
+                status.set_connected(connected);
+                // The paused clock does not advance during a pass.
+                sleep(2 * CHECK_INTERVAL).await;
+                let applied = status.reader().get(|node| node.config.version);
+                assert_eq!(applied, ConfigVersion(2), "connected: {connected}");
+            }
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), reconnect);
+    }
+}
