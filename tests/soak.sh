@@ -1,91 +1,135 @@
 #!/usr/bin/env bash
-# Long searches: deeper model check, every fault of a birth, thousands of power cuts, hundreds of
-# fault schedules, fuzzing, more random histories, and repeated runs of all tests. Takes at most a day
-# and prints what it covered. Needs root, like run.sh.
+# Long searches. All parts together take more than a day on two cores. Needs root, like run.sh.
 #
-#   tests/soak.sh [ROUNDS]    runs all tests ROUNDS times (default 5), everything else once
-#   tests/soak.sh --short     every step, but shorter: within an hour
+#   tests/soak.sh [--short] [PART...]    these parts; all by default. --short: fewer cases
+#   tests/soak.sh --list                 the parts
+#
+# MUSTER_SEEDS=FIRST..LAST selects the schedules, and MUSTER_ROUNDS=N the number of rounds.
+# docs/proof/soak.md records what has been run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
 
-rounds=5 members=10000 model=600 matrix=1 births='every fail point, every founder, every way' cuts=5000 seeds=1..300 rollouts=1008 cases=20000 fuzz=120
-case ${1-} in
-  '') ;;
-  --short) rounds=0 members=2000 model=20 matrix=0 births='as in every run of the tests' cuts=300 seeds=11..14 rollouts=48 cases=2000 fuzz=2 ;;
-  *[!0-9]*) echo "soak.sh: $1 is not a number of rounds" >&2; exit 64 ;;
-  *) rounds=$1 ;;
-esac
-failed=()
-# A failed step is reported at the end, after the others.
-step() {
-  local name=$1 from=$SECONDS how=done
-  printf '\n== %s\n' "$name"
-  "${@:2}" || { how=FAILED; failed+=("$name"); }
-  printf '== %s in %ds\n' "$how" "$((SECONDS - from))"
+rounds=5 members=10000 model=600 matrix=1 cuts=5000 seeds=1..300 rollouts=1008 cases=20000 fuzz=120 defects=()
+if [[ ${1-} == --short ]]; then
+  rounds=1 members=2000 model=20 matrix=0 cuts=300 seeds=11..14 rollouts=48 cases=2000 fuzz=2
+  mapfile -t defects < <(cd tests/defects && grep -L '^Test: muster-tests ' -- * | shuf -n 20)
+  shift
+fi
+seeds=${MUSTER_SEEDS:-$seeds} rounds=${MUSTER_ROUNDS:-$rounds}
+unset MUSTER_SEEDS
+# Always the whole workspace, as it was built; see run.sh.
+tests=(cargo test --locked --workspace)
+
+part_model() {
+  check "birth, one more of every fault, each search at most $model s" \
+    env MUSTER_MODEL_DEPTH=1 MUSTER_MODEL_SECONDS=$model timeout 3h "${tests[@]}" --lib birth::model -- --nocapture
 }
+
+part_births() {
+  check 'births by fail points' env MUSTER_BIRTH_MATRIX=$matrix timeout 3h \
+    "${tests[@]}" --test formation birth_faults:: -- --test-threads=2 --nocapture
+}
+
+part_cuts() {
+  check "power cuts: $cuts of each kind" \
+    env MUSTER_CUTS=$cuts timeout 6h "${tests[@]}" --test disk power_cut -- --nocapture
+  check "power cuts: names in any order, $cuts" \
+    env MUSTER_CUTS=$cuts MUSTER_NAMES=any timeout 3h "${tests[@]}" --test disk no_cut_loses_what -- --nocapture
+}
+
+part_damage() {
+  check 'every damage under a running node' env MUSTER_DAMAGES=all timeout 1h \
+    "${tests[@]}" --test disk --test nodes -- --nocapture damaged_while_running:: damaged_snapshots::
+}
+
+part_schedules() {
+  check "seeded fault schedules: $seeds" \
+    env MUSTER_SEEDS="$seeds" timeout 8h "${tests[@]}" --test group schedules:: -- --nocapture
+}
+
+# A cluster mostly waits, so several run at a time: one for each batch of 12 seeds.
+part_rollouts() {
+  check "rollouts with a fault in each: $rollouts" in_memory timeout 10h \
+    xargs -P 4 -I {} env MUSTER_ROLLOUTS={} "${tests[@]}" --test group rollout_faults:: -- --nocapture \
+    < <(seq 1 12 "$rollouts" | while read -r first; do echo "$first..$((first + 11))"; done)
+}
+
+part_kubernetes() {
+  check 'Kubernetes until its first certificates have expired' \
+    in_memory env MUSTER_CERTIFICATES_EXPIRE=1 "${tests[@]}" --test kubernetes one_node
+  check 'rotation of the keys of Kubernetes' \
+    in_memory env MUSTER_ROTATION=1 "${tests[@]}" --test kubernetes availability -- --nocapture
+  check 'a release with a broken kubelet' \
+    in_memory env MUSTER_FALLBACK=1 "${tests[@]}" --test kubernetes upgrade:: -- --nocapture
+  for programs in oldest newest upgrade; do
+    check "Kubernetes: $programs" env MUSTER_THREE_SERVERS=1 tests/kubernetes-versions.sh $programs
+  done
+}
+
+part_versions() {
+  check 'the previous musterctl' tests/other-versions.sh --with-musterctl
+  check 'upgrades in every order, mixed founders' \
+    env MUSTER_UPGRADES=all timeout 1h "${tests[@]}" --test group versions:: -- --nocapture
+}
+
+part_histories() {
+  check "histories of the cluster state: $cases of each kind" \
+    env MUSTER_CASES=$cases timeout 1h "${tests[@]}" --lib properties::
+}
+
+part_s3() { check 'upload of snapshots to S3' tests/upload-snapshot.sh; }
+
+part_systemd() { check 'systemd, apt and a reboot' tests/systemd.sh; }
+
+part_defects() { check 'defects of the past' tests/defects.sh "${defects[@]}"; }
+
+part_fuzz() {
+  check 'a compiler for libFuzzer' deploy/prerequisites.sh g++
+  check "fuzz targets, $fuzz s each" tests/fuzz.sh $fuzz
+}
+
+# Optimised: it takes time with the cube of the members.
+part_gossip() {
+  check "gossip of $members members" env MUSTER_GOSSIP_MEMBERS=$members timeout 2h \
+    cargo test --locked --release -p muster-gossip --lib sessions_of_a_member
+}
+
+part_rounds() {
+  for ((round = 1; round <= rounds; round++)); do
+    check "all tests, round $round of $rounds" in_memory cargo nextest run --locked --workspace --profile ci
+  done
+}
+
+# Runs a command. A failure is reported at the end, after the other parts.
+check() {
+  local from=$SECONDS result=passed
+  printf '\n== %s\n' "$1"
+  "${@:2}" | tee target/soak.log || result=FAILED status=1
+  # Cargo succeeds if a filter selects nothing.
+  if grep -q '^running 0 tests' target/soak.log && ! grep -q '^running [1-9]' target/soak.log; then
+    result='RAN NO TEST' status=1
+  fi
+  results+=("$result in $((SECONDS - from)) s: $1")
+  echo "== ${results[-1]}"
+}
+
+mapfile -t parts < <(compgen -A function part_ | cut -d _ -f 2)
+[[ ${1-} != --list ]] || { printf '%s\n' "${parts[@]}"; exit; }
+(($#)) || set -- "${parts[@]}"
+for part; do
+  declare -F "part_$part" >/dev/null || { echo "soak.sh: $part is no part; see tests/soak.sh --list" >&2; exit 64; }
+done
 
 need_root
 need_cargo
 prerequisites
-deploy/prerequisites.sh g++
 cargo build --locked --workspace --all-targets --quiet
-tests/other-versions.sh --with-musterctl
-
-# Always the whole workspace, as it was built; see run.sh.
-step 'Kubernetes until its first certificates have expired' \
-  in_memory env MUSTER_CERTIFICATES_EXPIRE=1 cargo test --locked --workspace --test kubernetes one_node
-step "birth, one more of every fault, each search at most $model s" \
-  env MUSTER_MODEL_DEPTH=1 MUSTER_MODEL_SECONDS=$model timeout 3h \
-  cargo test --locked --workspace --lib birth::model -- --nocapture
-step "births: $births" \
-  env MUSTER_BIRTH_MATRIX=$matrix timeout 3h \
-  cargo test --locked --workspace --test formation birth_faults:: -- --test-threads=2 --nocapture
-step "power cuts: $cuts of each kind" \
-  env MUSTER_CUTS=$cuts timeout 6h \
-  cargo test --locked --workspace --test disk power_cut -- --nocapture
-step "power cuts: names in any order, $cuts" \
-  env MUSTER_CUTS=$cuts MUSTER_NAMES=any timeout 3h \
-  cargo test --locked --workspace --test disk no_cut_loses -- --nocapture
-step 'every damage under a running node' env MUSTER_DAMAGES=all timeout 1h \
-  cargo test --locked --workspace --test disk --test nodes -- --nocapture damaged_while_running:: damaged_snapshots::
-step "seeded fault schedules: $seeds" env MUSTER_SEEDS=$seeds timeout 8h \
-  cargo test --locked --workspace --test group schedules:: -- --nocapture
-# A cluster mostly waits, so several run at a time: one for each batch of 12 seeds.
-rollouts_with_faults() {
-  seq 1 12 "$rollouts" | while read -r first; do echo "$first..$((first + 11))"; done |
-    in_memory timeout 10h xargs -P 4 -I {} env MUSTER_ROLLOUTS={} \
-      cargo test --locked --workspace --test group rollout_faults:: -- --nocapture
-}
-step "rollouts with a fault in each: $rollouts" rollouts_with_faults
-step 'rotation of the keys of Kubernetes' \
-  in_memory env MUSTER_ROTATION=1 cargo test --locked --workspace --test kubernetes availability -- --nocapture
-step 'a release with a broken kubelet' \
-  in_memory env MUSTER_FALLBACK=1 cargo test --locked --workspace --test kubernetes upgrade:: -- --nocapture
-for parts in oldest newest upgrade; do
-  step "Kubernetes: $parts" env MUSTER_THREE_SERVERS=1 tests/kubernetes-versions.sh $parts
-done
-step 'upgrades in every order, mixed founders, the previous musterctl' env MUSTER_UPGRADES=all timeout 1h \
-  cargo test --locked --workspace --test group versions:: -- --nocapture
-step "histories of the cluster state: $cases of each kind" \
-  env MUSTER_CASES=$cases timeout 1h cargo test --locked --workspace --lib state::
-step 'upload of snapshots to S3' tests/upload-snapshot.sh
-step 'systemd, apt and a reboot' tests/systemd.sh
-defects=()
-[[ ${1-} != --short ]] || mapfile -t defects < <(cd tests/defects && grep -L '^Test: muster-tests ' -- * | shuf -n 20)
-step 'defects of the past' tests/defects.sh "${defects[@]}"
-step "fuzz targets, $fuzz s each" tests/fuzz.sh $fuzz
-# Optimised: it takes time with the cube of the members.
-step "gossip of $members members" env MUSTER_GOSSIP_MEMBERS=$members timeout 2h \
-  cargo test --locked --release -p muster-gossip --lib sessions_of_a_member
-for ((round = 1; round <= rounds; round++)); do
-  step "everything, round $round of $rounds" in_memory cargo nextest run --locked --workspace --profile ci
-done
-step 'advisories' tests/advisories.sh --if-reachable
-cat <<TEXT
-
-soak: births one fault deeper, each search for $model s at most; births by fail points: $births; $cuts power cuts a kind, fault
-schedules $seeds, $rollouts rollouts, $cases histories a kind, gossip of $members members, every fuzz target for $fuzz s, $rounds rounds of all tests; failed: ${#failed[@]}
-TEXT
-((${#failed[@]} == 0)) || { printf 'soak: FAILED: %s\n' "${failed[@]}" >&2; exit 1; }
+tests/other-versions.sh
+results=() status=0
+for part; do "part_$part"; done
+check 'advisories' tests/advisories.sh --if-reachable
+echo
+printf 'soak: %s\n' "${results[@]}"
+exit "$status"
