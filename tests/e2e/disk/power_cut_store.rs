@@ -4,6 +4,8 @@
 //! `MUSTER_CUTS=5000 cargo test --workspace --test disk power_cut_store` makes that many cuts per
 //! store. `MUSTER_NAMES=any` models a file system that keeps no order among names.
 
+mod rare_operations;
+
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
 use std::path::Path;
@@ -134,8 +136,19 @@ impl Run {
         let trace = self.trace.mutated(mutation, is_acknowledgement);
         let points = trace.cut_points(mutation, is_acknowledgement);
         let cuts_per_point = (160 / points.len().max(1)).max(1) as u64;
+        self.check_points((SimulatedDisk::default(), &trace), points, cuts_per_point, summary).await
+    }
+
+    /// Cuts the power before each of these events.
+    async fn check_points(
+        &self,
+        (mut disk, trace): (SimulatedDisk, &SyscallTrace),
+        points: Vec<usize>,
+        cuts_per_point: u64,
+        summary: &mut Summary,
+    ) -> Result<()> {
         let mut points = points.into_iter().peekable();
-        let (mut disk, mut known) = (SimulatedDisk::default(), Known::default());
+        let mut known = Known::default();
         for (at, event) in trace.events.iter().enumerate() {
             while points.next_if_eq(&at).is_some() {
                 for fate in 0..cuts_per_point {

@@ -6,6 +6,8 @@
 //! never syncs. So values are short, and nothing is acknowledged if a blob exists. Both tables are
 //! in one sled tree, because only a batch on one tree is atomic.
 
+mod index;
+
 use std::fs::{self, File};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,7 +39,9 @@ struct Sled {
 impl Sled {
     fn open(dir: &Path) -> Result<Self, StoreError> {
         check_blobs(dir)?;
-        remove_incomplete_snapshots(dir)?;
+        index::advance(dir, |copy| {
+            catch_panic("open", copy, || open_when_released(copy).map(drop))
+        })?;
         let (db, tree) = catch_panic("open", dir, || {
             let db = open_when_released(dir)?;
             let tree = db.open_tree("raft")?;
@@ -147,17 +151,6 @@ fn catch_panic<T>(
             Err(StoreError::Corrupt { path, why: format!("sled panicked: {why}") })
         }
     }
-}
-
-/// Removes index snapshots left incomplete by a power cut: sled would report the store as corrupt.
-fn remove_incomplete_snapshots(dir: &Path) -> Result<(), StoreError> {
-    for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
-        let path = entry.map_err(io_error("list", dir))?.path();
-        if path.extension().is_some_and(|extension| extension == "generating") {
-            fs::remove_file(&path).map_err(io_error("remove", &path))?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns an error if a blob exists: a blob is a page that no commit has synced.
