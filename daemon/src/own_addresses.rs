@@ -45,6 +45,9 @@ impl AddressWatcher {
                 if let Some(now) = now.filter(|now| *now != own) {
                     info!(before = ?own.announced, now = ?now.announced, local = %now.local,
                         "this node's address has changed");
+                    if is_member && now.local != own.local {
+                        self.addresses.lost = Some(own.local);
+                    }
                     own = now;
                     self.status.set_addresses(&own);
                 }

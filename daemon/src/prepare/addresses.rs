@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use muster_config::NodeConfig;
-use muster_init::facts::{self, AddressScope, InterfaceAddress, RouteSourceAddresses};
+use muster_init::facts::{self, AddressKind, AddressScope, InterfaceAddress, RouteSourceAddresses};
 use muster_types::NodeId;
 use muster_types::Subnet;
 use muster_types::limits::MAX_ADDRESSES;
@@ -24,6 +24,8 @@ pub struct AddressSelection {
     pub bind: SocketAddr,
     /// The addresses at the start.
     pub first: OwnAddresses,
+    /// The address that this member had before its last move.
+    pub lost: Option<IpAddr>,
     rule: Rule,
 }
 
@@ -92,7 +94,7 @@ impl AddressSelection {
         let is_ipv6 = self.bind.is_ipv6();
         let found: Vec<_> =
             found.iter().filter(|own| own.address.is_ipv6() == is_ipv6).cloned().collect();
-        let kept = Some(before.local).filter(|_| is_member);
+        let kept = is_member.then(|| address_to_keep(&found, before.local, self.lost));
         let local = self.rule.local(&found, kept, routes)?;
         let former = if is_member { &[] } else { before.announced.as_slice() };
         let mut announced = self.rule.announced(local, &found, former);
@@ -119,6 +121,17 @@ impl AddressSelection {
             && (is_chosen(address)
                 || subnets.is_empty() && !facts::is_container_interface(interface))
     }
+}
+
+/// Returns the address that a member keeps. A floating address looks like the machine's own while that one is
+/// absent. So a member that has moved to one returns once the `lost` address is back.
+fn address_to_keep(found: &[InterfaceAddress], current: IpAddr, lost: Option<IpAddr>) -> IpAddr {
+    let is_stable = |ip: IpAddr| {
+        found.iter().any(|own| {
+            own.address == ip && own.kind == AddressKind::Primary && own.interface != "lo"
+        })
+    };
+    lost.filter(|lost| is_stable(*lost) && !is_stable(current)).unwrap_or(current)
 }
 
 /// Chooses the addresses. `given` is the only one to use, if there is one. A member keeps its own.
@@ -153,7 +166,7 @@ pub(super) fn choose(
         StartupBlocker::Awaited(
             "an address that other nodes can reach: this machine has only loopback and link-local \
              ones and those of containers, or none in machine.network.subnets; configure one, or \
-             give --address"
+             give --address; a floating or temporary one must be in machine.network.addresses"
                 .to_owned(),
         )
     })?;
@@ -165,13 +178,12 @@ pub(super) fn choose(
     let mut announced = rule.announced(local, &found, &[]);
     announced.retain(|address| address.is_ipv6() == bind.is_ipv6());
     let first = OwnAddresses { local, announced };
-    Ok(AddressSelection { bind: SocketAddr::new(bind, network.port), first, rule })
+    let lost = kept.filter(|kept| !found.iter().any(|own| own.address == *kept));
+    Ok(AddressSelection { bind: SocketAddr::new(bind, network.port), first, lost, rule })
 }
 
 #[cfg(test)]
 mod tests {
-    use muster_init::facts::AddressKind;
-
     use super::*;
 
     fn machine(addresses: &[&str]) -> Vec<InterfaceAddress> {
@@ -191,6 +203,7 @@ mod tests {
         AddressSelection {
             bind: "0.0.0.0:50000".parse().unwrap(),
             first: OwnAddresses { local, announced },
+            lost: None,
             rule,
         }
     }
@@ -237,5 +250,31 @@ mod tests {
         let late =
             addresses.after_change(&late, &RouteSourceAddresses::default(), first, true).unwrap();
         assert_eq!(late.local, "203.0.113.7".parse::<IpAddr>().unwrap());
+    }
+
+    /// DHCP was late, and the member stayed at the floating address.
+    #[test]
+    fn a_member_returns_from_a_floating_address_to_the_one_that_it_lost() {
+        let after = |interface: &str, kind: AddressKind, lost: Option<&str>| {
+            let mut found = machine(&["10.0.0.5", "10.0.0.9"]);
+            let mut selection = addresses(&[], &found[..1]);
+            selection.lost = lost.map(|ip| ip.parse().unwrap());
+            found[0] = InterfaceAddress {
+                interface: interface.to_owned(),
+                address: found[0].address,
+                kind,
+            };
+            let routes = RouteSourceAddresses::default();
+            selection
+                .after_change(&found, &routes, &selection.first, true)
+                .unwrap()
+                .local
+                .to_string()
+        };
+        assert_eq!(after("eth0", AddressKind::Secondary, Some("10.0.0.9")), "10.0.0.9");
+        assert_eq!(after("lo", AddressKind::Primary, Some("10.0.0.9")), "10.0.0.9");
+        assert_eq!(after("eth1", AddressKind::Primary, Some("10.0.0.9")), "10.0.0.5");
+        // A cloud's /32 looks floating once its interface gets an address with a subnet.
+        assert_eq!(after("eth0", AddressKind::Secondary, None), "10.0.0.5");
     }
 }

@@ -19,7 +19,7 @@ const ANY_PORT: u16 = 9;
 pub enum AddressScope {
     /// Primary addresses only.
     Routable,
-    /// All: the configuration names them.
+    /// Also local ones and those of containers: the configuration names their subnet.
     Any,
 }
 
@@ -66,10 +66,16 @@ pub fn best_address(
     if kept.is_some() {
         return kept;
     }
-    let allowed = |own: &&InterfaceAddress| match scope {
+    let is_in_scope = |own: &InterfaceAddress| match scope {
         AddressScope::Routable => own.kind == AddressKind::Primary,
-        AddressScope::Any => true,
+        AddressScope::Any => own.kind != AddressKind::Secondary,
     };
+    let is_source = |ip: &IpAddr| routes.to_peers.contains(ip) || routes.default.contains(ip);
+    // Servers behind a load balancer have its address on `lo`. A routed machine has its own there.
+    let is_shared = |own: &InterfaceAddress| {
+        scope == AddressScope::Routable && own.interface == "lo" && !is_source(&own.address)
+    };
+    let allowed = |own: &&InterfaceAddress| is_in_scope(own) && !is_shared(own);
     let interface = |source: &IpAddr| found.iter().find(|own| own.address == *source);
     // The kernel may prefer a temporary address on the same interface as a source.
     let weight = |own: &InterfaceAddress, source: &IpAddr| {
@@ -148,5 +154,23 @@ mod tests {
     fn the_kernel_names_the_source_address_of_a_route() {
         let loopback: SocketAddr = "127.0.0.1:1".parse().unwrap();
         assert_eq!(RouteSourceAddresses::toward([loopback]).to_peers, [ip("127.0.0.1")]);
+    }
+
+    #[test]
+    fn a_configured_subnet_does_not_allow_an_address_that_may_go() {
+        let machine = found(&[("eth0", "fd00::77", AddressKind::Secondary)]);
+        let routes = RouteSourceAddresses::default();
+        assert_eq!(best_address(&machine, None, &routes, AddressScope::Any), None);
+    }
+
+    #[test]
+    fn an_address_on_the_loopback_interface_needs_a_route_or_a_configured_subnet() {
+        let own = ip("10.0.0.5");
+        let machine = found(&[("lo", "10.0.0.5", AddressKind::Primary)]);
+        let mut routes = RouteSourceAddresses::default();
+        assert_eq!(best_address(&machine, None, &routes, AddressScope::Routable), None);
+        assert_eq!(best_address(&machine, None, &routes, AddressScope::Any), Some(own));
+        routes.default.push(own);
+        assert_eq!(best_address(&machine, None, &routes, AddressScope::Routable), Some(own));
     }
 }
