@@ -195,11 +195,13 @@ fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
             biased;
             () = &mut stopped => return Ok(ShutdownReason::Requested),
             composed = async {
-                let prepared = prepare::wait(args, checked).await?.open()?;
+                let Some(checked) = prepare::wait(args, checked).await? else { return Ok(None) };
+                let prepared = checked.open()?;
                 let log = prepared.state.keep_log(kept);
-                compose::compose(prepared, log).await
+                compose::compose(prepared, log).await.map(Some)
             } => composed?,
         };
+        let Some(node) = node else { return Ok(ShutdownReason::Restart) };
         node.run(stopped).await
     });
     // Writes that still wait for a hung disk were never acknowledged.

@@ -4,6 +4,7 @@
 mod addresses;
 mod config_file;
 pub mod identity;
+mod mounts;
 mod name;
 mod ports;
 mod token;
@@ -120,7 +121,7 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
         Some(given) => given,
         None => file.state_dir(&sources)?,
     };
-    StateDir::check(&state_dir)?;
+    check_state_dir(&state_dir)?;
     let mut membership = load_membership(&state_dir)?;
     // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
     if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
@@ -179,6 +180,16 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
         etcd_problem,
         config_file: args.config,
     })
+}
+
+fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
+    if let Some(point) = mounts::missing(path) {
+        return Err(StartupBlocker::Unmounted(format!(
+            "the mount of {}, which the state directory needs; mount it, or remove it from /etc/fstab",
+            point.display()
+        )));
+    }
+    StateDir::check(path).map_err(StartupBlocker::Fatal)
 }
 
 /// Checks the ports of a node that starts. Returns the problem that keeps only etcd from starting.

@@ -20,6 +20,8 @@ pub enum StartupBlocker {
     Fatal(FatalError),
     /// A condition that time can resolve. Reads well after "waiting for".
     Awaited(String),
+    /// The same, for a file system of the state directory.
+    Unmounted(String),
 }
 
 impl From<FatalError> for StartupBlocker {
@@ -33,7 +35,7 @@ impl StartupBlocker {
     pub fn into_fatal(self) -> FatalError {
         match self {
             Self::Fatal(fatal) => fatal,
-            Self::Awaited(condition) => {
+            Self::Awaited(condition) | Self::Unmounted(condition) => {
                 FatalError::Machine(format!("this node would wait for {condition}"))
             }
         }
@@ -41,17 +43,29 @@ impl StartupBlocker {
 }
 
 /// Waits until this node can start. `attempt` is the result of the first check. Cancel-safe.
+///
+/// Returns `None` if `musterd` must start again: `muster-init` has chosen this program without the boot
+/// record, which was not mounted.
 pub async fn wait(
     args: &Args,
     mut attempt: Result<CheckedStartup, StartupBlocker>,
-) -> Result<CheckedStartup, FatalError> {
+) -> Result<Option<CheckedStartup>, FatalError> {
     let mut log = WaitLog::default();
+    let mut was_unmounted = false;
     loop {
         match attempt {
+            Err(StartupBlocker::Unmounted(condition)) => {
+                was_unmounted = true;
+                log.on_awaited(&condition);
+            }
+            _ if was_unmounted => {
+                info!("no mount to wait for; musterd starts again");
+                return Ok(None);
+            }
             Ok(checked) => {
                 log.on_ready();
                 checked.log_warnings();
-                return Ok(checked);
+                return Ok(Some(checked));
             }
             Err(StartupBlocker::Fatal(fatal)) => return Err(fatal),
             Err(StartupBlocker::Awaited(condition)) => log.on_awaited(&condition),

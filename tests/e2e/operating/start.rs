@@ -245,6 +245,32 @@ fn an_etcd_that_is_being_replaced_is_waited_for() -> Result<()> {
     node.stop()
 }
 
+/// The machine started as a new node below the mount point, or exited with code 78 for its mode.
+#[test]
+fn a_state_directory_that_is_not_mounted_is_waited_for() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    let (state, fstab) = (machine.state(), machine.path("fstab"));
+    fs::create_dir(&state)?;
+    fs::set_permissions(&state, fs::Permissions::from_mode(0o755))?;
+    fs::write(&fstab, format!("tmpfs {} tmpfs mode=0700 0 0\n", state.display()))?;
+    let musterd = || -> Result<Command> {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/fstab && exec \"$@\""]);
+        command.arg(&fstab).arg(binary("musterd")?).args(machine.arguments());
+        Ok(command)
+    };
+    machine.assert_refused_with(musterd()?.arg("--check"), &["would wait for the mount of"])?;
+    let waits = ["cannot start yet", "the mount of"];
+    let node = RunningNode::start_with(&machine, musterd()?, || has_logged(&machine, &waits))?;
+    let mut mount = Command::new("nsenter");
+    mount.args(["--mount", "--target", &node.pid().to_string(), "mount"]).arg(&state);
+    output_of(&mut mount)?.success()?;
+    becomes_healthy(&machine)?;
+    has_logged(&machine, &["musterd starts again"])?;
+    ensure!(fs::read_dir(&state)?.next().is_none(), "it wrote below the mount point");
+    node.stop()
+}
+
 fn etcd_on_path() -> Result<PathBuf> {
     let paths = std::env::var_os("PATH").context("no PATH")?;
     let found =
