@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use muster_types::text::quoted;
@@ -80,6 +80,8 @@ pub enum LocateError {
     Run { path: PathBuf, source: io::Error },
     #[error("{} did not print its version within {VERSION_TIMEOUT:?}", path.display())]
     VersionTimeout { path: PathBuf },
+    #[error("{} printed no version ({status}); is the file complete?", path.display())]
+    Incomplete { path: PathBuf, status: ExitStatus },
     #[error("{} printed no etcd version: {quoted}; is it etcd?", path.display())]
     NotEtcd { path: PathBuf, quoted: String },
     #[error(
@@ -97,6 +99,7 @@ impl LocateError {
             Self::VersionTimeout { .. } => true,
             Self::Missing { .. }
             | Self::NotExecutable { .. }
+            | Self::Incomplete { .. }
             | Self::NotEtcd { .. }
             | Self::TooOld { .. } => false,
         }
@@ -106,7 +109,10 @@ impl LocateError {
     /// replaced.
     pub fn is_absent(&self) -> bool {
         match self {
-            Self::Missing { .. } | Self::NotExecutable { .. } | Self::Run { .. } => true,
+            Self::Missing { .. }
+            | Self::NotExecutable { .. }
+            | Self::Run { .. }
+            | Self::Incomplete { .. } => true,
             Self::VersionTimeout { .. } | Self::NotEtcd { .. } | Self::TooOld { .. } => false,
         }
     }
@@ -168,6 +174,10 @@ async fn read_version(tool: EtcdProgram, path: &Path) -> Result<ProgramVersion, 
         }
         Err(_) => return Err(LocateError::VersionTimeout { path: path.to_owned() }),
     };
+    // A half-written program crashes before it prints, and an empty one does nothing.
+    if output.stdout.is_empty() {
+        return Err(LocateError::Incomplete { path: path.to_owned(), status: output.status });
+    }
     let printed = String::from_utf8_lossy(&output.stdout);
     let line = printed.lines().next().unwrap_or_default();
     let version = line
@@ -222,5 +232,16 @@ mod tests {
         let error =
             super::locate(EtcdProgram::Etcd, Some(Path::new("/nowhere/etcd"))).await.unwrap_err();
         assert!(error.to_string().contains("/nowhere/etcd"), "{error}");
+    }
+
+    /// A member exited with code 78.
+    #[tokio::test]
+    async fn a_program_that_crashes_or_prints_nothing_counts_as_absent() {
+        for script in ["kill -KILL $$", "exit 2", ""] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = program(directory.path(), script);
+            let error = locate(EtcdProgram::Etcd, Some(&path)).await.unwrap_err();
+            assert!(error.is_absent(), "{error}");
+        }
     }
 }
