@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use muster_messages::operator::socket::Protocol;
 use muster_transport::endpoint::{BindError, Endpoint, EndpointOptions, EndpointTask};
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
@@ -29,14 +30,15 @@ pub async fn open_endpoint(
 ) -> Result<(Endpoint, EndpointTask), FatalError> {
     let mut busy = BusyPort::new("UDP", bind().address);
     loop {
-        match Endpoint::bind(bind()) {
+        let error = match Endpoint::bind(bind()) {
             Ok(opened) => {
                 busy.on_bound();
                 return Ok(opened);
             }
-            Err(error @ BindError::InUse(_)) => busy.on_busy(&error),
+            Err(error @ BindError::InUse(_)) => chain(&error),
             Err(error) => return Err(FatalError::start("open the QUIC endpoint", error)),
-        }
+        };
+        busy.on_busy(&error).await;
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -83,10 +85,12 @@ impl OperatorPort {
                     return listener;
                 }
                 Err(error) => {
-                    busy.on_busy(&error);
+                    let error = chain(&error);
+                    busy.on_busy(&error).await;
                     self.status.set_port_problem(Some(format!(
-                        "TCP {}: {error}; {} shows the program that uses it",
+                        "TCP {}: {error}; held by {}; {} shows more",
                         self.address,
+                        busy.holder,
                         show_command(self.address)
                     )));
                 }
@@ -101,10 +105,19 @@ pub fn show_command(address: SocketAddr) -> String {
     format!("`ss -apn 'sport = {}'`", address.port())
 }
 
+/// Describes the holder of a busy port. Blocks: it lists the open files of all processes.
+pub fn holder_of(protocol: &str, address: SocketAddr) -> String {
+    let protocol = if protocol == "UDP" { Protocol::Udp } else { Protocol::Tcp };
+    // The kernel does not list a TCP socket that is only bound.
+    muster_machine::port_holder(protocol, address).unwrap_or_else(|| "an unknown socket".to_owned())
+}
+
 /// Log of one busy port: at once, then at growing intervals.
 struct BusyPort {
     protocol: &'static str,
     address: SocketAddr,
+    /// The holder at the time of the last line.
+    holder: String,
     intervals: LogIntervals,
 }
 
@@ -129,14 +142,17 @@ impl LogIntervals {
 
 impl BusyPort {
     fn new(protocol: &'static str, address: SocketAddr) -> Self {
-        Self { protocol, address, intervals: LogIntervals::default() }
+        Self { protocol, address, holder: String::new(), intervals: LogIntervals::default() }
     }
 
-    fn on_busy(&mut self, error: &dyn std::error::Error) {
+    async fn on_busy(&mut self, error: &str) {
         if self.intervals.is_due(Instant::now()) {
-            let (Self { protocol, address, .. }, show) = (&*self, show_command(self.address));
+            let (protocol, address, show) =
+                (self.protocol, self.address, show_command(self.address));
+            let lookup = tokio::task::spawn_blocking(move || holder_of(protocol, address));
+            self.holder = lookup.await.unwrap_or_default();
             warn!(
-                %protocol, %address, error = chain(error), %show,
+                %protocol, %address, error, holder = self.holder.as_str(), %show,
                 "port in use; waiting until it is free"
             );
         }
@@ -184,6 +200,7 @@ mod tests {
             _ = &mut listener => panic!("it was bound twice"),
         };
         assert!(problem.contains(&format!("TCP {address}")), "{problem}");
+        assert!(problem.contains("(pid ") && problem.contains("state listen"), "{problem}");
         drop(holder);
         let listener = timeout(SOON, listener).await.unwrap();
         assert_eq!(listener.local_addr().unwrap(), address);

@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
 
-use crate::ports::show_command;
+use crate::ports::{holder_of, show_command};
 
-/// A port that cannot be bound now.
+/// A port that cannot be bound now. Its text looks up the holder, which blocks.
 #[derive(Debug)]
 pub(super) struct PortProblem {
     protocol: &'static str,
@@ -42,7 +42,10 @@ impl fmt::Display for PortProblem {
         if self.error.kind() == io::ErrorKind::AddrNotAvailable {
             return write!(f, "this machine does not have the address {}", address.ip());
         }
-        write!(f, "{} shows the program that uses the port", show_command(*address))?;
+        if self.is_busy() {
+            write!(f, "held by {}; ", holder_of(protocol, *address))?;
+        }
+        write!(f, "{} shows more", show_command(*address))?;
         if *is_etcd {
             write!(f, "; to stop an etcd service on Debian: `systemctl disable --now etcd`")?;
         }

@@ -24,6 +24,7 @@ use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
 use procfs::ProcError;
 
 pub use network::interfaces;
+pub use sockets::port_holder;
 
 /// Entries of a reply. It stays below the size limit of a message.
 const MAX_ENTRIES: usize = 10_000;

@@ -1,7 +1,7 @@
 //! TCP and UDP sockets of this machine, with their processes.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use muster_messages::operator::Socket;
 use muster_messages::operator::socket::Protocol;
@@ -28,6 +28,39 @@ pub(crate) fn list() -> ProcResult<Vec<Socket>> {
         socket(Protocol::Udp, addresses, queues, &state, owners.get(&entry.inode))
     };
     Ok(tcp.map(of_tcp).chain(udp.map(of_udp)).collect())
+}
+
+/// Describes the socket that keeps `address` from being bound: its process, state and peer.
+pub fn port_holder(protocol: Protocol, address: SocketAddr) -> Option<String> {
+    holder_among(&list().ok()?, protocol, address)
+}
+
+fn holder_among(sockets: &[Socket], protocol: Protocol, address: SocketAddr) -> Option<String> {
+    // `::` covers both families.
+    let covers = |one: IpAddr, other: IpAddr| {
+        one == other || (one.is_unspecified() && (one.is_ipv6() || other.is_ipv4()))
+    };
+    let conflicts = |local: SocketAddr| {
+        let ip = local.ip().to_canonical();
+        local.port() == address.port() && (covers(ip, address.ip()) || covers(address.ip(), ip))
+    };
+    // A listener comes before its connections, and an open socket before a closed one.
+    let Socket { state, remote, pid, process, .. } = sockets
+        .iter()
+        .filter(|one| {
+            one.protocol() == protocol && one.local.parse::<SocketAddr>().is_ok_and(conflicts)
+        })
+        .min_by_key(|one| (!one.remote.is_empty(), one.pid == 0))?;
+    let parts = [
+        Some(if *pid == 0 {
+            "a socket".to_owned()
+        } else {
+            format!("{} (pid {pid})", process.escape_debug())
+        }),
+        (protocol == Protocol::Tcp).then(|| format!("state {state}")),
+        (!remote.is_empty()).then(|| format!("peer {remote}")),
+    ];
+    Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
 fn socket(
@@ -87,5 +120,24 @@ mod tests {
     fn states_are_words() {
         assert_eq!(words("TimeWait"), "time-wait");
         assert_eq!(words("Listen"), "listen");
+    }
+
+    #[test]
+    fn the_holder_of_a_port_is_described_also_without_a_process() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let (peer, owner) = (at("10.0.0.2:443"), (7, "etcd".to_owned()));
+        let all = [
+            socket(Protocol::Tcp, (at("10.0.0.1:50000"), peer), (0, 0), "TimeWait", None),
+            socket(Protocol::Tcp, (at("10.0.0.1:2379"), peer), (0, 0), "Established", Some(&owner)),
+            socket(Protocol::Tcp, (at("[::]:2379"), at("[::]:0")), (0, 0), "Listen", Some(&owner)),
+        ];
+        let holder = |address: &str| holder_among(&all, Protocol::Tcp, at(address));
+        assert_eq!(
+            holder("0.0.0.0:50000").unwrap(),
+            "a socket, state time-wait, peer 10.0.0.2:443"
+        );
+        assert_eq!(holder("10.0.0.1:2379").unwrap(), "etcd (pid 7), state listen");
+        assert_eq!(holder("10.0.0.3:50000"), None);
+        assert_eq!(holder_among(&all, Protocol::Udp, at("0.0.0.0:50000")), None);
     }
 }

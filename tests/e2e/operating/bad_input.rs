@@ -215,8 +215,11 @@ fn a_busy_port_is_waited_for_and_is_a_problem_for_the_check() -> Result<()> {
     becomes_healthy(node)?;
 
     let tcp = TcpListener::bind(address)?;
-    machine.assert_refused_with(machine.musterd()?.arg("--check"), &["TCP", "50000", "in use"])?;
-    let waits = ["port in use; waiting", "TCP", "50000"];
+    machine.assert_refused_with(
+        machine.musterd()?.arg("--check"),
+        &["TCP", "50000", "in use", "(pid "],
+    )?;
+    let waits = ["port in use; waiting", "TCP", "50000", "state listen"];
     let node = RunningNode::start(&machine, || has_logged(&machine, &waits))?;
     drop(tcp);
     becomes_healthy(node)
