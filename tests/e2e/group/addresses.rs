@@ -65,6 +65,12 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
         cluster.start_all()?;
         cluster.until_complete()?;
         assert_addresses(&cluster)?;
+        eventually("the warning of too many interfaces", || {
+            let log = std::fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
+            let words = ["WARN", "mDNS does not use all interfaces", "igmp_max_memberships"];
+            ensure!(log.lines().any(|line| words.iter().all(|word| line.contains(word))), "{log}");
+            Ok(())
+        })?;
         for (name, number) in cluster.names().into_iter().zip(101..=104) {
             let host = &cluster.node(&name).host;
             add_interface(host, "cni0", "10.3.0.1/24")?;
