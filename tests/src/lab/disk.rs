@@ -97,10 +97,16 @@ impl LabDisk {
         )
     }
 
-    /// Writes a random part of the files to the disk, as the kernel does at any time.
+    /// Writes random ranges of half of the files to the disk, as the kernel does at any time.
     pub fn write_back_some(&self) -> Result<()> {
+        // A direct read first writes its range back. It fails if the file is gone by then. The sync
+        // of the directory commits the journal, which has the new blocks and lengths.
         self.sh(
-            "find \"$DISK\" -type f | shuf | awk 'NR % 2' | xargs -r sync --data 2>/dev/null || true",
+            "find \"$DISK\" -type f -size +0 -printf '%s %p\\n' | shuf | awk 'NR % 2' | \
+             while read -r size file; do shuf -n 4 -i 0-$((size / 4096 + 1)) | sort -n | \
+             while read -r from && read -r to; do dd if=\"$file\" of=/dev/null iflag=direct bs=1M \
+             iflag=skip_bytes,count_bytes skip=$((from * 4096)) count=$(((to - from) * 4096)) \
+             status=none; done; done; touch \"$DISK\" && sync \"$DISK\"",
             "write files back",
         )
     }
