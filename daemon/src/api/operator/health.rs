@@ -349,7 +349,8 @@ fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::TestReplica;
+    use muster_state::fixtures::{TestReplica, report};
+    use muster_state::{Command, StateCheckpoint};
     use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 
     use super::*;
@@ -406,6 +407,25 @@ mod tests {
         let findings = differing_lists(&[view("a", "1 2"), view("b", "2")]).unwrap();
         assert_eq!(findings, ["a lists 1, 2", "b lists 2"]);
         assert!(differing_lists(&[]).is_err());
+    }
+
+    #[test]
+    fn a_node_whose_state_differs_is_named() {
+        let mut replica = TestReplica::founded(3);
+        replica.run(Command::Checkpoint);
+        let index = replica.index;
+        let mut failed_after = |number: u8, digest: u64| -> Vec<String> {
+            let mut sent = report(number);
+            sent.checkpoint = Some(StateCheckpoint { index, digest });
+            replica.run(Command::Report(sent));
+            let checks = consistency(&replica.state, &[], Ok(diverged(&replica.state)));
+            checks.into_iter().filter(|check| !check.passed).map(|check| check.detail).collect()
+        };
+        assert!(failed_after(1, 7).is_empty());
+        let split = failed_after(3, 8).concat();
+        assert!(split.contains("node-1") && split.contains("node-3"), "no majority yet: {split}");
+        let expected = format!("node-3 differed from the others at log entry {index}");
+        assert_eq!(failed_after(2, 7), [expected]);
     }
 
     /// Regression: an etcd that did not answer was an alarm, and "ok" was reported without a leader.
