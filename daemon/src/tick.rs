@@ -8,6 +8,14 @@ use tokio::time::{Instant, sleep};
 
 static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
+/// Returns the time between two checks of the node's files for damage.
+pub(crate) fn scrub_period() -> Duration {
+    let seconds =
+        std::env::var("MUSTER_SCRUB_SECONDS").ok().and_then(|text| text.parse::<u32>().ok());
+    let seconds = seconds.filter(|seconds| *seconds > 0);
+    seconds.map_or(Duration::from_hours(1), |seconds| Duration::from_secs(seconds.into()))
+}
+
 /// Waits for at most `period`: until the next multiple of it since the process's first tick. The first wait of a
 /// loop may be very short, so this is no delay between retries.
 pub(crate) async fn next_tick(period: Duration) {

@@ -20,6 +20,7 @@ use tracing::warn;
 
 use crate::membership::{NodeCertificate, NodeMembership};
 use crate::throttle;
+use crate::tick::scrub_period;
 use muster_types::error::chain as chain_of;
 
 /// Capacity of the update queue.
@@ -156,6 +157,7 @@ impl TrustStoreTask {
     /// Applies updates until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut updates = Vec::new();
+        let mut next_scrub = Instant::now() + scrub_period();
         loop {
             let next_save = self.next_save;
             tokio::select! {
@@ -163,6 +165,10 @@ impl TrustStoreTask {
                 () = stop.cancelled() => break,
                 () = sleep_until(next_save.unwrap_or(self.saved_at)), if next_save.is_some() => {
                     self.save().await;
+                }
+                () = sleep_until(next_scrub) => {
+                    self.scrub().await;
+                    next_scrub = Instant::now() + scrub_period();
                 }
                 // Updates that arrived during a write are written together.
                 taken = self.updates.recv_many(&mut updates, QUEUE_CAPACITY) => {
@@ -208,6 +214,18 @@ impl TrustStoreTask {
             self.save().await;
         }
         self.trust.send_replace(Arc::new(derived));
+    }
+
+    /// Writes the file again if it is damaged. Not if it is gone: an operator may have moved it away.
+    async fn scrub(&mut self) {
+        let path = self.path.clone();
+        let checked = tokio::task::spawn_blocking(move || NodeMembership::verify(&path)).await;
+        if let Ok(Err(error)) = checked
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            warn!(error = chain_of(&error), "membership file unreadable, writing it from memory");
+            self.save().await;
+        }
     }
 
     async fn save(&mut self) {
@@ -332,6 +350,27 @@ mod tests {
         // Paused time does not advance while a blocking task writes the file.
         tokio::time::sleep(delay).await;
         assert_eq!(stored(), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_damaged_membership_file_is_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("membership.json");
+        let (identity, membership) = member();
+        membership.save(&path).unwrap();
+        NodeMembership::verify(&path).unwrap();
+        let intact = std::fs::read(&path).unwrap();
+        let (_trust_store, owner) = create(identity, path.clone(), Some(membership));
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(owner.run(CancellationToken::new()));
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        tokio::time::sleep(scrub_period() / 2).await;
+        for damaged in [&flipped[..], &intact[..10]] {
+            std::fs::write(&path, damaged).unwrap();
+            tokio::time::sleep(scrub_period()).await;
+            assert_eq!(std::fs::read(&path).unwrap(), intact);
+        }
     }
 
     /// Two syncs of a stalled disk once blocked a thread that drives Raft and QUIC.

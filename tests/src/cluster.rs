@@ -111,6 +111,8 @@ pub struct ClusterNode {
     pub is_under_init: bool,
     /// A program that the next start runs in place of that of `version`.
     pub installed: Option<PathBuf>,
+    /// Time between two checks of its files, from the next start on.
+    pub scrub_seconds: Option<u32>,
     pub process: Option<LabProcess>,
 }
 
@@ -121,6 +123,7 @@ impl ClusterNode {
             version: DaemonVersion::default(),
             is_under_init: false,
             installed: None,
+            scrub_seconds: None,
             process: None,
         }
     }
@@ -308,6 +311,7 @@ impl LabCluster {
         } else {
             on_machine(musterd)
         };
+        command.envs(node.scrub_seconds.map(|every| ("MUSTER_SCRUB_SECONDS", every.to_string())));
         command.arg("--config").arg(config).arg("--state-dir").arg(state_dir);
         command.args(more);
         self.node_mut(name).process = Some(node.host.spawn(command, "musterd")?);

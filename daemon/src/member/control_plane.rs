@@ -222,7 +222,7 @@ pub(super) fn raft_start_error(error: &StartError) -> FatalError {
 
 /// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
 /// other data than its leader, must not serve. If the cause is a feature level that this build does not
-/// support, the task `feature-level` does it.
+/// support, the task `feature-level` does it. A damaged log also stops the node.
 async fn watch_raft(
     group: RaftGroup,
     fatal_sender: mpsc::Sender<FatalError>,
@@ -233,6 +233,7 @@ async fn watch_raft(
         biased;
         () = stop.cancelled() => None,
         why = group.wait_for_rollback() => Some(FatalError::Machine(why)),
+        damage = group.wait_for_damage() => Some(FatalError::Store(chain(&damage))),
         failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
             why.map(|why| FatalError::Store(why.to_string()))

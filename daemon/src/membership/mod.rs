@@ -8,7 +8,7 @@ mod fuzz;
 mod peers;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -219,6 +219,22 @@ impl NodeMembership {
             RecordError::Newer(newer) => MembershipError::Newer { path: path.to_owned(), newer },
             RecordError::Malformed(error) => corrupt(error.to_string()),
         })
+    }
+
+    /// Checks the checksum of the file on the disk. Reads it in pieces, unlike [`Self::load`].
+    pub(crate) fn verify(path: &Path) -> io::Result<()> {
+        let mut file = muster_storage::open_uncached(path)?;
+        let mut start =
+            vec![0; CHECKSUM_PREFIX.len() + 2 * SHA256.output_len() + CHECKSUM_SUFFIX.len()];
+        file.read_exact(&mut start)?;
+        let mut sum = Context::new(&SHA256);
+        sum.update(b"{");
+        io::copy(&mut file, &mut Pieces(|piece: &[u8]| sum.update(piece)))?;
+        if start == with_checksum(&sum.finish(), b"{") {
+            Ok(())
+        } else {
+            Err(io::Error::other("wrong checksum"))
+        }
     }
 
     /// Replaces the file durably. Encodes twice, for the checksum and for the file, so that the text of

@@ -21,6 +21,7 @@ mod read_batch;
 mod receive;
 mod retry;
 mod rollback;
+mod scrub;
 mod start;
 mod takeover;
 pub mod timing;

@@ -1,5 +1,6 @@
 //! Runs the quorum watch ([`super::quorum`]) over openraft's metrics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -12,7 +13,7 @@ use super::quorum::{Effect, LeaderState, QuorumSample, STUCK_AFTER, core_silence
 use super::timing::{HEARTBEAT, QUORUM_TIMERS};
 use super::types::{LogReader, Raft};
 use crate::tick::next_tick;
-use muster_storage::DiskStall;
+use muster_storage::{DiskStall, StoreScrubber};
 
 /// Interval of the samples of a follower that has a leader. It sends no heartbeats.
 const FOLLOWER_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,6 +29,8 @@ pub(super) struct WatchChannels {
     pub acknowledgements: SharedAcknowledgements,
     /// This node's own log.
     pub log: LogReader,
+    /// Checks the files of the node's store.
+    pub scrubber: Arc<StoreScrubber>,
     /// Read by the watch. True while this node steps down, until another leader is elected. See
     /// [`super::handover`].
     pub stepping_down: watch::Sender<bool>,

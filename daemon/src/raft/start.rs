@@ -17,7 +17,7 @@ use super::network::Network;
 use super::quorum_watch::{Leadership, WatchChannels, watch_quorum};
 use super::timing;
 use super::types::{Raft, RaftStorage};
-use muster_storage::{self, DiskStall, OpenError, SLED, StoreIdentity};
+use muster_storage::{self, DiskStall, OpenError, SLED, StoreIdentity, StoreScrubber};
 
 /// Parameters of this node's Raft.
 #[derive(Debug)]
@@ -94,6 +94,7 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
         .validate()
         .map_err(|error| StartError::Config(Box::new(error)))?;
     let identity = StoreIdentity { node: me, cluster };
+    let path = dir.clone();
     let RaftStorage { mut log, machine, state } =
         tokio::task::spawn_blocking(move || muster_storage::open(&dir, &identity, SLED))
             .await
@@ -103,6 +104,7 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
     let last = log.get_log_state().await.map_err(|error| core(&error))?.last_log_id;
     let index_at_start = LogIndex(last.map_or(0, |id| id.index));
     let stall = log.stall();
+    let scrubber = Arc::new(StoreScrubber::new(path, identity, &log, &machine));
     let log_reader = log.get_log_reader().await;
     let (leadership, leadership_reader) = watch::channel(Leadership::default());
     let network =
@@ -127,6 +129,7 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
         stall: stall.clone(),
         acknowledgements,
         log: log_reader,
+        scrubber,
         stepping_down: stepping_down_writer,
     };
     let group =

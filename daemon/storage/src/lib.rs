@@ -13,6 +13,7 @@
 //! raft/mark         the last acknowledged commit: detects a store that was rolled back
 //! raft/data/        the engine's own files
 //! raft/snapshots/   the last two snapshots of the state machine
+//! raft/scrub/       a copy of the log, while it is checked for damage
 //! ```
 
 mod blocking;
@@ -22,6 +23,7 @@ mod engine;
 mod error;
 mod log;
 mod machine;
+mod scrub;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -41,6 +43,7 @@ pub use engine::{
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};
 pub use machine::{ReplicatedState, SnapshotBuilder, StateMachine};
+pub use scrub::{StoreScrubber, open_uncached};
 pub use snapshot::{MAX_SNAPSHOT, SnapshotBody, SnapshotStore};
 pub use types::TypeConfig;
 
@@ -92,6 +95,7 @@ where
     S: ReplicatedState,
 {
     let directory = engine::directory::open(dir, identity, engine)?;
+    scrub::remove_copy(dir)?;
     let snapshots = Arc::new(SnapshotStore::open(dir.join("snapshots"))?);
     let log = LogStore::open(directory, snapshots.durable_index(), S::command_feature_level)?;
     let machine = StateMachine::open(snapshots, log.purged_index(), log.flushed())?;

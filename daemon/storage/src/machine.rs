@@ -58,7 +58,7 @@ pub struct StateMachine<C: RaftTypeConfig, S> {
     membership: StoredMembership<C::NodeId, C::Node>,
     /// The state. Changed in place while no reader holds it, else copied.
     state: watch::Sender<Arc<S>>,
-    snapshots: Arc<SnapshotStore>,
+    pub(super) snapshots: Arc<SnapshotStore>,
     /// Durable index of the log: entries beyond it are not applied.
     flushed: DurableIndexWatch,
 }

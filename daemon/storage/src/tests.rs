@@ -1,6 +1,7 @@
 //! openraft's own suite, and tests of rejected and damaged stores.
 
 mod ahead;
+mod scrubbed;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

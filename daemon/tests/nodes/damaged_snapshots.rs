@@ -1,5 +1,5 @@
 //! A snapshot is damaged under one running node of five. No other node gets bad state from it. The node
-//! writes the snapshot again if it must send it, and otherwise does not start again.
+//! writes the snapshot again if it must send it, or at its next scrub. Until then it could not start again.
 
 use std::fs;
 use std::ops::Range;
@@ -89,6 +89,11 @@ async fn check(fault: Fault, on_leader: bool) -> Test {
     if term(&lab) == first_term {
         assert_eq!(is_rewritten, on_leader, "{fault:?}");
     }
+    // The other fault stays, as on a node that stops before its next scrub.
+    if matches!(fault, Fault::FlippedBit) {
+        lab.group(victim).scrub().await?;
+        return Ok(reopen(&mut lab, victim).await?);
+    }
     match reopen(&mut lab, victim).await {
         Ok(()) if is_rewritten => {}
         Err(OpenError::Store(StoreError::Corrupt { .. })) if !is_rewritten => {}
@@ -104,7 +109,7 @@ async fn a_leader_whose_snapshot_is_damaged_sends_a_new_one() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_snapshot_is_damaged_serves_on_and_does_not_start_again() -> Test {
+async fn a_follower_whose_snapshot_is_damaged_serves_on_and_starts_only_after_a_scrub() -> Test {
     check(Fault::FlippedBit, false).await?;
     check(Fault::Truncation, false).await
 }

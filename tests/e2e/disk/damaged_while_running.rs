@@ -1,5 +1,5 @@
 //! A file is damaged under one running node of five. The others lose nothing and accept nothing bad
-//! from it. At its next start at the latest it stops, and the documented steps bring it back.
+//! from it. It repairs its membership. If its log is damaged it stops, and the documented steps bring it back.
 //!
 //! A bit flips or half is lost, in the log or in the membership, on the leader or on a follower.
 //! `MUSTER_DAMAGES=all` tries all eight cases, in two clusters. A snapshot exists only after 2,000
@@ -8,14 +8,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::documented_steps::commands_under;
-use muster_tests::{ClusterPlan, LabCluster, report, scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+use musterd::membership::NodeMembership;
 
 use super::damaged_files::{flip_bit, newest_byte};
 use super::disk_faults::leader;
@@ -76,42 +76,35 @@ fn apply(path: &Path, file: File, fault: Fault) -> Result<()> {
     }
 }
 
-/// Stops a node unless it has ended by itself. Returns its exit status.
-fn stop(cluster: &mut LabCluster, node: &str) -> Result<ExitStatus> {
-    let mut process = cluster.node_mut(node).process.take().context("a process")?;
-    if process.is_running() { process.stop(TIMEOUT) } else { process.wait_exit(TIMEOUT) }
-}
-
-/// Damages a file under a running node, lets the others continue, and restarts the node, which must not
-/// serve. Then brings it back.
+/// Damages a file under a running node, which must repair it or stop. Then brings the node back.
 fn damage(
     cluster: &mut LabCluster,
     clients: &WorkloadClients,
     node: &str,
     (file, fault): (File, Fault),
 ) -> Result<()> {
-    let (name, code) = match file {
-        File::Log => ("state/raft/data/db", 74),
-        File::Membership => ("state/membership.json", 78),
-    };
     let dir = cluster.node(node).host.dir().to_owned();
-    let path = dir.join(name);
+    let path = dir.join(match file {
+        File::Log => "state/raft/data/db",
+        File::Membership => "state/membership.json",
+    });
     apply(&path, file, fault)?;
-    let damaged = fs::read(&path)?;
     clients.until_more_writes(WRITES)?;
-    let mut status = stop(cluster, node)?;
-    if status.success() {
-        let is_replaced = file == File::Membership && fs::read(&path)? != damaged;
+    let mut process = cluster.node_mut(node).process.take().context("a process")?;
+    if file == File::Membership {
+        eventually("the membership is repaired", || {
+            NodeMembership::load(&path)?.context("no file")
+        })?;
+        let status = process.stop(TIMEOUT)?;
+        ensure!(status.success(), "{node} ended with {status}");
+        drop(process);
         cluster.start(node)?;
-        if is_replaced {
-            report(format_args!("{node} has written its membership again from memory"));
-            return cluster.until_complete();
-        }
-        let mut process = cluster.node_mut(node).process.take().context("a process")?;
-        status = process.wait_exit(TIMEOUT)?;
+        return cluster.until_complete();
     }
+    let status = process.wait_exit(TIMEOUT)?;
+    drop(process);
     let log = fs::read_to_string(dir.join("musterd.log"))?;
-    ensure!(status.code() == Some(code), "{node} ended with {status}: {log}");
+    ensure!(status.code() == Some(74), "{node} ended with {status}: {log}");
     for step in commands_under("A node's files are damaged.")? {
         cluster.run_documented_step(&step, node).context(step)?;
     }
@@ -121,6 +114,9 @@ fn damage(
 fn check(cases: &[Case]) {
     scenario("damaged-while-running", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5))?;
+        for node in cluster.nodes.values_mut() {
+            node.scrub_seconds = Some(2);
+        }
         cluster.start_all()?;
         cluster.until_healthy()?;
         let clients = WorkloadClients::of(&cluster)?;

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub struct StoreWriter {
     thread: Option<JoinHandle<()>>,
     store: Arc<dyn KeyValueStore>,
     stall: DiskStall,
+    /// Locked during each commit, and while a scrub copies the files.
+    pub(crate) committing: Arc<Mutex<()>>,
     path: PathBuf,
     /// Declared after the store, so that it is released after the store is closed.
     _lock: File,
@@ -61,11 +63,13 @@ impl StoreWriter {
     pub(crate) fn open(directory: StoreDirectory) -> Result<Self, StoreError> {
         let StoreDirectory { data: path, store, mark, acknowledged, lock } = directory;
         let stall = DiskStall::default();
+        let committing = Arc::new(Mutex::new(()));
         let mut task = StoreWriterTask {
             sequence: 0,
             failed: None,
             store: Arc::clone(&store),
             stall: stall.clone(),
+            committing: Arc::clone(&committing),
             mark,
         };
         if let Some(value) = get(&*store, &path, StoreTable::Meta, SEQUENCE)? {
@@ -87,7 +91,15 @@ impl StoreWriter {
             .name("raft-store".to_owned())
             .spawn(move || clock.block_on(task.run(inbox)))
             .map_err(io_error("start the writer of", &path))?;
-        Ok(Self { requests: Some(requests), thread: Some(thread), store, stall, path, _lock: lock })
+        Ok(Self {
+            requests: Some(requests),
+            thread: Some(thread),
+            store,
+            stall,
+            committing,
+            path,
+            _lock: lock,
+        })
     }
 
     /// Stall detector of the disk.
@@ -198,6 +210,7 @@ struct StoreWriterTask {
     failed: Option<String>,
     store: Arc<dyn KeyValueStore>,
     stall: DiskStall,
+    committing: Arc<Mutex<()>>,
     mark: HighWaterMark,
 }
 
@@ -271,6 +284,7 @@ impl StoreWriterTask {
             }
         }
         self.stall.measure(|| {
+            let _alone = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
             self.store.commit(&changes)?;
             self.sequence = sequence;
             self.mark.set(sequence)

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::ops::{Range, RangeBounds};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
@@ -126,6 +126,11 @@ where
     /// Stall detector of this node's disk.
     pub fn stall(&self) -> DiskStall {
         self.writer().stall()
+    }
+
+    /// Lock that the writer holds during each commit.
+    pub(crate) fn commit_lock(&self) -> Arc<Mutex<()>> {
+        Arc::clone(&self.writer().committing)
     }
 
     /// Index of the last purged entry; `None` if none was purged.

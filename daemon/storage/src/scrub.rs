@@ -1,0 +1,184 @@
+//! Scrub: finds damage in the files of an open store, which answers from memory.
+//!
+//! The files are copied between two commits, and the copy is opened as at the start of a node. So
+//! only damage that would prevent the next start counts. Never changes the store's own files.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_types::FeatureLevel;
+use muster_types::error::chain;
+use openraft::{Entry, RaftTypeConfig};
+use rustix::fs::{Advice, fadvise, statvfs};
+use rustix::io::Errno;
+
+use crate::engine::{DirectoryError, OpenError, SLED, StoreIdentity, directory};
+use crate::error::{REINITIALISE, StoreError, io_error};
+use crate::log::LogStore;
+use crate::machine::StateMachine;
+use crate::snapshot::SnapshotStore;
+
+/// Directory of the copy, in that of the store. It contains secrets.
+const COPY: &str = "scrub";
+
+/// Bytes that must stay free next to the copy: a scrub must not make a commit fail.
+const RESERVE: u64 = 128 << 20;
+
+/// Checker of an open store. It does not keep the store open. Its calls block on the disk.
+#[derive(Debug)]
+pub struct StoreScrubber {
+    dir: PathBuf,
+    identity: StoreIdentity,
+    committing: Arc<Mutex<()>>,
+    snapshots: Arc<SnapshotStore>,
+    /// Locked while the copy exists.
+    scrubbing: Mutex<()>,
+}
+
+impl StoreScrubber {
+    /// Creates the scrubber of the store that was opened in `dir` with [`SLED`].
+    pub fn new<C, S>(
+        dir: PathBuf,
+        identity: StoreIdentity,
+        log: &LogStore<C>,
+        machine: &StateMachine<C, S>,
+    ) -> Self
+    where
+        C: RaftTypeConfig<Entry = Entry<C>>,
+        C::D: Clone,
+    {
+        let (committing, snapshots) = (log.commit_lock(), Arc::clone(&machine.snapshots));
+        Self { dir, identity, committing, snapshots, scrubbing: Mutex::new(()) }
+    }
+
+    /// Returns true if the newest snapshot on the disk is corrupt.
+    pub fn is_snapshot_damaged(&self) -> bool {
+        for entry in fs::read_dir(self.dir.join("snapshots")).into_iter().flatten().flatten() {
+            open_uncached(&entry.path()).ok(); // a newer snapshot may have replaced it
+        }
+        matches!(self.snapshots.last(), Err(StoreError::Corrupt { .. }))
+    }
+
+    /// Returns an error if the log on the disk is damaged. A check that is not possible is only logged.
+    pub fn check_log<C>(&self) -> Result<(), StoreError>
+    where
+        C: RaftTypeConfig<Entry = Entry<C>>,
+        C::D: Clone,
+    {
+        let _alone = self.scrubbing.lock().unwrap_or_else(PoisonError::into_inner);
+        let attempt = || {
+            let found = self.find_damage::<C>();
+            if let Err(error) = remove_copy(&self.dir) {
+                tracing::warn!(error = chain(&error), "cannot remove the copy of the Raft store");
+            }
+            found.unwrap_or_else(|error| {
+                tracing::warn!(error = chain(&error), "cannot check the Raft store for damage");
+                None
+            })
+        };
+        // A second copy must confirm it: the fault may have been in the first one only.
+        let Some(error) = attempt().and_then(|_| attempt()) else { return Ok(()) };
+        let cause = chain(&error).replace(&format!("; {REINITIALISE}"), "");
+        let why = format!("a copy of it cannot be opened ({cause})");
+        Err(StoreError::Corrupt { path: self.dir.clone(), why })
+    }
+
+    /// Returns the damage that one copy shows. An error means that nothing is known.
+    fn find_damage<C>(&self) -> Result<Option<OpenError>, OpenError>
+    where
+        C: RaftTypeConfig<Entry = Entry<C>>,
+        C::D: Clone,
+    {
+        let opened = self.copy().map_err(OpenError::from).and_then(|copy| {
+            let files = directory::open(&copy, &self.identity, SLED)?;
+            LogStore::<C>::open(files, self.snapshots.durable_index(), |_| FeatureLevel::FIRST)?;
+            Ok(())
+        });
+        match opened {
+            Ok(()) => Ok(None),
+            Err(error) if is_damage(&error) => {
+                // sled may panic on a disk that has filled up meanwhile.
+                self.require_space(0)?;
+                Ok(Some(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Copies the store without its snapshots. Returns the directory of the copy.
+    fn copy(&self) -> Result<PathBuf, StoreError> {
+        remove_copy(&self.dir)?;
+        let mut names = vec![PathBuf::from("store.json"), PathBuf::from("mark")];
+        // sled creates and removes files only while it is opened.
+        let data = self.dir.join("data");
+        for entry in fs::read_dir(&data).map_err(io_error("list", &data))? {
+            let entry = entry.map_err(io_error("list", &data))?;
+            if !entry.path().is_dir() {
+                names.push(Path::new("data").join(entry.file_name()));
+            }
+        }
+        // The disk is read here, so that commits wait only for a copy within the page cache.
+        let mut size = 0;
+        for path in names.iter().map(|name| self.dir.join(name)) {
+            let read =
+                open_uncached(&path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
+            size += read.map_err(io_error("read", &path))?;
+        }
+        self.require_space(size)?;
+        let copy = self.dir.join(COPY);
+        muster_files::create_private_directory(&copy.join("data"))?;
+        let _between_commits = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        for name in &names {
+            let path = self.dir.join(name);
+            fs::copy(&path, copy.join(name)).map_err(io_error("copy", &path))?;
+        }
+        Ok(copy)
+    }
+
+    fn require_space(&self, size: u64) -> Result<(), StoreError> {
+        let error = io_error("find room for a copy of", &self.dir);
+        match statvfs(&self.dir) {
+            Ok(disk) if disk.f_bavail.saturating_mul(disk.f_frsize) >= size + RESERVE => Ok(()),
+            Ok(_) => Err(error(io::ErrorKind::StorageFull.into())),
+            Err(errno) => Err(error(errno.into())),
+        }
+    }
+}
+
+/// Returns true if the files are the cause, and not a lack of space, memory or descriptors.
+fn is_damage(error: &OpenError) -> bool {
+    match error {
+        OpenError::Store(StoreError::Io { source, .. }) => {
+            source.kind() == io::ErrorKind::UnexpectedEof
+                || Errno::from_io_error(source) == Some(Errno::IO)
+        }
+        OpenError::Store(
+            StoreError::Corrupt { .. } | StoreError::RolledBack { .. } | StoreError::Engine { .. },
+        )
+        | OpenError::Directory(
+            DirectoryError::Invalid { .. }
+            | DirectoryError::OtherCluster { .. }
+            | DirectoryError::OtherNode { .. }
+            | DirectoryError::OtherEngine { .. },
+        ) => true,
+        _ => false,
+    }
+}
+
+/// Opens a file, and asks the kernel to read it from the disk and not from the page cache.
+pub fn open_uncached(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    fadvise(&file, 0, None, Advice::DontNeed).ok(); // only advice
+    Ok(file)
+}
+
+/// Removes the copy of the store in `dir`, if there is one.
+pub(crate) fn remove_copy(dir: &Path) -> Result<(), StoreError> {
+    let copy = dir.join(COPY);
+    if copy.exists() {
+        fs::remove_dir_all(&copy).map_err(io_error("remove", &copy))?;
+    }
+    Ok(())
+}
