@@ -13,6 +13,7 @@ use muster_messages::hello::{
     Admitted, BirthCertificate as WireCertificate, Credentials, Peer, Proposal as WireProposal,
     Signature,
 };
+use muster_messages::operator as wire;
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::identity::IdentityKey;
 use muster_pki::leaf::{self, CertificateProfile, KeyPair};
@@ -22,7 +23,7 @@ use muster_state::view::{self, LiveStatus};
 use muster_state::{ClusterState, Command, CommandOutcome, Operator, command};
 use muster_types::limits::{
     MAX_ADDRESSES, MAX_FOUNDERS, MAX_FOUNDING_OPERATORS, MAX_GOSSIP_ADDRESSES, MAX_MESSAGE,
-    MAX_NAME, MAX_VERSION, MAX_VIEW,
+    MAX_NAME, MAX_OPERATOR_REPLY, MAX_VERSION, MAX_VIEW, MAX_WAITING_FOR,
 };
 use muster_types::{ClusterId, OperatorRole, Role};
 use prost::Message as _;
@@ -218,4 +219,29 @@ fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file
     let read = NodeMembership::load(&path).unwrap().unwrap();
     assert_eq!(read.directory().len(), MAX_MEMBERS);
     assert!(read == membership);
+}
+
+/// The replies about certificates, configuration, releases and health have parts of the status.
+#[test]
+fn the_statuses_of_ten_thousand_large_members_fit_into_a_reply() {
+    let (name, reason) = ("w".repeat(MAX_NAME), "r".repeat(MAX_WAITING_FOR));
+    let certificate = wire::Leaf {
+        name: name.clone(),
+        subject: name.repeat(2),
+        alternative_names: (0..MAX_ADDRESSES).map(|n| long_address(n).ip().to_string()).collect(),
+        fingerprint: "f".repeat(95),
+        ..wire::Leaf::default()
+    };
+    let unit =
+        wire::Unit { name: name.clone(), waiting_for: reason.clone(), ..wire::Unit::default() };
+    let status = wire::NodeStatusReply {
+        name,
+        waiting_for: reason,
+        version: "1".repeat(MAX_VERSION),
+        units: vec![unit; 4],
+        leaves: vec![certificate; 6],
+        ..wire::NodeStatusReply::default()
+    };
+    let entry = wire::StatusReply { nodes: vec![status], refused: Vec::new() }.encoded_len();
+    assert!(entry * MAX_MEMBERS <= MAX_OPERATOR_REPLY, "{entry} bytes for each node");
 }

@@ -11,7 +11,7 @@ use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::operator_client_config;
 use muster_services::operator::operator_client::OperatorClient;
 use muster_types::error::chain;
-use muster_types::wire::MAX_MESSAGE;
+use muster_types::limits::MAX_OPERATOR_REPLY;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
@@ -102,7 +102,7 @@ impl Session {
             };
             match channel {
                 Ok(channel) => {
-                    let client = GrpcClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
+                    let client = grpc_client(channel);
                     return Ok(Self {
                         client,
                         endpoint: endpoint.to_owned(),
@@ -129,6 +129,10 @@ impl Session {
         Err(best
             .unwrap_or_else(|| attempt(AttemptFailureKind::NoAnswer, "has no address".to_owned())))
     }
+}
+
+fn grpc_client(channel: Channel) -> GrpcClient {
+    GrpcClient::new(channel).max_decoding_message_size(MAX_OPERATOR_REPLY)
 }
 
 async fn connect(
@@ -236,11 +240,15 @@ where
 #[cfg(test)]
 mod tests {
     use futures::{StreamExt as _, stream};
-    use muster_messages::operator::{EtcdDefragRequest, VersionReply, VersionRequest};
+    use muster_messages::operator::{
+        EtcdDefragRequest, NodeStatusReply, StatusReply, StatusRequest, VersionReply,
+        VersionRequest,
+    };
     use muster_pki::authority::{Authority, AuthorityKind};
     use muster_pki::bundle::TrustBundle;
     use muster_services::operator::operator_server::{Operator, OperatorServer};
     use muster_types::ClusterId;
+    use muster_types::limits::MAX_MEMBERS;
     use tokio::net::TcpListener;
     use tonic::{Code, Request, Response, Status};
 
@@ -265,6 +273,33 @@ mod tests {
             ),
             "{status}"
         );
+    }
+
+    /// Answers `Status` for the largest cluster.
+    struct LargestCluster;
+
+    #[tonic::async_trait]
+    impl Operator for LargestCluster {
+        async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+            let node =
+                NodeStatusReply { waiting_for: "w".repeat(1000), ..NodeStatusReply::default() };
+            Ok(Response::new(StatusReply { nodes: vec![node; MAX_MEMBERS], refused: Vec::new() }))
+        }
+    }
+
+    /// Regression: the limit of a reply left 419 bytes for each node.
+    #[tokio::test]
+    async fn the_status_of_ten_thousand_members_is_read() {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let incoming = stream::iter([io::Result::Ok(theirs)]).chain(stream::pending());
+        let mut server = tonic::transport::Server::builder();
+        let mut tasks = tokio::task::JoinSet::new();
+        let running =
+            server.add_service(OperatorServer::new(LargestCluster)).serve_with_incoming(incoming);
+        tasks.spawn(async { drop(running.await) });
+        let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
+        let reply = grpc_client(channel).status(StatusRequest {}).await.unwrap();
+        assert_eq!(reply.into_inner().nodes.len(), MAX_MEMBERS);
     }
 
     /// Answers `Version` never, and has no other call.

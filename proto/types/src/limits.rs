@@ -73,6 +73,10 @@ pub const MAX_MESSAGE: usize = 4 << 20;
 /// [`MAX_ADDRESSES`].
 pub const MAX_VIEW: usize = 16 << 20;
 
+/// Bytes of a reply that `musterctl` decodes. Some have an entry for each of [`MAX_MEMBERS`]: this
+/// allows 13 KiB for each.
+pub const MAX_OPERATOR_REPLY: usize = 128 << 20;
+
 /// Bytes of a message from a peer without a certificate.
 pub const MAX_HELLO_MESSAGE: usize = 64 << 10;
 
