@@ -1,4 +1,4 @@
-//! Probes of the ports that control-plane nodes need from each other, made by this node. `health`
+//! Probes of the ports that this node needs from control-plane nodes. `health`
 //! compares the results of all nodes (`operator/blocked_ports.rs`).
 
 use std::future::Future;
@@ -35,7 +35,7 @@ pub(super) struct PortProber {
     pub(super) me: NodeName,
     pub(super) endpoint: Endpoint,
     pub(super) trust: Arc<ClusterTrust>,
-    /// `None` on a worker, and before Raft has started: then etcd is not probed.
+    /// `None` on a worker, and before Raft has started: then neither etcd nor the MTU is probed.
     pub(super) state: Option<Arc<ClusterState>>,
 }
 
@@ -45,7 +45,7 @@ impl PortProber {
         let peers = || self.trust.control_plane().map(|(_, peer)| peer);
         let others = peers().filter(|peer| peer.name != self.me);
         let (operator, members, etcd) = tokio::join!(
-            join_all(peers().map(operator_port)),
+            join_all(peers().map(|peer| operator_port(peer, self.state.is_some()))),
             join_all(others.map(|peer| self.member_port(peer))),
             self.etcd_ports()
         );
@@ -85,11 +85,14 @@ async fn etcd_port(
 }
 
 /// Probes TCP 50000, and the path that the connection takes for an MTU hole.
-async fn operator_port(peer: &DirectoryEntry) -> PortProbe {
+async fn operator_port(peer: &DirectoryEntry, with_mtu: bool) -> PortProbe {
     let end = Instant::now() + PROBE_TIMEOUT;
     let Ok(Some(connection)) = timeout_at(end, dial_any(&peer.addresses)).await else {
         return probe_of(peer);
     };
+    if !with_mtu {
+        return PortProbe { answered: true, ..probe_of(peer) };
+    }
     let searched = timeout_at(end, largest_packet(connection)).await;
     let largest_packet = searched.ok().and_then(Result::ok).flatten().unwrap_or_default();
     PortProbe { answered: true, largest_packet, ..probe_of(peer) }

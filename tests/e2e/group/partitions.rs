@@ -232,7 +232,7 @@ fn a_paused_leader_that_continues_serves_nothing_old() {
 #[test]
 fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
     scenario("blocked-port", |lab| {
-        let cluster = healthy(lab, &ClusterPlan::of(3))?;
+        let cluster = healthy(lab, &ClusterPlan::of(3).workers(1))?;
         let (from, to) = (&cluster.node("cp-1").host, &cluster.node("cp-2").host);
         for (port, asked) in [
             ("tcp dport 2379", "cp-1"),
@@ -255,7 +255,13 @@ fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
             lab.heal()?;
             cluster.until_healthy()?;
         }
-        Ok(())
+        lab.block_port(&cluster.node("worker-1").host, to, "tcp dport 50000")?;
+        let expected = "worker-1 cannot reach cp-2 on TCP 50000";
+        until(expected, HEALTHY, || {
+            let found = findings(&cluster, "cp-1")?;
+            let is_named = found.iter().any(|(_, detail)| detail == expected);
+            if is_named { Ok(()) } else { Err(format!("{found:?}")) }
+        })
     });
 }
 

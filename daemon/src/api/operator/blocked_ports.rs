@@ -1,9 +1,46 @@
 //! Paths between control-plane nodes on which one port is blocked, found by comparing the probes of
-//! all nodes, or on which large packets are lost.
+//! all nodes, or on which large packets are lost. Ports of the control plane that a worker does not reach.
 
 use std::collections::BTreeSet;
 
 use muster_messages::operator::{NodeStatusReply, PortProbe};
+use muster_types::NodeId;
+
+/// Workers that probe for one check. Each costs every control-plane node a handshake.
+const MAX_PROBING_WORKERS: usize = 16;
+
+/// Returns the workers that probe. In a large cluster, each `offset` selects other ones.
+pub(super) fn probing_workers(mut workers: Vec<NodeId>, offset: u16) -> Vec<NodeId> {
+    let first = usize::from(offset) % workers.len().max(1);
+    workers.rotate_left(first);
+    workers.truncate(MAX_PROBING_WORKERS);
+    workers
+}
+
+/// Returns a finding for each port that the control plane reaches and a worker does not.
+pub(super) fn blocked_for_workers(
+    control_plane: &[NodeStatusReply],
+    workers: &[NodeStatusReply],
+) -> Vec<String> {
+    // UDP and TCP have one number, and a node probes only its own TCP port.
+    let probes = control_plane.iter().flat_map(|reply| &reply.port_probes);
+    let open: BTreeSet<_> = probes
+        .filter(|probe| probe.answered && !probe.udp)
+        .map(|probe| (&probe.node, probe.port))
+        .collect();
+    let mut findings = BTreeSet::new();
+    for NodeStatusReply { name, port_probes, .. } in workers {
+        for PortProbe { node, port, udp, answered, heard, .. } in port_probes {
+            if !answered && open.contains(&(node, *port)) {
+                let protocol = if *udp { "UDP" } else { "TCP" };
+                // No node probes a worker, so silence does not show the direction.
+                let doubt = if *udp && !heard { ", or the answers are lost" } else { "" };
+                findings.insert(format!("{name} cannot reach {node} on {protocol} {port}{doubt}"));
+            }
+        }
+    }
+    findings.into_iter().collect()
+}
 
 /// Returns a finding for each pair of nodes, port and direction that is blocked. A port that answers
 /// no node is none: its node or program is down, which other checks report.
@@ -64,6 +101,39 @@ mod tests {
             ..NodeStatusReply::default()
         };
         blocked_ports(&replies.map(reply))
+    }
+
+    #[test]
+    fn a_worker_is_named_with_each_open_port_that_it_does_not_reach() {
+        let reply = |name: &str, port_probes: Vec<PortProbe>| NodeStatusReply {
+            name: name.to_owned(),
+            port_probes,
+            ..NodeStatusReply::default()
+        };
+        let api = |node: &str, answered: bool| PortProbe { port: 50_000, ..tcp(node, answered) };
+        let control_plane = [reply("a", vec![api("a", true), api("down", false)])];
+        let workers = [
+            reply("v", vec![api("a", false), udp("a", false, true), api("down", false)]),
+            reply("w", vec![api("a", true), udp("a", false, false), udp("down", false, false)]),
+        ];
+        assert_eq!(
+            blocked_for_workers(&control_plane, &workers),
+            [
+                "v cannot reach a on TCP 50000",
+                "v cannot reach a on UDP 50000",
+                "w cannot reach a on UDP 50000, or the answers are lost"
+            ]
+        );
+    }
+
+    #[test]
+    fn few_workers_probe_and_each_can_be_among_them() {
+        let all: Vec<_> = (0..40).map(|n| NodeId::from_bytes([n; 32])).collect();
+        assert_eq!(probing_workers(all.clone(), 39).len(), MAX_PROBING_WORKERS);
+        let asked: BTreeSet<_> =
+            (0..40).flat_map(|offset| probing_workers(all.clone(), offset)).collect();
+        assert_eq!(asked.len(), all.len());
+        assert!(probing_workers(Vec::new(), 7).is_empty());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::blocked_ports::{blocked_ports, mtu_holes};
+use super::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes};
 use super::context::CallContext;
 use super::warnings::{HealthInputs, MAX_FINDINGS};
 use super::{OperatorContext, alarms};
@@ -42,16 +42,17 @@ impl OperatorContext {
             None => Ok(findings),
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
-        let (nodes, ports, etcd, listed, views, alarms, evidence) = tokio::join!(
+        let (nodes, ports, workers, etcd, listed, views, alarms, evidence) = tokio::join!(
             self.status_of_all(&caller.key),
             self.port_probes(&caller.key),
+            self.worker_probes(&caller.key),
             with_etcd_timeout(self.status_of_etcd()),
             with_etcd_timeout(self.etcd_members(caller, wire::EtcdMembersRequest {})),
             Box::pin(self.etcd_member_lists(&state, ETCD_TIMEOUT)),
             self.etcd_alarms_of_all(),
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
-        let [open_ports, large_packets] = connectivity(&ports);
+        let [open_ports, open_to_workers, large_packets] = connectivity(&ports, &workers);
         let mut checks = vec![
             check("raft has a leader and a majority", "status", Ok(leaderless.clone())),
             check(
@@ -61,6 +62,7 @@ impl OperatorContext {
             ),
             check("every member is reachable", "status", Ok(unreachable(&nodes))),
             open_ports,
+            open_to_workers,
             large_packets,
             check("every member is one machine", "members", Ok(copied_identities(&state, &nodes))),
             check("every member is ready", "describe NODE", Ok(waiting(&nodes))),
@@ -114,13 +116,21 @@ impl OperatorContext {
     }
 }
 
-/// The checks of the paths between control-plane nodes. `ports` has the probes of each.
-fn connectivity(ports: &[wire::NodeStatusReply]) -> [wire::Check; 2] {
+/// The checks of the paths to control-plane nodes. `ports` has their own probes.
+fn connectivity(
+    ports: &[wire::NodeStatusReply],
+    workers: &[wire::NodeStatusReply],
+) -> [wire::Check; 3] {
     [
         check(
             "control-plane nodes reach each other's ports",
             "probe ADDRESS:PORT -n NODE",
             Ok(blocked_ports(ports)),
+        ),
+        check(
+            "workers reach the control plane's ports",
+            "probe ADDRESS:PORT -n NODE",
+            Ok(blocked_for_workers(ports, workers)),
         ),
         check(
             "large packets reach every control-plane node",

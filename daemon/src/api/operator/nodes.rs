@@ -6,6 +6,7 @@ use muster_types::{NodeId, OperatorKey, VERSION};
 use tonic::Status;
 
 use super::OperatorContext;
+use super::blocked_ports::probing_workers;
 use super::context::CallContext;
 use crate::clock;
 use muster_state::Command;
@@ -133,6 +134,25 @@ impl OperatorContext {
             .into_iter()
             .map(|node| self.call_node(caller, node, OperatorMethod::NodeStatus, &request));
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the statuses of some workers, each with its probes of the control plane's ports.
+    pub(super) async fn worker_probes(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
+        let request = wire::NodeStatusRequest { probe_ports: true };
+        let state = self.group.state();
+        let all: Vec<NodeId> =
+            state.members().filter(|m| !m.is_control_plane()).map(|m| m.id).collect();
+        let workers = probing_workers(all, rand::random());
+        let mut asked = Vec::new();
+        for node in &workers {
+            asked.push(self.call_node(caller, *node, OperatorMethod::NodeStatus, &request));
+        }
+        let replies: Vec<Result<wire::NodeStatusReply, Status>> = join_all(asked).await;
+        // A worker must not claim the name of another node.
+        let named = workers.iter().zip(replies).filter_map(|(node, reply)| {
+            Some(wire::NodeStatusReply { name: self.name(node), ..reply.ok()? })
+        });
+        named.collect()
     }
 
     /// Returns the authorities, and the certificates of every node that answers.
