@@ -23,6 +23,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 /// Interval between two checks while waiting.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Name of the row of the failure tolerance.
+const TOLERANCE: &str = "failure tolerance";
+
 /// Check the cluster; exit code 3 if a check fails
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -38,7 +41,7 @@ pub(crate) struct Health {
     /// Require at least this number of members. A machine that has not joined yet fails no other check
     #[arg(long, value_name = "N", value_parser = member_count, allow_negative_numbers = true)]
     members: Option<u32>,
-    /// Let a check with a warning fail. The failure tolerance is no check
+    /// Let every warning fail, also that of the failure tolerance
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -134,6 +137,11 @@ impl Health {
 fn fail_on_warnings(reply: &mut HealthReply) {
     for check in &mut reply.checks {
         check.passed &= !check.warning;
+    }
+    let tolerance = reply.failure_tolerance.clone().map(FailureToleranceView::from);
+    if let Some(tolerance) = tolerance.filter(|tolerance| tolerance.warning.is_some()) {
+        let (name, detail) = (TOLERANCE.to_owned(), tolerance.describe());
+        reply.checks.push(Check { name, detail, warning: true, ..Check::default() });
     }
 }
 
@@ -282,9 +290,10 @@ impl Render for HealthView {
                 check.next.as_ref().map(|next| format!("; try `{next}`")).unwrap_or_default();
             [check.name.clone(), result.to_owned(), format!("{}{next}", check.detail)]
         });
-        let tolerance = self.failure_tolerance.iter().map(|tolerance| {
+        let is_check = self.checks.iter().any(|check| check.name == TOLERANCE);
+        let tolerance = self.failure_tolerance.iter().filter(|_| !is_check).map(|tolerance| {
             let result = if tolerance.warning.is_some() { "WARNING" } else { "ok" };
-            ["failure tolerance".to_owned(), result.to_owned(), tolerance.describe()]
+            [TOLERANCE.to_owned(), result.to_owned(), tolerance.describe()]
         });
         let rows = rows.chain(tolerance);
         table(["CHECK", "RESULT", "DETAIL"], rows)
@@ -334,14 +343,26 @@ mod tests {
     #[test]
     fn a_warning_is_ill_health_only_with_strict() {
         let mut warned = reply(true);
+        warned.failure_tolerance =
+            Some(FailureTolerance { tolerance: 1, ..FailureTolerance::default() });
         fail_on_warnings(&mut warned);
-        assert!(HealthView::from(warned.clone()).healthy, "the failure tolerance is no check");
+        assert!(HealthView::from(warned.clone()).healthy);
         warned.checks[1].warning = true;
         assert!(HealthView::from(warned.clone()).healthy);
         fail_on_warnings(&mut warned);
         let view = HealthView::from(warned);
         assert!(!view.healthy);
         assert_eq!(view.failed_checks(), "not healthy: etcd: cp-2 does not answer");
+    }
+
+    #[test]
+    fn no_failure_tolerance_is_ill_health_with_strict() {
+        let mut fragile = reply(true);
+        fail_on_warnings(&mut fragile);
+        let view = HealthView::from(fragile);
+        assert!(!view.healthy);
+        assert!(view.failed_checks().contains("failure tolerance: 0, with 2 of 2 voters up"));
+        assert_eq!(view.text().matches(TOLERANCE).count(), 1);
     }
 
     /// Regression: each check printed a line because a count of seconds changed.
