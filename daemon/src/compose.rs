@@ -291,6 +291,7 @@ fn formation(
         hints: sources.hints(),
         searches: sources.searches(),
         answered: sources.answered(),
+        first_lookup: sources.first_lookup(),
     };
     muster_formation::prepare(settings, store, network, discovery)
         .map_err(|error| FatalError::start("read this node's promises", error))

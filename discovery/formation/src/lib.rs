@@ -77,6 +77,8 @@ pub struct DiscoveryInputs {
     pub searches: watch::Sender<u64>,
     /// Number of the last search that all sources have answered; `hints` has the answers.
     pub answered: watch::Receiver<u64>,
+    /// True while the first lookup of the configured names runs.
+    pub first_lookup: watch::Receiver<bool>,
 }
 
 impl DiscoveryInputs {

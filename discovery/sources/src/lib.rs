@@ -93,6 +93,7 @@ impl fmt::Display for DiscoverySourceState {
 pub struct DiscoverySources {
     hints: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     answered: watch::Receiver<u64>,
+    first_lookup: watch::Receiver<bool>,
     states: watch::Receiver<Arc<BTreeMap<DiscoverySource, DiscoverySourceState>>>,
     own: watch::Sender<BTreeSet<SocketAddr>>,
     searches: watch::Sender<u64>,
@@ -106,6 +107,7 @@ pub struct DiscoverySourcesTask {
     stop: CancellationToken,
     hints: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
     answered: watch::Sender<u64>,
+    first_lookup: watch::Sender<bool>,
     states: watch::Sender<Arc<BTreeMap<DiscoverySource, DiscoverySourceState>>>,
     own: watch::Receiver<BTreeSet<SocketAddr>>,
     searches: watch::Receiver<u64>,
@@ -122,6 +124,7 @@ impl DiscoverySources {
         let (states, states_seen) = watch::channel(Arc::default());
         let (own, own_seen) = watch::channel(settings.own.clone());
         let (answered, answered_seen) = watch::channel(0);
+        let first_lookup = watch::Sender::new(is_in_first_lookup(&settings, &BTreeMap::new()));
         let (searches, searches_requested) = watch::channel(1);
         let (remember, to_remember) = mpsc::channel(4);
         let task = DiscoverySourcesTask {
@@ -129,13 +132,15 @@ impl DiscoverySources {
             stop,
             hints,
             answered,
+            first_lookup,
             states,
             own: own_seen,
             searches: searches_requested,
             remember: to_remember,
         };
         let (hints, answered, states) = (hints_seen, answered_seen, states_seen);
-        (Self { hints, answered, states, own, searches, remember }, task)
+        let first_lookup = task.first_lookup.subscribe();
+        (Self { hints, answered, first_lookup, states, own, searches, remember }, task)
     }
 
     /// All addresses to dial now, without this node's own.
@@ -170,6 +175,12 @@ impl DiscoverySources {
         self.answered.clone()
     }
 
+    /// True until the first lookups of DNS and of the static names have returned or failed. Their
+    /// hints are published before it changes.
+    pub fn first_lookup(&self) -> watch::Receiver<bool> {
+        self.first_lookup.clone()
+    }
+
     /// Replaces the peers on disk for the next start. Written asynchronously: a power cut may lose
     /// the latest list, but never corrupts the file. Ignored once the task has stopped.
     pub async fn remember(&self, peers: Vec<RememberedPeer>) {
@@ -180,7 +191,17 @@ impl DiscoverySources {
 impl DiscoverySourcesTask {
     /// Runs every source until `stop`.
     pub async fn run(self) {
-        let Self { settings, stop, hints, answered, states, mut own, searches, remember } = self;
+        let Self {
+            settings,
+            stop,
+            hints,
+            answered,
+            first_lookup,
+            states,
+            mut own,
+            searches,
+            remember,
+        } = self;
         let (reports, mut inbox) = mpsc::channel(16);
         let mut tasks = JoinSet::new();
         let reporter = |source| Reporter {
@@ -213,6 +234,8 @@ impl DiscoverySourcesTask {
                 }
                 differs
             });
+            let is_running = is_in_first_lookup(&settings, &known);
+            first_lookup.send_if_modified(|old| std::mem::replace(old, is_running) != is_running);
             if known.len() == enabled {
                 let all = known.values().map(|state| state.answered).min();
                 answered.send_if_modified(|old| std::mem::replace(old, all.unwrap_or(0)) != *old);
@@ -255,6 +278,16 @@ fn spawn_sources(
                 .instrument(span(DiscoverySource::Mdns)),
         );
     }
+}
+
+fn is_in_first_lookup(
+    settings: &DiscoverySettings,
+    known: &BTreeMap<DiscoverySource, DiscoverySourceState>,
+) -> bool {
+    let is_silent =
+        |source: DiscoverySource| known.get(&source).is_none_or(|state| state.answered == 0);
+    (settings.domain.is_some() && is_silent(DiscoverySource::Dns))
+        || (!settings.static_peers.is_empty() && is_silent(DiscoverySource::Static))
 }
 
 fn merge(
@@ -310,6 +343,37 @@ impl Reporter {
     async fn next_search(&mut self) {
         if self.searches.changed().await.is_err() {
             std::future::pending::<()>().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_lookup_ends_once_dns_and_the_static_names_have_answered() {
+        let settings = DiscoverySettings {
+            port: 50_000,
+            own: BTreeSet::new(),
+            static_peers: vec!["cp-1".to_owned()],
+            servers: Vec::new(),
+            domain: Some("example.com".to_owned()),
+            mdns: None,
+            remembered: PathBuf::new(),
+        };
+        let state = |source: DiscoverySource, answered: u64| {
+            let (hints, description) = (BTreeSet::new(), String::new());
+            (source, DiscoverySourceState { source, hints, description, failing: false, answered })
+        };
+        assert!(is_in_first_lookup(&settings, &BTreeMap::new()));
+        for (domain, names, expected) in [(0, 1, true), (1, 0, true), (1, 1, false)] {
+            let known = BTreeMap::from([
+                state(DiscoverySource::Dns, domain),
+                state(DiscoverySource::Static, names),
+                state(DiscoverySource::Mdns, 0),
+            ]);
+            assert_eq!(is_in_first_lookup(&settings, &known), expected);
         }
     }
 }

@@ -88,6 +88,13 @@ fn run(timing: Timing) -> Outcome {
             }
             planner.on_search_answered(search);
         }
+        if timing.is_static {
+            // The first lookup goes on when another search begins.
+            if at == timing.source {
+                planner.on_hints(&BTreeSet::from([address(MEMBER)]), now);
+            }
+            planner.on_first_lookup(at < timing.source, now);
+        }
         if planner.take_due(now).contains(&address(MEMBER)) {
             match timing.answer(at) {
                 Some(answer) => answers.insert(answer),
@@ -143,6 +150,18 @@ fn new_machines_join_a_living_cluster_however_late_its_members_are_heard() {
     assert!(cases > 1000, "{cases} cases");
 }
 
+/// The bug: a resolver repeats a lost query after 5 s, and the search had ended after 3 s.
+#[test]
+fn a_birth_waits_for_the_first_lookup_of_configured_names() {
+    for source in [2950, 5000, 15_000] {
+        for member in [50, 2300] {
+            let timing =
+                Timing { founders: [0, 50], reachable: 0, source, is_static: true, member };
+            assert_eq!(run(timing), Outcome::Joins, "{timing:?}");
+        }
+    }
+}
+
 /// The limits of the guarantee, which are also cases that the model rejects.
 #[test]
 fn a_member_that_is_out_of_reach_or_too_slow_does_not_prevent_a_birth() {
@@ -151,6 +170,7 @@ fn a_member_that_is_out_of_reach_or_too_slow_does_not_prevent_a_birth() {
     for timing in [
         Timing { reachable: 60_000, ..fine },
         Timing { source: 4000, ..fine },
+        Timing { source: 25_000, is_static: true, ..fine },
         Timing { member: 4000, ..fine },
     ] {
         let outcome = run(timing);

@@ -4,7 +4,7 @@
 //! start, a link comes up, a partition heals. The members may be heard later than the candidates. So a
 //! node searches again each time a candidate appears, and neither proposes nor signs before that search
 //! is over. It is over once every source has answered and every address has been reached, and after
-//! [`SEARCH_TIMEOUT`] at the latest.
+//! [`SEARCH_TIMEOUT`] at the latest. That time counts from the end of the first lookup of the configured names.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,6 +17,10 @@ use crate::candidate::{CandidateCommitment, FormationCandidate};
 /// Time limit of a search, for all sources and addresses together. Sources that do not answer and
 /// addresses that a neighbour makes up delay a birth by this much, however many they are.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time after the start for which a birth waits for the first lookup of the configured names. A resolver
+/// repeats a lost query after 5 s, and static names are looked up one by one.
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time for which a search counts. A birth that something else has prevented for longer needs
 /// another one.
@@ -38,12 +42,21 @@ pub(super) struct Search {
     ended: Option<Instant>,
     /// True if another one must begin.
     is_due: bool,
+    /// True while the first lookup of the configured names runs.
+    is_looking_up: bool,
 }
 
 impl Search {
     /// The search that the sources begin by themselves at the start.
     pub(super) fn first(now: Instant) -> Self {
-        Self { began: now, number: 1, answered: 0, ended: None, is_due: false }
+        Self {
+            began: now,
+            number: 1,
+            answered: 0,
+            ended: None,
+            is_due: false,
+            is_looking_up: false,
+        }
     }
 }
 
@@ -101,14 +114,22 @@ impl FormationPlanner {
 
     /// Records a search that has begun. All addresses that have not answered are dialled again.
     pub fn on_search_started(&mut self, number: u64, now: Instant) {
-        let answered = self.search.answered;
-        self.search = Search { began: now, number, answered, ended: None, is_due: false };
+        self.search = Search { began: now, number, ended: None, is_due: false, ..self.search };
         self.dial_unknown(now);
     }
 
     /// Records the number of the last search that all sources have answered.
     pub fn on_search_answered(&mut self, number: u64) {
         self.search.answered = number;
+    }
+
+    /// Records whether the first lookup of the configured names runs. The addresses that it returns get
+    /// the whole time of a search.
+    pub fn on_first_lookup(&mut self, is_running: bool, now: Instant) {
+        if self.search.is_looking_up && !is_running {
+            self.search.began = now;
+        }
+        self.search.is_looking_up = is_running;
     }
 
     /// Returns true if a search must begin before the next birth.
@@ -121,6 +142,9 @@ impl FormationPlanner {
         let until = self.search.began + SEARCH_TIMEOUT;
         let reason = if self.is_search_due(now) {
             "the search for an existing cluster to begin".to_owned()
+        } else if self.search.is_looking_up && now < self.started + FIRST_LOOKUP_TIMEOUT {
+            let lookup = "the first lookup of the names in machine.discovery".to_owned();
+            return Some((lookup, until.max(self.started + FIRST_LOOKUP_TIMEOUT)));
         } else if now >= until {
             return None;
         } else if self.search.answered < self.search.number {

@@ -132,6 +132,7 @@ impl<N: PeerDialer> FormationTask<N> {
                 Some(request) = self.inputs.inbox.recv() => self.on_request(request).await?,
                 Ok(()) = self.inputs.discovery.hints.changed() => {}
                 Ok(()) = self.inputs.discovery.answered.changed() => {}
+                Ok(()) = self.inputs.discovery.first_lookup.changed() => {}
                 Ok(()) = self.inputs.addresses.changed() => self.on_address_change(),
                 () = sleep_until(wake) => {}
             }
@@ -169,9 +170,11 @@ impl<N: PeerDialer> FormationTask<N> {
         self.planner.on_clock((self.inputs.wall_clock)());
         // Read in this order: the hints are published before the number of their search.
         let answered = *self.inputs.discovery.answered.borrow_and_update();
+        let is_looking_up = *self.inputs.discovery.first_lookup.borrow_and_update();
         let hints = Arc::clone(&self.inputs.discovery.hints.borrow_and_update());
         self.planner.on_hints(&hints, now);
         self.planner.on_search_answered(answered);
+        self.planner.on_first_lookup(is_looking_up, now);
         // A founder that restarts greets no node. Its token may be revoked by now, and a member
         // that is still starting accepts none. Either would log this node as a rejected peer.
         let is_born = self.birth.record().born().is_some();

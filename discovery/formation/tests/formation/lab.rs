@@ -415,7 +415,8 @@ impl Machine {
                 }
             }
         });
-        DiscoveryInputs { hints: hints_seen, searches, answered: answered_seen }
+        let first_lookup = watch::channel(false).1;
+        DiscoveryInputs { hints: hints_seen, searches, answered: answered_seen, first_lookup }
     }
 }
 

@@ -98,7 +98,8 @@ impl Node {
         let store = BirthStore::create(disk.path(), identity.node_id()).unwrap();
         let (hints, seen) = watch::channel(Arc::default());
         let (searches, answered) = (watch::Sender::new(1), watch::channel(u64::MAX).1);
-        let discovery = DiscoveryInputs { hints: seen, searches, answered };
+        let first_lookup = watch::channel(false).1;
+        let discovery = DiscoveryInputs { hints: seen, searches, answered, first_lookup };
         let settings = FormationSettings {
             identity,
             name: format!("cp-{number}").parse().unwrap(),
