@@ -114,8 +114,9 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
         let audit = cluster.ctl_at(&witness, &["audit", "-o", "json"])?.json()?;
         let times = audit["entries"].as_array().context("no entries")?;
         let times: BTreeSet<_> = times.iter().filter_map(|entry| entry["time"].as_str()).collect();
-        let years: BTreeSet<_> = times.iter().filter_map(|time| time.get(..4)).collect();
-        ensure!(years.len() < 3 && times.len() > 2, "{times:?}");
+        let soon =
+            musterd::clock::now_millis().saturating_add(Duration::from_hours(1)).to_rfc3339();
+        ensure!(times.iter().all(|time| *time < soon.as_str()) && times.len() > 2, "{times:?}");
         cluster.node(&leader).host.set_clock(0)?;
         cluster.until_healthy()?;
         expire_soon(&cluster, &[&before, &during])
