@@ -406,3 +406,16 @@ async fn twenty_members_reach_each_other_all_at_once() {
     let dialled: u64 = nodes.iter().map(|node| node.endpoint.handshakes().dialled).sum();
     eprintln!("380 calls among 20 members: {:?}, {dialled} dials", begun.elapsed());
 }
+
+/// The bug: gossip's goodbye stayed in the queue, so a stop looked like a death.
+#[tokio::test]
+async fn a_datagram_that_is_queued_at_the_stop_is_sent() {
+    let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
+    form_cluster(&[&a, &b]);
+    let mut arrived = b.endpoint.datagrams();
+    a.client(&b).append_entries(message("warm")).await.unwrap();
+    a.endpoint.send_optional_datagram(b.id(), Bytes::from_static(b"goodbye"));
+    a.shut_down().await;
+    let (_, datagram) = bounded("the goodbye", arrived.recv()).await.unwrap();
+    assert_eq!(datagram, "goodbye");
+}

@@ -306,6 +306,11 @@ impl PeerConnections {
         Some(plan)
     }
 
+    /// Returns true if a datagram waits for a dial.
+    pub(crate) fn has_waiting_datagrams(&self) -> bool {
+        self.entries.values().any(|entry| !entry.waiting.is_empty())
+    }
+
     /// Closes silent, replaced and idle connections. Forgets peers that left, and those about which
     /// nothing is known, unless a caller uses them.
     pub(crate) fn check(&mut self, directory: &MemberDirectory, now: Instant) {

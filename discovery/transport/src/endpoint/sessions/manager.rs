@@ -11,7 +11,7 @@ use muster_types::error::chain;
 use muster_types::{NodeId, PublicKey, Role};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::incoming::IncomingHandshakes;
@@ -38,6 +38,11 @@ use crate::limits::{ConcurrencyLimiter, ConcurrencyPermit, RateLimiter, SourceAd
 /// Time for which the check of the connections waits for another event, to share its wake-up. A probe of gossip is
 /// one. Tokio's timer wheel wakes up to 64 ms before a deadline.
 const CHECK_SLACK: Duration = Duration::from_millis(70);
+
+/// At the stop: time for the connections to send their datagrams, and time limit of the dials that
+/// other datagrams wait for.
+const FLUSH_PAUSE: Duration = Duration::from_millis(20);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Limits on authenticated hello sessions, in total and per identity.
 const MAX_AUTHENTICATED: usize = 1024;
@@ -171,6 +176,24 @@ impl<A: SessionAuthorizer> SessionManager<A> {
                 },
             }
         }
+        self.flush(inbox).await;
+    }
+
+    /// Sends the queued datagrams, such as gossip's goodbye. Closing a connection discards them.
+    async fn flush(&mut self, mut inbox: mpsc::Receiver<EndpointRequest>) {
+        inbox.close();
+        while let Ok(request) = inbox.try_recv() {
+            if matches!(request, EndpointRequest::Datagram { .. }) {
+                self.on_request(request);
+            }
+        }
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while self.connections.has_waiting_datagrams() {
+            let next = timeout_at(deadline, self.tasks.join_next()).await;
+            let Ok(Some(ended)) = next else { break };
+            self.on_task_end(ended);
+        }
+        sleep(FLUSH_PAUSE).await;
     }
 
     fn on_request(&mut self, request: EndpointRequest) {
