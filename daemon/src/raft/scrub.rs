@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use muster_storage::StoreError;
+use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use tracing::error;
 
 use super::group::RaftGroup;
 use super::types::TypeConfig;
@@ -26,13 +28,21 @@ impl RaftGroup {
         Ok(())
     }
 
-    /// Scrubs periodically, until the log is damaged.
+    /// Scrubs periodically, until the log is damaged and the group has a majority without this node. It cannot start
+    /// again, and its memory may have the only good state.
     pub(crate) async fn wait_for_damage(&self) -> StoreError {
         loop {
-            sleep(scrub_period()).await;
-            if let Err(damage) = self.scrub().await {
+            // Nodes that started together must not stop together.
+            sleep(scrub_period().mul_f64(rand::random_range(0.8..1.0))).await;
+            let Err(damage) = self.scrub().await else { continue };
+            let evidence = self.quorum_evidence().await;
+            if evidence.is_ok_and(|found| found.has_quorum_without(&self.me())) {
                 return damage;
             }
+            error!(
+                error = chain(&damage),
+                "the log is damaged, but the majority needs this node; do not restart it before others can replace it"
+            );
         }
     }
 }

@@ -126,7 +126,8 @@ impl StoreScrubber {
                 open_uncached(&path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
             size += read.map_err(io_error("read", &path))?;
         }
-        self.require_space(size)?;
+        // An open makes a further copy.
+        self.require_space(2 * size)?;
         let copy = self.dir.join(COPY);
         muster_files::create_private_directory(&copy.join("data"))?;
         let _between_commits = self.committing.lock().unwrap_or_else(PoisonError::into_inner);

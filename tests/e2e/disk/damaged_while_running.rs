@@ -148,3 +148,20 @@ fn a_file_that_is_damaged_under_a_running_node_harms_no_other() {
         check(cases);
     }
 }
+
+#[test]
+fn the_only_voter_reports_a_damaged_log_and_runs_on() {
+    scenario("damaged-only-voter", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        cluster.node_mut("cp-1").scrub_seconds = Some(1);
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let dir = cluster.node("cp-1").host.dir();
+        apply(&dir.join("state/raft/data/db"), File::Log, Fault::FlippedBit)?;
+        eventually("the report", || {
+            let log = fs::read_to_string(dir.join("musterd.log"))?;
+            log.find("the majority needs this node").context(log)
+        })?;
+        cluster.run("token create --role worker")?.success().map(drop)
+    });
+}
