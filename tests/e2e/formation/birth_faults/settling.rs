@@ -37,6 +37,7 @@ fn check_settler_killed(place: &str) {
             return Ok(Err(not_reached));
         }
         let dead = await_first_killed(&mut founders, &others, place)?;
+        let armed = all_except(&others, &dead);
         founders.restart_killed(&[dead])?;
         founders.cluster.start(&proposer)?;
         let start = Instant::now();
@@ -50,7 +51,8 @@ fn check_settler_killed(place: &str) {
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        healthy(&mut founders, &others)?;
+        disarm(&mut founders, &armed)?;
+        founders.all_healthy()?;
         Ok(Ok(()))
     });
 }
@@ -92,11 +94,11 @@ fn check_settler_gone(place: &str) {
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        founders.restart_killed(&all_except(others, &dead))?;
+        disarm(&mut founders, &all_except(others, &dead))?;
         founders.await_one_cluster(&left)?;
         founders.serves(2)?;
         founders.cluster.start(&dead)?;
-        healthy(&mut founders, &all_except(others, &dead))?;
+        founders.all_healthy()?;
         Ok(Ok(()))
     });
 }
@@ -116,13 +118,13 @@ fn await_first_killed(founders: &mut Founders, names: &[String], place: &str) ->
     })
 }
 
-/// A node that is born and has not announced it may be killed this late.
-fn healthy(founders: &mut Founders, others: &[String]) -> Result<()> {
-    for _ in 0..20 {
-        founders.restart_killed(others)?;
-        std::thread::sleep(Duration::from_millis(50));
+/// Restarts these without their fail point. A node may still reach it after its birth is on disk.
+fn disarm(founders: &mut Founders, names: &[String]) -> Result<()> {
+    for name in names {
+        founders.cluster.kill(name)?;
+        founders.cluster.start(name)?;
     }
-    founders.all_healthy()
+    Ok(())
 }
 
 #[test]
