@@ -73,7 +73,10 @@ fn founders_find_each_other_by_the_names_in_etc_hosts() {
         cluster.write_config(&config, &document)?;
         for node in cluster.nodes.values_mut() {
             let mut musterd = node.host.command("sh");
-            musterd.args(["-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);
+            // The lookup failed only on a machine without a name server.
+            let mounts =
+                "mount --bind \"$0\" /etc/hosts && mount --bind /dev/null /etc/resolv.conf";
+            musterd.args(["-c", &format!("{mounts} && exec \"$@\"")]).arg(&hosts);
             musterd.arg(binary("musterd")?).arg("--config").arg(&config);
             musterd.arg("--state-dir").arg(node.host.dir().join("state"));
             node.process = Some(node.host.spawn(musterd, "musterd")?);
