@@ -20,4 +20,5 @@ pub mod neighbours;
 pub mod releases;
 pub mod report;
 pub mod rollout;
+pub mod scrub;
 pub mod voters;

@@ -145,6 +145,12 @@ impl DisruptionExecutor {
         order: &DisruptRequest,
         status: &StatusReader,
     ) -> DisruptionProgress {
+        if status.get(|node| node.log_damage.is_some())
+            && !matches!(order.action, Some(Action::Reset(_)))
+        {
+            let why = "its Raft log is damaged, so it would not start again";
+            return DisruptionProgress::Failed(why.to_owned());
+        }
         self.preparation.forget_failure(PREPARATION_RETRY);
         let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
         let (upgrades, config_dir) = (self.upgrades.clone(), self.paths.config_dir.clone());

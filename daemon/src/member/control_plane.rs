@@ -21,7 +21,7 @@ use crate::controllers::etcd::{membership, peers};
 use crate::controllers::neighbours::NeighbourGreeter;
 use crate::controllers::{
     audit_file, checkpoint, cluster_time, directory, feature_level, founding, report, rollout,
-    voters,
+    scrub, voters,
 };
 use crate::fatal::FatalError;
 use crate::operator_reset;
@@ -76,7 +76,6 @@ impl MemberRuntime {
             });
         }
         tasks.spawn("voters", voters::run(group.clone(), stop.clone()));
-        tasks.spawn("cluster-time", cluster_time::run(group.clone(), stop.clone()));
         let (operator_api, server_certificate) = watch::channel(None);
         let certificates = CertificateController {
             group: group.clone(),
@@ -86,16 +85,15 @@ impl MemberRuntime {
             status: self.status.clone(),
         };
         tasks.spawn("certificate", certificates.run(stop.clone()));
-        let (liveness, trust_store) = (gossip.liveness(), self.trust_store.clone());
-        let run = directory::run(group.clone(), liveness, trust_store, stop.clone());
-        tasks.spawn("directory", run);
+        let (liveness, trust) = (gossip.liveness(), self.trust_store.clone());
+        tasks.spawn("directory", directory::run(group.clone(), liveness, trust, stop.clone()));
         let binary = etcd.ok_or(FatalError::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
-        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
         let neighbours = NeighbourGreeter {
             endpoint: self.endpoint.clone(),
@@ -105,7 +103,9 @@ impl MemberRuntime {
             group: group.clone(),
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
-        let observer = RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
+        let observe = || RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
+        let (observer, fatal) = (observe(), fatal_sender.clone());
+        tasks.spawn("scrub", scrub::run(observe(), self.status.clone(), fatal, stop.clone()));
         let context =
             OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
         let (context, port) = (Arc::new(context), self.operator_port);
@@ -123,11 +123,12 @@ fn follow_config(member_tasks: &mut MemberTasks, group: &RaftGroup) {
     tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
 }
 
-/// Starts the tasks that compare this node's version and its replicated state with the others'.
+/// Starts the tasks that compare this node's version, its clock and its replicated state with the others'.
 fn compare_with_others(member_tasks: &mut MemberTasks, group: &RaftGroup, state: &Arc<StateDir>) {
     let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
     let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
     tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
+    tasks.spawn("cluster-time", cluster_time::run(group.clone(), stop.clone()));
     tasks.spawn("checkpoints", checkpoint::propose(group.clone(), stop.clone()));
     let fatal = fatal_sender.clone();
     tasks.spawn("divergence", checkpoint::watch(group.clone(), fatal, stop.clone()));
@@ -222,7 +223,7 @@ pub(super) fn raft_start_error(error: &StartError) -> FatalError {
 
 /// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
 /// other data than its leader, must not serve. If the cause is a feature level that this build does not
-/// support, the task `feature-level` does it. A damaged log also stops the node.
+/// support, the task `feature-level` does it.
 async fn watch_raft(
     group: RaftGroup,
     fatal_sender: mpsc::Sender<FatalError>,
@@ -233,7 +234,6 @@ async fn watch_raft(
         biased;
         () = stop.cancelled() => None,
         why = group.wait_for_rollback() => Some(FatalError::Machine(why)),
-        damage = group.wait_for_damage() => Some(FatalError::Store(chain(&damage))),
         failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
             why.map(|why| FatalError::Store(why.to_string()))

@@ -52,6 +52,8 @@ pub struct NodeStatus {
     pub etcd_report: Option<EtcdReport>,
     /// On the leader: the error with which etcd has rejected the last change of its members.
     pub etcd_rejection: Option<String>,
+    /// The damage of the Raft log on disk, if the last scrub has found any.
+    pub log_damage: Option<String>,
     /// Reason why the operator port is not open yet.
     pub port_problem: Option<String>,
     /// The difference between this machine's clock and the cluster's, if it makes certificates invalid.
@@ -126,6 +128,7 @@ impl StatusWriter {
             units: BTreeMap::new(),
             etcd_report: None,
             etcd_rejection: None,
+            log_damage: None,
             port_problem: None,
             clock_problem: None,
             audit_problem: None,
@@ -180,6 +183,10 @@ impl StatusWriter {
 
     pub fn set_etcd_rejection(&self, rejection: Option<String>) {
         self.set(|node| &mut node.etcd_rejection, rejection);
+    }
+
+    pub fn set_log_damage(&self, damage: Option<String>) {
+        self.set(|node| &mut node.log_damage, damage);
     }
 
     pub fn set_port_problem(&self, problem: Option<String>) {

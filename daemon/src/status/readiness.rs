@@ -56,6 +56,9 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
                 .to_owned(),
         );
     }
+    if node.log_damage.is_some() {
+        return Some("its replacement: its Raft log is damaged, so do not restart it".to_owned());
+    }
     if let Some(problem) = &node.port_problem {
         return Some(problem.clone());
     }

@@ -48,11 +48,6 @@ impl QuorumEvidence {
         self.among(&self.voters)
     }
 
-    /// Returns true if a majority of Raft's voters answers without this node.
-    pub fn has_quorum_without(&self, node: &NodeId) -> bool {
-        self.raft_voters().has_quorum_without(node)
-    }
-
     fn among(&self, voters: &BTreeSet<NodeId>) -> Voters<NodeId> {
         voters.iter().map(|node| (*node, self.answers(node))).collect()
     }

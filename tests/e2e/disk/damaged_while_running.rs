@@ -158,10 +158,8 @@ fn the_only_voter_reports_a_damaged_log_and_runs_on() {
         cluster.until_healthy()?;
         let dir = cluster.node("cp-1").host.dir();
         apply(&dir.join("state/raft/data/db"), File::Log, Fault::FlippedBit)?;
-        eventually("the report", || {
-            let log = fs::read_to_string(dir.join("musterd.log"))?;
-            log.find("the majority needs this node").context(log)
-        })?;
+        cluster.until_shown("health", "its Raft log is damaged")?;
+        cluster.until_shown("restart --allow-outage --dry-run", "it would not start again")?;
         cluster.run("token create --role worker")?.success().map(drop)
     });
 }
