@@ -166,7 +166,7 @@ pub(super) fn choose(
         StartupBlocker::Awaited(
             "an address that other nodes can reach: this machine has only loopback and link-local \
              ones and those of containers, or none in machine.network.subnets; configure one, or \
-             give --address; a floating or temporary one must be in machine.network.addresses"
+             give --address"
                 .to_owned(),
         )
     })?;

@@ -31,9 +31,11 @@ pub enum AddressKind {
     Primary,
     /// Loopback or link-local.
     Local,
-    /// One that may go at any time: a temporary or deprecated IPv6 address, or one other than the primary
-    /// address of its subnet. Floating addresses (VRRP) are such ones.
+    /// One other than the primary address of its subnet or interface. Floating addresses (VRRP) are such ones, but
+    /// also those of `DHCPv6`.
     Secondary,
+    /// A temporary or deprecated IPv6 address.
+    Expiring,
     /// Address of a network of containers or virtual machines, which is often equal on all machines.
     Container,
 }
@@ -139,10 +141,9 @@ fn classify(
             AddressKind::Local
         } else if is_container_interface(interface) {
             AddressKind::Container
-        } else if is_beside_primary
-            || is_floating
-            || flags.any(own.address, Ipv6Flags::TEMPORARY | Ipv6Flags::DEPRECATED)
-        {
+        } else if flags.any(own.address, Ipv6Flags::TEMPORARY | Ipv6Flags::DEPRECATED) {
+            AddressKind::Expiring
+        } else if is_beside_primary || is_floating {
             AddressKind::Secondary
         } else {
             AddressKind::Primary
@@ -265,8 +266,8 @@ mod tests {
         let found = kinds(&listed, flags);
         let expected = [
             ("fd00::1".to_owned(), AddressKind::Primary),
-            ("fd00::2".to_owned(), AddressKind::Secondary),
-            ("fd00::3".to_owned(), AddressKind::Secondary),
+            ("fd00::2".to_owned(), AddressKind::Expiring),
+            ("fd00::3".to_owned(), AddressKind::Expiring),
         ];
         assert_eq!(found, expected);
     }

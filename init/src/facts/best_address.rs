@@ -19,7 +19,7 @@ const ANY_PORT: u16 = 9;
 pub enum AddressScope {
     /// Primary addresses only.
     Routable,
-    /// Also local ones and those of containers: the configuration names their subnet.
+    /// All that do not expire: the configuration names their subnet.
     Any,
 }
 
@@ -68,7 +68,7 @@ pub fn best_address(
     }
     let is_in_scope = |own: &InterfaceAddress| match scope {
         AddressScope::Routable => own.kind == AddressKind::Primary,
-        AddressScope::Any => own.kind != AddressKind::Secondary,
+        AddressScope::Any => own.kind != AddressKind::Expiring,
     };
     let is_source = |ip: &IpAddr| routes.to_peers.contains(ip) || routes.default.contains(ip);
     // Servers behind a load balancer have its address on `lo`. A routed machine has its own there.
@@ -158,9 +158,11 @@ mod tests {
 
     #[test]
     fn a_configured_subnet_does_not_allow_an_address_that_may_go() {
-        let machine = found(&[("eth0", "fd00::77", AddressKind::Secondary)]);
+        let machine = found(&[("eth0", "fd00::77", AddressKind::Expiring)]);
         let routes = RouteSourceAddresses::default();
         assert_eq!(best_address(&machine, None, &routes, AddressScope::Any), None);
+        let leased = found(&[("eth0", "fd00::5", AddressKind::Secondary)]);
+        assert_eq!(best_address(&leased, None, &routes, AddressScope::Any), Some(ip("fd00::5")));
     }
 
     #[test]
