@@ -171,6 +171,24 @@ fn check_blobs(dir: &Path) -> Result<(), StoreError> {
 mod tests {
     use super::*;
 
+    /// A cut shows the lack of it only with some layouts of the segments, which vary between runs.
+    #[test]
+    fn the_snapshot_of_an_open_is_on_disk_before_sled_can_erase_a_segment() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Sled::open(dir.path()).unwrap();
+        for n in 0..200 {
+            let put =
+                StoreChange::Put { table: StoreTable::Meta, key: vec![1], value: vec![n; 4000] };
+            store.commit(&[put]).unwrap();
+        }
+        drop(store);
+        let open = |path: &Path| catch_panic("open", path, || open_when_released(path).map(drop));
+        index::advance(dir.path(), open).unwrap();
+        let durable = index::snapshots(dir.path()).unwrap();
+        open(dir.path()).unwrap();
+        assert_eq!(index::snapshots(dir.path()).unwrap(), durable);
+    }
+
     /// Only 3 of 1,500 power cuts left such a file.
     #[test]
     fn a_store_opens_after_a_power_cut_during_a_snapshot_of_its_index() {

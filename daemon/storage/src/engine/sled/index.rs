@@ -96,7 +96,7 @@ fn remove_leftovers(dir: &Path) -> Result<(), StoreError> {
 }
 
 /// Returns the paths of the snapshots. Their names sort by age.
-fn snapshots(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+pub(super) fn snapshots(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let is_snapshot = |path: &PathBuf| path.file_stem().is_some_and(|stem| stem == "snap");
     Ok(entries(dir)?.into_iter().filter(is_snapshot).collect())
 }
