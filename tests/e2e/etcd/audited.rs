@@ -30,8 +30,8 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         ensure!(std::fs::read_dir(&out)?.next().is_none(), "something was written");
         // This one fails before its audit entry, because that etcd is off. Its outcome is known too.
         let error = cluster.ctl_at("cp-1", &["etcd", "defrag", "-n", "cp-2"])?.failure(3)?;
-        ensure!(error.contains(", and nothing was done: "), "{error}");
-        ensure!(error.contains("is not ready") && !error.contains("audit log"), "{error}");
+        ensure!(error.contains("the etcd of cp-2 does not answer"), "{error}");
+        ensure!(error.contains("nothing was done") && !error.contains("audit log"), "{error}");
 
         for name in ["cp-2", "cp-3"] {
             cluster.start(name)?;
