@@ -25,14 +25,11 @@ export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
 # soak.sh, and a test run by hand, draw others.
 export PROPTEST_RNG_SEED=2026
 export MUSTER_BIN=$PWD/target/debug
-# Always the whole workspace: see check.sh. Unit tests are built later, while the lab leaves the processors idle.
-step 'build and clippy' cargo build --locked --workspace --bins --test '*'
+# The whole workspace at once: see check.sh.
+step 'build and clippy' cargo build --locked --workspace --all-targets
 # With these two lists nextest needs no Cargo, and so does not wait for another build.
 cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
-list_tests() {
-  cargo nextest list --locked --workspace --list-type binaries-only --message-format json "$@" >target/tests.json
-}
-list_tests --test '*'
+cargo nextest list --locked --workspace --list-type binaries-only --message-format json >target/tests.json
 # Each test in a process of its own, with a time limit. Every failure is shown, not only the first.
 run_tests() {
   in_memory cargo nextest run --cargo-metadata target/packages.json --binaries-metadata target/tests.json \
@@ -40,22 +37,18 @@ run_tests() {
 }
 
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
-in_background target/background.log sh -ec 'tests/other-versions.sh; tests/drivers.sh; tests/download.sh'
+in_background target/background.log sh -ec \
+  'tests/other-versions.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal
+  tests/drivers.sh; tests/download.sh'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 step 'demo' in_memory deploy/demo.sh --upgrade --check
-step 'other versions, drivers' finish_background target/background.log
+step 'other versions, two defects of the past, drivers' finish_background target/background.log
 step 'floods' run_tests 'test(/^floods::/)'
 
-in_background target/background.log sh -ec 'cargo build --locked --workspace --all-targets
-  tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
-lab='package(muster-tests) & kind(test)'
-step 'lab tests' run_tests "$lab & not (binary(kubernetes) | test(/^floods::/))"
-step 'build of the unit tests, two defects of the past' finish_background target/background.log
-list_tests
-
+# These tests leave enough time for the build of the oldest Kubernetes.
 [[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
-step 'unit, model and store tests' run_tests "not ($lab)"
+step 'unit, model, store and lab tests' run_tests 'not (binary(kubernetes) | test(/^floods::/))'
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
   step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 else
