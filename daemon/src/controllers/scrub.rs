@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use muster_state::rollout::{SettleTime, obstacles};
-use muster_storage::StoreError;
 use muster_types::error::chain;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -25,19 +24,19 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     if let Some(damage) = stop.run_until_cancelled(Box::pin(watch(observer, status))).await {
-        fatal.send(FatalError::Store(chain(&damage))).await.ok();
+        fatal.send(FatalError::Store(damage)).await.ok();
     }
     stop.cancelled().await;
 }
 
-async fn watch(mut observer: RolloutObserver, status: StatusWriter) -> StoreError {
+async fn watch(mut observer: RolloutObserver, status: StatusWriter) -> String {
     let group = observer.group().clone();
     loop {
         sleep(scrub_period()).await;
         let checked = group.scrub().await;
         // First, so that another damaged node does not count on this one.
-        status.set_log_damage(checked.as_ref().err().map(|damage| chain(damage)));
-        let Err(damage) = checked else { continue };
+        status.set_log_check(checked);
+        let Some(damage) = status.reader().get(|node| node.log_damage.clone()) else { continue };
         let state = group.state();
         let reasons = match observer.observe(&state, None, []).await {
             Ok(found) => {
@@ -48,10 +47,6 @@ async fn watch(mut observer: RolloutObserver, status: StatusWriter) -> StoreErro
         if reasons.is_empty() {
             return damage;
         }
-        error!(
-            error = chain(&damage),
-            ?reasons,
-            "the log is damaged, but the cluster needs this node"
-        );
+        error!(damage, ?reasons, "the log is damaged, but the cluster needs this node");
     }
 }

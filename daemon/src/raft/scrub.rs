@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use muster_storage::StoreError;
+use muster_storage::LogCheck;
 use tokio::task::spawn_blocking;
 
 use super::group::RaftGroup;
 use super::types::TypeConfig;
 
 impl RaftGroup {
-    /// Checks the files once. Writes a damaged snapshot again; returns an error if the log is damaged.
-    pub async fn scrub(&self) -> Result<(), StoreError> {
+    /// Checks the files once. Writes a damaged snapshot again, unless the log is damaged too.
+    pub async fn scrub(&self) -> LogCheck {
         let scrubber = Arc::clone(&self.channels.scrubber);
-        let check =
-            move || scrubber.check_log::<TypeConfig>().map(|()| scrubber.is_snapshot_damaged());
+        let check = move || (scrubber.check_log::<TypeConfig>(), scrubber.is_snapshot_damaged());
         // A runtime that stops cancels the task, and a panic is logged by its hook.
-        let is_snapshot_damaged = spawn_blocking(check).await.unwrap_or(Ok(false))?;
-        if is_snapshot_damaged {
+        let (log, is_snapshot_damaged) =
+            spawn_blocking(check).await.unwrap_or((LogCheck::NotChecked, false));
+        if is_snapshot_damaged && !matches!(log, LogCheck::Damaged(_)) {
             // The state machine rebuilds a snapshot that it cannot read. A failure stops Raft.
             self.raft.get_snapshot().await.ok();
         }
-        Ok(())
+        log
     }
 }

@@ -19,6 +19,7 @@ use muster_messages::node::ClusterView;
 use muster_pki::CertificateDer;
 use muster_release::Digest;
 use muster_state::EtcdReport;
+use muster_storage::LogCheck;
 use muster_types::{ClusterId, NodeName};
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
@@ -52,7 +53,7 @@ pub struct NodeStatus {
     pub etcd_report: Option<EtcdReport>,
     /// On the leader: the error with which etcd has rejected the last change of its members.
     pub etcd_rejection: Option<String>,
-    /// The damage of the Raft log on disk, if the last scrub has found any.
+    /// The damage of the Raft log on disk, if the last complete scrub has found any.
     pub log_damage: Option<String>,
     /// Reason why the operator port is not open yet.
     pub port_problem: Option<String>,
@@ -185,7 +186,13 @@ impl StatusWriter {
         self.set(|node| &mut node.etcd_rejection, rejection);
     }
 
-    pub fn set_log_damage(&self, damage: Option<String>) {
+    /// Records the result of a scrub. One that was skipped changes nothing.
+    pub fn set_log_check(&self, check: LogCheck) {
+        let damage = match check {
+            LogCheck::Intact => None,
+            LogCheck::Damaged(damage) => Some(damage),
+            LogCheck::NotChecked => return,
+        };
         self.set(|node| &mut node.log_damage, damage);
     }
 

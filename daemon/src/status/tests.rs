@@ -49,6 +49,18 @@ fn a_node_with_everything_waits_for_nothing() {
 }
 
 #[test]
+fn a_skipped_scrub_keeps_the_result_of_the_one_before() {
+    let status = member();
+    for (check, is_ready) in
+        [(LogCheck::Damaged("a bit".to_owned()), false), (LogCheck::Intact, true)]
+    {
+        status.set_log_check(check);
+        status.set_log_check(LogCheck::NotChecked);
+        assert_eq!(waiting_for(&inputs(Role::ControlPlane, &status)).is_none(), is_ready);
+    }
+}
+
+#[test]
 fn the_first_missing_thing_is_named_not_what_follows_from_it() {
     let mut inputs = ready();
     inputs.raft = None;

@@ -43,7 +43,7 @@ pub use engine::{
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};
 pub use machine::{ReplicatedState, SnapshotBuilder, StateMachine};
-pub use scrub::{StoreScrubber, open_uncached};
+pub use scrub::{LogCheck, StoreScrubber, open_uncached};
 pub use snapshot::{MAX_SNAPSHOT, SnapshotBody, SnapshotStore};
 pub use types::TypeConfig;
 

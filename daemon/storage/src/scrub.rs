@@ -26,6 +26,16 @@ const COPY: &str = "scrub";
 /// Bytes that must stay free next to the copy: a scrub must not make a commit fail.
 const RESERVE: u64 = 128 << 20;
 
+/// Result of a check of the log on the disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LogCheck {
+    Intact,
+    /// The node would not start again, for this reason.
+    Damaged(String),
+    /// The check was not possible. The reason is logged.
+    NotChecked,
+}
+
 /// Checker of an open store. It does not keep the store open. Its calls block on the disk.
 #[derive(Debug)]
 pub struct StoreScrubber {
@@ -61,32 +71,32 @@ impl StoreScrubber {
         matches!(self.snapshots.last(), Err(StoreError::Corrupt { .. }))
     }
 
-    /// Returns an error if the log on the disk is damaged. A check that is not possible is only logged.
-    pub fn check_log<C>(&self) -> Result<(), StoreError>
+    /// Checks the log on the disk.
+    pub fn check_log<C>(&self) -> LogCheck
     where
         C: RaftTypeConfig<Entry = Entry<C>>,
         C::D: Clone,
     {
         let _alone = self.scrubbing.lock().unwrap_or_else(PoisonError::into_inner);
         let attempt = || {
-            let found = self.find_damage::<C>();
+            let found = self.check_copy::<C>();
             if let Err(error) = remove_copy(&self.dir) {
                 tracing::warn!(error = chain(&error), "cannot remove the copy of the Raft store");
             }
             found.unwrap_or_else(|error| {
                 tracing::warn!(error = chain(&error), "cannot check the Raft store for damage");
-                None
+                LogCheck::NotChecked
             })
         };
         // A second copy must confirm it: the fault may have been in the first one only.
-        let Some(error) = attempt().and_then(|_| attempt()) else { return Ok(()) };
-        let cause = chain(&error).replace(&format!("; {REINITIALISE}"), "");
-        let why = format!("a copy of it cannot be opened ({cause})");
-        Err(StoreError::Corrupt { path: self.dir.clone(), why })
+        match attempt() {
+            LogCheck::Damaged(_) => attempt(),
+            first => first,
+        }
     }
 
-    /// Returns the damage that one copy shows. An error means that nothing is known.
-    fn find_damage<C>(&self) -> Result<Option<OpenError>, OpenError>
+    /// Checks one copy. An error means that nothing is known.
+    fn check_copy<C>(&self) -> Result<LogCheck, OpenError>
     where
         C: RaftTypeConfig<Entry = Entry<C>>,
         C::D: Clone,
@@ -97,11 +107,15 @@ impl StoreScrubber {
             Ok(())
         });
         match opened {
-            Ok(()) => Ok(None),
+            Ok(()) => Ok(LogCheck::Intact),
             Err(error) if is_damage(&error) => {
                 // sled may panic on a disk that has filled up meanwhile.
                 self.require_space(0)?;
-                Ok(Some(error))
+                let cause = chain(&error).replace(&format!("; {REINITIALISE}"), "");
+                let dir = self.dir.display();
+                Ok(LogCheck::Damaged(format!(
+                    "a copy of {dir} cannot be opened ({cause}); {REINITIALISE}"
+                )))
             }
             Err(error) => Err(error),
         }

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 
 use muster_kit::until;
 use muster_state::ClusterState;
-use muster_storage::{DirectoryError, OpenError, SLED, StoreError, StoreIdentity, TypeConfig};
+use muster_storage::{
+    DirectoryError, LogCheck, OpenError, SLED, StoreError, StoreIdentity, TypeConfig,
+};
 
 use crate::support::{Lab, LabOptions};
 
@@ -91,7 +93,7 @@ async fn check(fault: Fault, on_leader: bool) -> Test {
     }
     // The other fault stays, as on a node that stops before its next scrub.
     if matches!(fault, Fault::FlippedBit) {
-        lab.group(victim).scrub().await?;
+        assert_eq!(lab.group(victim).scrub().await, LogCheck::Intact);
         return Ok(reopen(&mut lab, victim).await?);
     }
     match reopen(&mut lab, victim).await {

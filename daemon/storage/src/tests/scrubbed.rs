@@ -19,7 +19,7 @@ async fn damage_under_an_open_store_is_found() {
     for (name, is_flip) in [("data/db", true), ("data/db", false), ("mark", false)] {
         let dir = tempfile::tempdir().unwrap();
         let (_opened, scrubber) = with_entries(&dir).await;
-        scrubber.check_log::<Config>().unwrap();
+        assert_eq!(scrubber.check_log::<Config>(), LogCheck::Intact);
         let path = dir.path().join("raft").join(name);
         let mut bytes = fs::read(&path).unwrap();
         let at = bytes.windows(6).rposition(|text| text == b"marker").unwrap_or(0);
@@ -29,7 +29,7 @@ async fn damage_under_an_open_store_is_found() {
             bytes.truncate(at);
         }
         fs::write(&path, bytes).unwrap();
-        let error = scrubber.check_log::<Config>().unwrap_err().to_string();
+        let LogCheck::Damaged(error) = scrubber.check_log::<Config>() else { panic!("{name}") };
         assert_eq!(error.matches(REINITIALISE).count(), 1, "{name}: {error}");
         assert!(!dir.path().join("raft/scrub").exists());
     }
@@ -39,12 +39,13 @@ async fn damage_under_an_open_store_is_found() {
 async fn a_store_that_is_being_written_is_not_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let (mut opened, scrubber) = with_entries(&dir).await;
-    let checks =
-        std::thread::spawn(move || (0..5).try_for_each(|_| scrubber.check_log::<Config>()));
+    let checks = std::thread::spawn(move || {
+        (0..5).map(|_| scrubber.check_log::<Config>()).collect::<Vec<_>>()
+    });
     for index in (5..300).take_while(|_| !checks.is_finished()) {
         opened.log.blocking_append([entry(index, "x".repeat(5000))]).await.unwrap();
     }
-    checks.join().unwrap().unwrap();
+    assert_eq!(checks.join().unwrap(), vec![LogCheck::Intact; 5]);
 }
 
 #[tokio::test]
@@ -52,7 +53,7 @@ async fn a_copy_that_cannot_be_made_is_no_damage() {
     let dir = tempfile::tempdir().unwrap();
     let (_opened, scrubber) = with_entries(&dir).await;
     fs::write(dir.path().join("raft/scrub"), "no directory").unwrap();
-    scrubber.check_log::<Config>().unwrap();
+    assert_eq!(scrubber.check_log::<Config>(), LogCheck::NotChecked);
 }
 
 #[test]
