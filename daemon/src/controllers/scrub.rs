@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use muster_state::rollout::{SettleTime, obstacles};
+use muster_storage::REINITIALISE;
 use muster_types::error::chain;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -13,6 +14,7 @@ use tracing::error;
 use crate::fatal::FatalError;
 use crate::rollout_observer::RolloutObserver;
 use crate::status::StatusWriter;
+use crate::status::readiness::DAMAGE_ADVICE;
 use crate::tick::scrub_period;
 
 /// Runs until `stop`. A node with a damaged log cannot start again, and its memory may have the only good state. So it
@@ -24,7 +26,7 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     if let Some(damage) = stop.run_until_cancelled(Box::pin(watch(observer, status))).await {
-        fatal.send(FatalError::Store(damage)).await.ok();
+        fatal.send(FatalError::Store(format!("{damage}; {REINITIALISE}"))).await.ok();
     }
     stop.cancelled().await;
 }
@@ -47,6 +49,10 @@ async fn watch(mut observer: RolloutObserver, status: StatusWriter) -> String {
         if reasons.is_empty() {
             return damage;
         }
-        error!(damage, ?reasons, "the log is damaged, but the cluster needs this node");
+        error!(
+            damage,
+            ?reasons,
+            "the log is damaged, but the cluster needs this node: {DAMAGE_ADVICE}"
+        );
     }
 }

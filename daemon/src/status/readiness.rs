@@ -9,6 +9,10 @@ use muster_types::Role;
 use super::{BuiltinKubernetesService, NodeLifecycleStage, NodeStatus, PublishedUnit};
 use crate::raft::RaftGroup;
 
+/// Advice for a node that runs on with a damaged log.
+pub const DAMAGE_ADVICE: &str = "do not restart it; run `musterctl etcd snapshot FILE`, then repair \
+    the other control-plane nodes or add two";
+
 /// State of this node's Raft, as far as readiness depends on it.
 #[derive(Debug, Clone)]
 pub struct RaftReadiness {
@@ -57,7 +61,7 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
         );
     }
     if node.log_damage.is_some() {
-        return Some("its replacement: its Raft log is damaged, so do not restart it".to_owned());
+        return Some(format!("its replacement: its Raft log is damaged, so {DAMAGE_ADVICE}"));
     }
     if let Some(problem) = &node.port_problem {
         return Some(problem.clone());

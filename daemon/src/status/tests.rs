@@ -76,6 +76,8 @@ fn the_first_missing_thing_is_named_not_what_follows_from_it() {
     assert_eq!(waiting_for(&inputs).unwrap(), "2 more");
     inputs.node.port_problem = Some("TCP port".to_owned());
     assert_eq!(waiting_for(&inputs).unwrap(), "TCP port");
+    inputs.node.log_damage = Some("a bit".to_owned());
+    assert!(waiting_for(&inputs).unwrap().contains("do not restart it; run `musterctl"));
     inputs.node.stage = NodeLifecycleStage::Removed;
     assert!(waiting_for(&inputs).unwrap().contains("was removed from the cluster"));
 }

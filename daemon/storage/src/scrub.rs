@@ -30,7 +30,7 @@ const RESERVE: u64 = 128 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogCheck {
     Intact,
-    /// The node would not start again, for this reason.
+    /// The node would not start again, for this reason. It has no advice: the cluster may need the node.
     Damaged(String),
     /// The check was not possible. The reason is logged.
     NotChecked,
@@ -113,9 +113,7 @@ impl StoreScrubber {
                 self.require_space(0)?;
                 let cause = chain(&error).replace(&format!("; {REINITIALISE}"), "");
                 let dir = self.dir.display();
-                Ok(LogCheck::Damaged(format!(
-                    "a copy of {dir} cannot be opened ({cause}); {REINITIALISE}"
-                )))
+                Ok(LogCheck::Damaged(format!("a copy of {dir} cannot be opened ({cause})")))
             }
             Err(error) => Err(error),
         }

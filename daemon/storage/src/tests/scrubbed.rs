@@ -30,7 +30,7 @@ async fn damage_under_an_open_store_is_found() {
         }
         fs::write(&path, bytes).unwrap();
         let LogCheck::Damaged(error) = scrubber.check_log::<Config>() else { panic!("{name}") };
-        assert_eq!(error.matches(REINITIALISE).count(), 1, "{name}: {error}");
+        assert!(!error.contains(REINITIALISE), "{name}: {error}");
         assert!(!dir.path().join("raft/scrub").exists());
     }
 }
