@@ -14,7 +14,8 @@ use openraft::{Entry, RaftTypeConfig};
 use rustix::fs::{Advice, fadvise, statvfs};
 use rustix::io::Errno;
 
-use crate::engine::{DirectoryError, OpenError, SLED, StoreIdentity, directory};
+use crate::engine::copy::{copy_files, files_in};
+use crate::engine::{DirectoryError, OpenError, SLED_FOR_COPY, StoreIdentity, directory};
 use crate::error::{REINITIALISE, StoreError, io_error};
 use crate::log::LogStore;
 use crate::machine::StateMachine;
@@ -48,7 +49,7 @@ pub struct StoreScrubber {
 }
 
 impl StoreScrubber {
-    /// Creates the scrubber of the store that was opened in `dir` with [`SLED`].
+    /// Creates the scrubber of the store that was opened in `dir` with [`SLED`](crate::SLED).
     pub fn new<C, S>(
         dir: PathBuf,
         identity: StoreIdentity,
@@ -102,7 +103,7 @@ impl StoreScrubber {
         C::D: Clone,
     {
         let opened = self.copy().map_err(OpenError::from).and_then(|copy| {
-            let files = directory::open(&copy, &self.identity, SLED)?;
+            let files = directory::open(&copy, &self.identity, SLED_FOR_COPY)?;
             LogStore::<C>::open(files, self.snapshots.durable_index(), |_| FeatureLevel::FIRST)?;
             Ok(())
         });
@@ -122,31 +123,22 @@ impl StoreScrubber {
     /// Copies the store without its snapshots. Returns the directory of the copy.
     fn copy(&self) -> Result<PathBuf, StoreError> {
         remove_copy(&self.dir)?;
-        let mut names = vec![PathBuf::from("store.json"), PathBuf::from("mark")];
+        let own = [self.dir.join("store.json"), self.dir.join("mark")];
         // sled creates and removes files only while it is opened.
-        let data = self.dir.join("data");
-        for entry in fs::read_dir(&data).map_err(io_error("list", &data))? {
-            let entry = entry.map_err(io_error("list", &data))?;
-            if !entry.path().is_dir() {
-                names.push(Path::new("data").join(entry.file_name()));
-            }
-        }
+        let data = files_in(&self.dir.join("data"))?;
         // The disk is read here, so that commits wait only for a copy within the page cache.
         let mut size = 0;
-        for path in names.iter().map(|name| self.dir.join(name)) {
+        for path in own.iter().chain(&data) {
             let read =
-                open_uncached(&path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
-            size += read.map_err(io_error("read", &path))?;
+                open_uncached(path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
+            size += read.map_err(io_error("read", path))?;
         }
-        // An open makes a further copy.
-        self.require_space(2 * size)?;
+        self.require_space(size)?;
         let copy = self.dir.join(COPY);
         muster_files::create_private_directory(&copy.join("data"))?;
         let _between_commits = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
-        for name in &names {
-            let path = self.dir.join(name);
-            fs::copy(&path, copy.join(name)).map_err(io_error("copy", &path))?;
-        }
+        copy_files(&own, &copy)?;
+        copy_files(&data, &copy.join("data"))?;
         Ok(copy)
     }
 

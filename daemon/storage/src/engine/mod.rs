@@ -4,6 +4,7 @@
 
 #[cfg(test)]
 mod compat;
+pub(crate) mod copy;
 pub(crate) mod directory;
 mod envelope;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod writer;
 
 pub use directory::{DirectoryError, FORMAT, OpenError, StoreIdentity};
 pub use sled::SLED;
+pub(crate) use sled::SLED_FOR_COPY;
 pub use stall::DiskStall;
 pub use store::{KeyValue, KeyValueStore, MAX_VALUE, StorageEngine, StoreChange, StoreTable};
 pub use writer::StoreWriter;

@@ -23,6 +23,10 @@ use crate::error::{StoreError, io_error};
 pub const SLED: StorageEngine =
     StorageEngine { name: "sled-0.34", open: |dir| Ok(Arc::new(Sled::open(dir)?)) };
 
+/// [`SLED`] for a copy that is discarded: a power cut during its open may damage it.
+pub(crate) const SLED_FOR_COPY: StorageEngine =
+    StorageEngine { name: SLED.name, open: |dir| Ok(Arc::new(Sled::open_in_place(dir)?)) };
+
 /// Size of sled's page cache in bytes; the log cache answers most reads.
 const PAGE_CACHE: u64 = 8 << 20;
 
@@ -42,6 +46,10 @@ impl Sled {
         index::advance(dir, |copy| {
             catch_panic("open", copy, || open_when_released(copy).map(drop))
         })?;
+        Self::open_in_place(dir)
+    }
+
+    fn open_in_place(dir: &Path) -> Result<Self, StoreError> {
         let (db, tree) = catch_panic("open", dir, || {
             let db = open_when_released(dir)?;
             let tree = db.open_tree("raft")?;

@@ -5,13 +5,13 @@
 //! without the segments that continue it. So the new snapshot is taken from a copy of the store, and is durable before
 //! sled opens the store itself.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_files::PRIVATE_MODE;
 use tracing::warn;
 
+use crate::engine::copy::{copy_files, entries, files_in};
 use crate::error::{StoreError, io_error};
 
 /// Size of a segment of sled's file, in bytes: its default.
@@ -65,22 +65,7 @@ fn adopt(copy: &Path, dir: &Path) -> Result<(), StoreError> {
 /// Copies the files of a store into a new directory.
 fn copy_store(dir: &Path, copy: &Path) -> Result<(), StoreError> {
     muster_files::create_private_directory(copy)?;
-    for path in entries(dir)?.iter().filter(|path| path.is_file()) {
-        let target = copy.join(path.file_name().unwrap_or_default());
-        copy_file(path, &target).map_err(io_error("copy", path))?;
-    }
-    Ok(())
-}
-
-/// Copies with plain writes. `fs::copy` uses a system call that the model of power cuts cannot follow.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut from, mut to, mut buffer) = (File::open(from)?, File::create(to)?, vec![0; SEGMENT]);
-    loop {
-        match from.read(&mut buffer)? {
-            0 => return Ok(()),
-            length => to.write_all(&buffer[..length])?,
-        }
-    }
+    copy_files(&files_in(dir)?, copy)
 }
 
 /// Removes the copy, and snapshots left incomplete by a power cut: sled would report the store as corrupt.
@@ -99,9 +84,4 @@ fn remove_leftovers(dir: &Path) -> Result<(), StoreError> {
 pub(super) fn snapshots(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let is_snapshot = |path: &PathBuf| path.file_stem().is_some_and(|stem| stem == "snap");
     Ok(entries(dir)?.into_iter().filter(is_snapshot).collect())
-}
-
-fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let listed = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-    listed.map_err(io_error("list", dir))
 }
