@@ -21,6 +21,7 @@ use tonic::Status;
 use super::node_calls::NodeCalls;
 use super::status::unavailable;
 use crate::clock::cluster_now;
+use crate::disruptions::damaged_log;
 use crate::raft::RaftGroup;
 use crate::rollout_observer::RolloutObserver;
 use crate::status::StatusReader;
@@ -62,6 +63,9 @@ pub async fn send(
     own: &Arc<NodeCalls>,
     request: RequestSlotRequest,
 ) -> Result<RequestSlotReply, String> {
+    if !request.is_done && own.status.status.get(|node| node.log_damage.is_some()) {
+        return Ok(RequestSlotReply { is_held: false, reason: damaged_log::REFUSAL.to_owned() });
+    }
     if let Some(group) = own.status.status.group() {
         let reply = Box::pin(answer(&group, own, group.me(), request)).await;
         return reply.map_err(|status| status.message().to_owned());

@@ -1,5 +1,6 @@
 //! Disruptions of this node that a rollout orders: restarts, upgrades and reboots.
 
+pub mod damaged_log;
 mod drain;
 mod former_programs;
 mod job;
@@ -22,6 +23,7 @@ use muster_messages::node::{DisruptReply, DisruptRequest};
 use muster_release::Digest;
 use muster_state::PowerAction;
 use muster_state::limits::MAX_ROLLOUT_REASON;
+use muster_state::rollout::{NOT_DISRUPTED, NOT_DRAINED};
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::text::{sanitize, sanitize_within};
 use muster_types::{LogIndex, Role};
@@ -113,6 +115,8 @@ impl DisruptionExecutor {
         orders: &UnitOrders,
         is_ready: bool,
     ) -> DisruptReply {
+        let cancelled = damaged_log::forbids(request, status).then(|| damaged_log::cancel(request));
+        let request = cancelled.as_ref().unwrap_or(request);
         let attempt = (request.rollout, request.granted_ms);
         let is_new = request.instance == self.instance;
         let end_boot = |order| reboot::proceed(&self.paths, &self.reboot, (attempt, is_new), order);
@@ -134,6 +138,9 @@ impl DisruptionExecutor {
         let (result, failure) = match progress {
             DisruptionProgress::Working => (Outcome::Unspecified, String::new()),
             DisruptionProgress::Done => (Outcome::Done, String::new()),
+            DisruptionProgress::Failed(why) if cancelled.is_some() && why == NOT_DRAINED => {
+                (Outcome::Failed, format!("{NOT_DISRUPTED}: {}", damaged_log::REFUSAL))
+            }
             DisruptionProgress::Failed(why) => (Outcome::Failed, why),
         };
         DisruptReply { result: result.into(), failure, health: None }
@@ -145,11 +152,8 @@ impl DisruptionExecutor {
         order: &DisruptRequest,
         status: &StatusReader,
     ) -> DisruptionProgress {
-        if status.get(|node| node.log_damage.is_some())
-            && !matches!(order.action, Some(Action::Reset(_)))
-        {
-            let why = "its Raft log is damaged, so it would not start again";
-            return DisruptionProgress::Failed(why.to_owned());
+        if damaged_log::forbids(order, status) {
+            return DisruptionProgress::Failed(damaged_log::REFUSAL.to_owned());
         }
         self.preparation.forget_failure(PREPARATION_RETRY);
         let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
@@ -373,7 +377,8 @@ fn need(
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::node::disrupt_request::Rotate;
+    use muster_messages::node::disrupt_request::{Reboot, Rotate};
+    use muster_storage::LogCheck;
 
     use super::*;
     use crate::status::StatusWriter;
@@ -403,6 +408,33 @@ mod tests {
                 assert_eq!((reply.result(), *restart.borrow()), expected, "{order:?}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_node_whose_log_is_found_damaged_gives_up_an_order_that_has_not_begun() {
+        let (writer, orders) = (StatusWriter::new(None, Vec::new()), UnitOrders::default());
+        let (status, root) = (writer.reader(), tempfile::tempdir().unwrap());
+        let (state_dir, config_dir) = (root.path().to_owned(), root.path().to_owned());
+        let paths = NodePaths { state_dir, config_dir, ..NodePaths::default() };
+        let (node, restart) = DisruptionExecutor::new(paths, NodeReleases::new("unused".as_ref()));
+        let begun = order(1, node.instance, "");
+        node.disrupt(&begun, &status, &orders, true).await;
+        assert!(node.restart.send_replace(false));
+
+        writer.set_log_check(LogCheck::Damaged("a bit".to_owned()));
+        let reboot = Action::Reboot(Reboot { os: String::new(), drain: Drain::Done.into() });
+        for action in [None, Some(reboot)] {
+            let next = DisruptRequest { action, ..order(2, node.instance, "") };
+            let mut failure = String::new();
+            while failure.is_empty() {
+                tokio::task::yield_now().await;
+                failure = node.disrupt(&next, &status, &orders, false).await.failure;
+                assert!(!*restart.borrow());
+            }
+            assert_eq!(failure, format!("{NOT_DISRUPTED}: {}", damaged_log::REFUSAL));
+        }
+        let reply = node.disrupt(&begun, &status, &orders, false).await;
+        assert_eq!(reply.result(), Outcome::Unspecified, "it keeps the slot");
     }
 
     #[test]

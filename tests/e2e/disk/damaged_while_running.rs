@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::documented_steps::commands_under;
+use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 use musterd::membership::NodeMembership;
 
@@ -154,12 +155,15 @@ fn the_only_voter_reports_a_damaged_log_and_runs_on() {
     scenario("damaged-only-voter", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.node_mut("cp-1").scrub_seconds = Some(1);
+        enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let dir = cluster.node("cp-1").host.dir();
         apply(&dir.join("state/raft/data/db"), File::Log, Fault::FlippedBit)?;
         cluster.until_shown("health", "its Raft log is damaged")?;
         cluster.until_shown("restart --allow-outage --dry-run", "it would not start again")?;
+        let (_, answer) = ask_fleet_lock(&cluster, "cp-1", "pre-reboot")?;
+        ensure!(answer.contains("it would not start again"), "{answer}");
         cluster.run("token create --role worker")?.success().map(drop)
     });
 }
