@@ -151,9 +151,10 @@ fn a_file_that_is_damaged_under_a_running_node_harms_no_other() {
 }
 
 #[test]
-fn the_only_voter_reports_a_damaged_log_and_runs_on() {
+fn the_only_voter_reports_a_damaged_log_and_runs_until_two_nodes_are_added() {
     scenario("damaged-only-voter", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).expect(1))?;
+        let mut added = cluster.nodes.split_off("cp-2");
         cluster.node_mut("cp-1").scrub_seconds = Some(1);
         enable_fleet_lock(&cluster)?;
         cluster.start_all()?;
@@ -164,6 +165,22 @@ fn the_only_voter_reports_a_damaged_log_and_runs_on() {
         cluster.until_shown("restart --allow-outage --dry-run", "it would not start again")?;
         let (_, answer) = ask_fleet_lock(&cluster, "cp-1", "pre-reboot")?;
         ensure!(answer.contains("it would not start again"), "{answer}");
-        cluster.run("token create --role worker")?.success().map(drop)
+        cluster.run("token create --role worker --description after-damage")?.success()?;
+        let backup = cluster.operator.dir().join("backup").display().to_string();
+        cluster.ctl(&["etcd", "snapshot", &backup])?.success()?;
+
+        cluster.nodes.append(&mut added);
+        cluster.start("cp-2")?;
+        cluster.start("cp-3")?;
+        let mut process = cluster.node_mut("cp-1").process.take().context("a process")?;
+        let status = process.wait_exit(TIMEOUT)?;
+        let log = fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
+        ensure!(status.code() == Some(74) && log.contains("re-initialised"), "{status}: {log}");
+        eventually("the new nodes to go on with the state", || {
+            cluster.ctl_at("cp-2", &["token", "create", "--role", "worker"])?.success()?;
+            let tokens = cluster.ctl_at("cp-3", &["token", "list"])?.success()?;
+            ensure!(tokens.contains("after-damage"), "{tokens}");
+            Ok(())
+        })
     });
 }
