@@ -140,15 +140,24 @@ fn of_two_survivors_the_newer_continues_whichever_is_asked() {
         keep(&cluster, "cp-1", "old")?;
         cluster.kill("cp-1")?;
         keep(&cluster, "cp-2", "new")?;
+        // cp-2 must be a follower. The last leader sends its log even without a majority, and cp-1 would catch up.
+        cluster.kill("cp-2")?;
         let create = ["token", "create", "--role", "worker", "--description", "after cp-1"];
-        eventually("a token", || cluster.ctl_at("cp-2", &create)?.success())?;
-        cluster.ctl_at("cp-2", &["token", "list"])?.success()?;
-        names[2..].iter().try_for_each(|name| cluster.kill(name))?;
-        // As the leader, cp-2 would send its log to cp-1.
-        plan_at(&cluster, "cp-2")?;
-        cluster.start("cp-1")?;
+        eventually("a token", || cluster.ctl_at("cp-3", &create)?.success())?;
+        cluster.start("cp-2")?;
+        eventually("the token on cp-2", || {
+            let tokens = cluster.ctl_at("cp-2", &["token", "list", "-o", "json"])?.success()?;
+            ensure!(tokens.contains("after cp-1"), "{tokens}");
+            Ok(())
+        })?;
+        names[1..].iter().try_for_each(|name| cluster.kill(name))?;
+        ["cp-2", "cp-1"].into_iter().try_for_each(|name| cluster.start(name))?;
 
-        let plan = plan_at(&cluster, "cp-1")?;
+        let plan = eventually("a plan with both", || {
+            let plan = plan_at(&cluster, "cp-1")?;
+            ensure!(plan["survivors"] == json!(["cp-1", "cp-2"]), "{plan}");
+            Ok(plan)
+        })?;
         ensure!(plan["raftSource"] == "cp-2" && plan["etcdSource"] == "cp-2", "{plan}");
         confirm(&cluster, "cp-1", &plan)?;
         until_voters(&cluster, &["cp-1", "cp-2"])?;
