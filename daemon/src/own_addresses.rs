@@ -46,7 +46,7 @@ impl AddressWatcher {
                     info!(before = ?own.announced, now = ?now.announced, local = %now.local,
                         "this node's address has changed");
                     if is_member && now.local != own.local {
-                        self.addresses.lost = Some(own.local);
+                        self.addresses.record_move(own.local);
                     }
                     own = now;
                     self.status.set_addresses(&own);

@@ -17,6 +17,9 @@ use crate::status::OwnAddresses;
 /// Maximum number of members' addresses whose routes are looked up at the start.
 const MAX_PEERS: usize = 64;
 
+/// Maximum number of former addresses that a member remembers.
+const MAX_LOST: usize = 64;
+
 /// Address to bind, and the rule for the addresses that other nodes use.
 #[derive(Debug, Clone)]
 pub struct AddressSelection {
@@ -24,8 +27,8 @@ pub struct AddressSelection {
     pub bind: SocketAddr,
     /// The addresses at the start.
     pub first: OwnAddresses,
-    /// The address that this member had before its last move.
-    pub lost: Option<IpAddr>,
+    /// The addresses that this member has moved from, the oldest first.
+    lost: Vec<IpAddr>,
     rule: Rule,
 }
 
@@ -94,12 +97,22 @@ impl AddressSelection {
         let is_ipv6 = self.bind.is_ipv6();
         let found: Vec<_> =
             found.iter().filter(|own| own.address.is_ipv6() == is_ipv6).cloned().collect();
-        let kept = is_member.then(|| address_to_keep(&found, before.local, self.lost));
+        let kept = is_member.then(|| address_to_keep(&found, before.local, &self.lost));
         let local = self.rule.local(&found, kept, routes)?;
         let former = if is_member { &[] } else { before.announced.as_slice() };
         let mut announced = self.rule.announced(local, &found, former);
         announced.retain(|address| address.is_ipv6() == is_ipv6);
         Some(OwnAddresses { local, announced })
+    }
+
+    /// Remembers the address that this member has moved from.
+    pub fn record_move(&mut self, from: IpAddr) {
+        if !self.lost.contains(&from) {
+            self.lost.push(from);
+        }
+        if self.lost.len() > MAX_LOST {
+            self.lost.remove(0);
+        }
     }
 
     /// Returns this node's own addresses: all of the machine, or the one that is bound.
@@ -124,14 +137,14 @@ impl AddressSelection {
 }
 
 /// Returns the address that a member keeps. A floating address looks like the machine's own while that one is
-/// absent. So a member that has moved to one returns once the `lost` address is back.
-fn address_to_keep(found: &[InterfaceAddress], current: IpAddr, lost: Option<IpAddr>) -> IpAddr {
+/// absent. So a member that has moved to one returns once a `lost` address is back.
+fn address_to_keep(found: &[InterfaceAddress], current: IpAddr, lost: &[IpAddr]) -> IpAddr {
     let is_stable = |ip: IpAddr| {
         found.iter().any(|own| {
             own.address == ip && own.kind == AddressKind::Primary && own.interface != "lo"
         })
     };
-    lost.filter(|lost| is_stable(*lost) && !is_stable(current)).unwrap_or(current)
+    lost.iter().copied().find(|lost| is_stable(*lost) && !is_stable(current)).unwrap_or(current)
 }
 
 /// Chooses the addresses. `given` is the only one to use, if there is one. A member keeps its own.
@@ -178,7 +191,8 @@ pub(super) fn choose(
     let mut announced = rule.announced(local, &found, &[]);
     announced.retain(|address| address.is_ipv6() == bind.is_ipv6());
     let first = OwnAddresses { local, announced };
-    let lost = kept.filter(|kept| !found.iter().any(|own| own.address == *kept));
+    let lost =
+        kept.into_iter().filter(|kept| !found.iter().any(|own| own.address == *kept)).collect();
     Ok(AddressSelection { bind: SocketAddr::new(bind, network.port), first, lost, rule })
 }
 
@@ -203,7 +217,7 @@ mod tests {
         AddressSelection {
             bind: "0.0.0.0:50000".parse().unwrap(),
             first: OwnAddresses { local, announced },
-            lost: None,
+            lost: Vec::new(),
             rule,
         }
     }
@@ -258,7 +272,7 @@ mod tests {
         let after = |interface: &str, kind: AddressKind, lost: Option<&str>| {
             let mut found = machine(&["10.0.0.5", "10.0.0.9"]);
             let mut selection = addresses(&[], &found[..1]);
-            selection.lost = lost.map(|ip| ip.parse().unwrap());
+            selection.lost.extend(lost.map(|ip| ip.parse::<IpAddr>().unwrap()));
             found[0] = InterfaceAddress {
                 interface: interface.to_owned(),
                 address: found[0].address,
@@ -276,5 +290,21 @@ mod tests {
         assert_eq!(after("eth1", AddressKind::Primary, Some("10.0.0.9")), "10.0.0.5");
         // A cloud's /32 looks floating once its interface gets an address with a subnet.
         assert_eq!(after("eth0", AddressKind::Secondary, None), "10.0.0.5");
+    }
+
+    /// The second move made the member forget its own address.
+    #[test]
+    fn a_member_returns_to_its_address_after_several_floating_ones() {
+        let mut selection = addresses(&[], &machine(&["10.0.0.9"]));
+        let (mut own, routes) = (selection.first.clone(), RouteSourceAddresses::default());
+        for floating in ["10.0.0.5", "10.0.0.6"].repeat(MAX_LOST) {
+            let before = own.local;
+            own = selection.after_change(&machine(&[floating]), &routes, &own, true).unwrap();
+            selection.record_move(before);
+        }
+        let mut found = machine(&["10.0.0.6", "10.0.0.9"]);
+        assert_eq!(own.local, found[0].address);
+        found[0].kind = AddressKind::Secondary;
+        assert_eq!(selection.after_change(&found, &routes, &own, true).unwrap(), selection.first);
     }
 }
