@@ -1,7 +1,23 @@
 //! Actions on etcd without a majority: none is done that the audit log cannot record.
 
-use anyhow::ensure;
+use anyhow::{Context as _, Result, ensure};
+use muster_messages::operator::EtcdDefragRequest;
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, scenario};
+use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA};
+use tonic::{Request, Status};
+
+/// Returns the error of cp-1 for a defragmentation of cp-2. `musterctl` does not send it while that etcd is off.
+fn defrag_error(cluster: &LabCluster, operator: &OperatorCredentials) -> Result<Status> {
+    let address = cluster.node("cp-1").host.address();
+    inside(&cluster.operator, async || {
+        let mut client = operator.connect(address).await?;
+        let mut request = Request::new(EtcdDefragRequest {});
+        request.metadata_mut().insert(NODE_METADATA, "cp-2".parse()?);
+        client.etcd_defrag(request).await.err().context("cp-2 was defragmented")
+    })
+}
 
 /// A certificate, a copy of all data and a defragmentation were given or done after 8 s, without a
 /// trace in the cluster.
@@ -11,6 +27,7 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
+        let operator = OperatorCredentials::of(&cluster)?;
         for name in ["cp-2", "cp-3"] {
             cluster.kill(name)?;
         }
@@ -32,6 +49,9 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         let error = cluster.ctl_at("cp-1", &["etcd", "defrag", "-n", "cp-2"])?.failure(3)?;
         ensure!(error.contains("the etcd of cp-2 does not answer"), "{error}");
         ensure!(error.contains("nothing was done") && !error.contains("audit log"), "{error}");
+        let status = defrag_error(&cluster, &operator)?;
+        ensure!(status.metadata().contains_key(NOT_BEGUN_METADATA), "{status:?}");
+        ensure!(!status.message().contains("audit log"), "{status:?}");
 
         for name in ["cp-2", "cp-3"] {
             cluster.start(name)?;
