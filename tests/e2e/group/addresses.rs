@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::cluster::HEALTHY;
-use muster_tests::ctl::CommandOutput;
 use muster_tests::lab::{LabHost, run};
-use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario, until};
+use muster_tests::{
+    ClusterPlan, DiscoveryMethod, LabCluster, PausedEtcd, PausedStep, eventually, scenario,
+};
 use serde_json::{Value, json};
 
 /// Runs `ip` on a host.
@@ -112,12 +112,51 @@ fn a_founder_behind_a_router_that_translates_its_address_votes_in_raft_and_etcd(
     });
 }
 
-/// Such a node believed only the keys that it knew, and those members were gone.
+/// Returns the entry of a member, as the node `asked` lists it.
+fn listed(cluster: &LabCluster, asked: &str, name: &str) -> Result<Option<Value>> {
+    let members = cluster.ctl_at(asked, &["members", "-o", "json"])?.json()?;
+    let list = members["members"].as_array().context("no members")?;
+    Ok(list.iter().find(|member| member["name"] == name).cloned())
+}
+
+/// Waits until a node lists itself with an entry that satisfies `fits`.
+fn until_own_entry(cluster: &LabCluster, name: &str, fits: fn(&Value) -> bool) -> Result<()> {
+    eventually(&format!("the entry of {name}"), || {
+        let member = listed(cluster, name, name)?.context("not a member")?;
+        ensure!(fits(&member), "{member}");
+        Ok(())
+    })
+}
+
+fn votes_in_raft(member: &Value) -> bool {
+    member["raft"]["voter"] == true
+}
+
+fn votes_in_etcd(member: &Value) -> bool {
+    member["etcd"] == "voter"
+}
+
+/// Removes a node through cp-4, and turns it off.
+fn retire(cluster: &mut LabCluster, name: &str) -> Result<()> {
+    eventually(&format!("the removal of {name}"), || {
+        if listed(cluster, "cp-4", name)?.is_some() {
+            cluster.ctl_at("cp-4", &["node", "remove", name, "--yes"])?.success()?;
+        }
+        Ok(())
+    })?;
+    cluster.kill(name)
+}
+
+/// Such a node believed only the keys that it knew, and those members were gone. Here worker-1 and cp-3 are off
+/// while cp-4 and cp-5 replace cp-1 and cp-2.
 #[test]
 fn a_node_finds_back_after_the_control_plane_was_replaced() {
     scenario("replaced-control-plane", |lab| {
-        let plan = ClusterPlan::of(2).workers(1).expect(1).discovery(DiscoveryMethod::Mdns);
+        let plan = ClusterPlan::of(5).workers(1).expect(1).discovery(DiscoveryMethod::Mdns);
         let mut cluster = LabCluster::plan(lab, &plan)?;
+        let mut document = cluster.document()?;
+        document["cluster"]["founders"] = json!(["cp-1"]);
+        cluster.write_config(&cluster.config, &document)?;
         cluster.start("cp-1")?;
         cluster.until_healthy()?;
         cluster.start("worker-1")?;
@@ -127,13 +166,27 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         // Without its membership on disk, it would return by its token.
         cluster.until_healthy()?;
         cluster.kill("worker-1")?;
-        cluster.start("cp-2")?;
-        until("cp-1 to be replaced by cp-2", HEALTHY, || {
-            let removed = cluster.ctl_at("cp-2", &["node", "remove", "cp-1", "--yes"]);
-            removed.and_then(CommandOutput::success).map_err(|error| format!("{error:#}"))
-        })?;
-        cluster.kill("cp-1")?;
+
+        // etcd adds no member while a voter is off. So cp-2 stays its only learner, and cp-3 waits behind it.
+        let learner = PausedEtcd::on(&cluster, "cp-2", PausedStep::Start)?;
+        cluster.start_with("cp-2", &learner.config, &[])?;
+        learner.until_reached()?;
+        until_own_entry(&cluster, "cp-2", votes_in_raft)?;
+        let waiting = PausedEtcd::on(&cluster, "cp-3", PausedStep::Start)?;
+        cluster.start_with("cp-3", &waiting.config, &[])?;
+        until_own_entry(&cluster, "cp-3", votes_in_raft)?;
+        cluster.kill("cp-3")?;
+
+        let new = ["cp-4", "cp-5"];
+        new.iter().try_for_each(|name| cluster.start(name))?;
+        new.iter().try_for_each(|name| until_own_entry(&cluster, name, votes_in_raft))?;
+        retire(&mut cluster, "cp-2")?;
+        new.iter().try_for_each(|name| until_own_entry(&cluster, name, votes_in_etcd))?;
+        retire(&mut cluster, "cp-1")?;
+
         cluster.start("worker-1")?;
+        cluster.start("cp-3")?;
+        until_own_entry(&cluster, "cp-3", votes_in_etcd)?;
         cluster.until_healthy()
     });
 }
