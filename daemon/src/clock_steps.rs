@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use muster_types::UnixMillis;
 use muster_types::error::chain;
 use rustix::io::Errno;
 use rustix::time::{
@@ -13,12 +14,37 @@ use rustix::time::{
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::info;
 
 /// Interval at which certificates are examined without an event. They expire without one, and a sandbox
 /// may hide the steps of the clock. With the longest backoff that may follow, it stays below a minute.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Smallest change of the wall clock that ends a backoff.
+const MIN_STEP: Duration = Duration::from_mins(1);
+
+/// The start of a long backoff, by the wall clock and by the monotonic one. It shows steps without a timerfd.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BackoffStart {
+    wall: UnixMillis,
+    monotonic: Instant,
+}
+
+impl BackoffStart {
+    pub(crate) fn new(now: UnixMillis) -> Self {
+        Self { wall: now, monotonic: Instant::now() }
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        self.monotonic.elapsed()
+    }
+
+    /// Returns true if the wall clock was set since then.
+    pub(crate) fn has_stepped(self, now: UnixMillis) -> bool {
+        self.wall.saturating_add(self.elapsed()).abs_diff(now) >= MIN_STEP
+    }
+}
 
 /// Notices steps of the wall clock. The default value notices none, so its pauses never end early.
 #[derive(Debug, Default)]
@@ -119,5 +145,13 @@ mod tests {
             rustix::io::write(&kernel, &1_u64.to_ne_bytes()).unwrap();
             bounded("the end of the pause", steps.pause(long)).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backoff_sees_steps_in_both_directions_and_not_the_passing_of_time() {
+        let hour = |number: i64| UnixMillis::from_millis(number * 3_600_000);
+        let start = BackoffStart::new(hour(1));
+        tokio::time::advance(Duration::from_hours(1)).await;
+        assert_eq!([1, 2, 3].map(|number| start.has_stepped(hour(number))), [true, false, true]);
     }
 }

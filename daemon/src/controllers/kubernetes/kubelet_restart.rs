@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use crate::api::node_calls::NodeCalls;
 use crate::api::slot_request;
 use crate::clock;
+use crate::clock_steps::{BackoffStart, POLL_INTERVAL};
 
 /// Interval between two checks. It doubles with each request, up to the second value: 10,000 nodes may wait.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -25,8 +26,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 /// Runs until it is dropped, or the supervisor has ended.
 pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<NodeCalls>) {
     let mut interval = INTERVAL;
+    let mut last_check = BackoffStart::new(clock::now_millis());
     loop {
-        sleep(interval).await;
+        interval = pause(interval, last_check).await;
+        last_check = BackoffStart::new(clock::now_millis());
         let Some(served) = kubelet.outdated_certificate() else {
             interval = INTERVAL;
             continue;
@@ -54,6 +57,20 @@ pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<NodeCalls>) {
     }
 }
 
+/// Waits for `interval`, and returns it. If the clock was set, the served certificate may no longer be valid: then
+/// the wait ends early, and the result is a short interval.
+async fn pause(interval: Duration, last_check: BackoffStart) -> Duration {
+    let mut left = interval;
+    while !left.is_zero() {
+        sleep(left.min(POLL_INTERVAL)).await;
+        if last_check.has_stepped(clock::now_millis()) {
+            return interval.min(POLL_INTERVAL);
+        }
+        left = left.saturating_sub(POLL_INTERVAL);
+    }
+    interval
+}
+
 /// Returns true if the certificate that kubelet serves is valid, and has more than a quarter of its lifetime left.
 /// Its successor comes after half of it. So a rollout has at least ten days.
 fn can_wait(served: &LeafCertificate, now: SystemTime) -> bool {
@@ -64,6 +81,7 @@ fn can_wait(served: &LeafCertificate, now: SystemTime) -> bool {
 #[cfg(test)]
 mod tests {
     use muster_pki::leaf::BACKDATE;
+    use muster_types::UnixMillis;
 
     use super::*;
 
@@ -79,5 +97,13 @@ mod tests {
         let waits = [20, 29, 30, 41].map(|number| can_wait(&served, day(number)));
         assert_eq!(waits, [true, true, false, false]);
         assert!(!can_wait(&served, SystemTime::UNIX_EPOCH), "a clock that was ahead has issued it");
+    }
+
+    /// The bug: kubelet served a certificate that was not valid for up to ten minutes.
+    #[tokio::test(start_paused = true)]
+    async fn kubelet_is_checked_twice_within_a_minute_of_the_right_time() {
+        let wrong = BackoffStart::new(UnixMillis::default());
+        let next = pause(MAX_INTERVAL, wrong).await * 2;
+        assert!(wrong.elapsed() + next < Duration::from_mins(1));
     }
 }
