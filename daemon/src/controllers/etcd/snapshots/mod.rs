@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::schedule::Schedule;
+use crate::clock_steps::BackoffStart;
 use crate::etcd_clients::EtcdClients;
 use crate::etcd_snapshot::{self, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
 use crate::hooks::HookProgram;
@@ -53,11 +54,18 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(
 
 /// The last failure of a step, unless it has succeeded since.
 #[derive(Debug, Default)]
-struct Retry(Option<(String, Instant, Duration)>);
+struct Retry(Option<(String, BackoffStart, Duration)>);
 
 impl Retry {
+    /// Returns the start and the length of the delay. A step of the clock ends it: the wrong time may have been
+    /// the cause.
+    fn backoff(&self) -> Option<(BackoffStart, Duration)> {
+        let (_, at, delay) = self.0.as_ref()?;
+        (!at.has_stepped(clock::now_millis())).then_some((*at, *delay))
+    }
+
     fn is_allowed(&self) -> bool {
-        self.0.as_ref().is_none_or(|(_, at, delay)| at.elapsed() >= *delay)
+        self.backoff().is_none_or(|(at, delay)| at.elapsed() >= delay)
     }
 
     fn problem(&self) -> Option<String> {
@@ -65,10 +73,10 @@ impl Retry {
     }
 
     fn record(&mut self, result: Result<(), String>) {
-        let delay = self.0.as_ref().map_or(RETRY.first, |(.., delay)| RETRY.after(*delay));
+        let delay = self.backoff().map_or(RETRY.first, |(_, delay)| RETRY.after(delay));
         self.0 = result.err().map(|reason| {
             warn!(reason, "a scheduled snapshot has failed; retrying");
-            (reason, Instant::now(), delay)
+            (reason, BackoffStart::new(clock::now_millis()), delay)
         });
     }
 }
@@ -226,5 +234,22 @@ impl SnapshotController {
             info!(path, "uploaded a snapshot of etcd");
             newest.mark_uploaded().map_err(|error| chain(&error))
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the next attempt came up to 15 minutes after the clock was right.
+    #[tokio::test(start_paused = true)]
+    async fn a_step_of_the_clock_ends_the_backoff_of_snapshots() {
+        let wrong = BackoffStart::new(UnixMillis::default());
+        let mut retry = Retry(Some((String::new(), wrong, Duration::from_mins(15))));
+        assert!(retry.is_allowed());
+        retry.record(Err("etcd is starting".to_owned()));
+        assert!(!retry.is_allowed());
+        tokio::time::advance(RETRY.first).await;
+        assert!(retry.is_allowed());
     }
 }
