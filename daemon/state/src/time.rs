@@ -63,7 +63,7 @@ mod tests {
     const TEN_YEARS: Duration = Duration::from_hours(10 * 365 * 24);
 
     /// A time of this program.
-    const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
+    const TODAY: UnixMillis = UnixMillis::from_millis(3_000_000_000_000);
 
     fn for_an_hour() -> TokenGrant {
         let ttl = DurationMillis::from_millis(HOUR.as_millis().try_into().unwrap());

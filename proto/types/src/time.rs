@@ -8,12 +8,15 @@ use serde::{Deserialize, Serialize};
 /// The begin of 2026, in seconds since 1970. There was no Muster before.
 const FIRST_BUILD: i64 = 20_454 * 24 * 3_600;
 
-/// Date of this build, in seconds since 1970, if its environment has `SOURCE_DATE_EPOCH`, as those of
-/// packagers do (<https://reproducible-builds.org/specs/source-date-epoch/>).
+/// Date of this build, in seconds since 1970: the `SOURCE_DATE_EPOCH` of a packager
+/// (<https://reproducible-builds.org/specs/source-date-epoch/>), or that of the build script.
 const BUILD_DATE: i64 = build_date(option_env!("SOURCE_DATE_EPOCH"));
 
 const fn build_date(source_date_epoch: Option<&str>) -> i64 {
-    let Some(seconds) = source_date_epoch else { return FIRST_BUILD };
+    let seconds = match source_date_epoch {
+        Some(seconds) => seconds,
+        None => env!("MUSTER_BUILD_DATE"),
+    };
     match i64::from_str_radix(seconds, 10) {
         Ok(date) if date > FIRST_BUILD => date,
         Ok(_) | Err(_) => FIRST_BUILD,
@@ -140,11 +143,16 @@ mod tests {
     fn a_clock_that_was_never_set_is_not_plausible() {
         assert!(!UnixMillis(300_000).is_plausible());
         assert!(UnixMillis(BUILD_DATE * 1_000).is_plausible());
-        assert_eq!(build_date(None), FIRST_BUILD);
         assert_eq!(build_date(Some("2000000000")), 2_000_000_000);
         for odd in ["0", "315532800", "", "yesterday"] {
             assert_eq!(build_date(Some(odd)), FIRST_BUILD, "{odd}");
         }
+    }
+
+    #[test]
+    fn a_plain_build_has_a_date_of_its_own() {
+        let date = build_date(None);
+        assert!(date > FIRST_BUILD, "{date}");
     }
 
     #[test]

@@ -26,7 +26,7 @@ use muster_formation::{
 };
 
 /// A clock of this program's time. It stands still: machines are compared within seconds.
-pub(super) const TODAY: UnixMillis = UnixMillis::from_millis(1_900_000_000_000);
+pub(super) const TODAY: UnixMillis = UnixMillis::from_millis(3_000_000_000_000);
 
 /// One-way latency of the network.
 const LATENCY: Duration = Duration::from_millis(1);

@@ -111,7 +111,7 @@ impl Node {
             birth_fields: BTreeMap::new(),
             is_join_only: false,
             feature_level: FeatureLevel::FIRST,
-            wall_clock: || UnixMillis::from_millis(1_900_000_000_000),
+            wall_clock: || UnixMillis::from_millis(3_000_000_000_000),
             hook: FailPointHook::noop(),
         };
         let network = QuicNetwork::new(endpoint, token.clone());

@@ -5,7 +5,7 @@ use super::*;
 /// Seconds between this machine's clock and those of the others at `MET`.
 fn with_clocks(offsets: [i64; 2]) -> Scenario {
     let mut scenario = Scenario::of(0, 3);
-    let today = 1_900_000_000;
+    let today: i64 = 3_000_000_000;
     scenario.planner.on_clock(UnixMillis::from_millis(today * 1_000));
     for (other, offset) in (1..).zip(offsets) {
         scenario.all[other].clock = Some(UnixMillis::from_millis((today + offset) * 1_000));
@@ -51,7 +51,7 @@ fn a_machine_whose_clock_was_never_set_neither_founds_nor_joins() {
     scenario.all[2].state = CandidateCommitment::Member(ClusterId::from_bytes([7; 32]));
     scenario.reaches(&[2], MET);
     assert_eq!(scenario.waits(MET), unset);
-    scenario.planner.on_clock(UnixMillis::from_millis(1_900_000_000_000));
+    scenario.planner.on_clock(UnixMillis::from_millis(3_000_000_000_000));
     assert!(matches!(scenario.decide(MET), FormationAction::Join(_)));
 }
 
