@@ -1,9 +1,13 @@
 //! Exhaustive search of a rollout: every order of decisions on old observations, restarts, a crash, changes of
 //! the leader and actions of an operator. All control-plane nodes run at the beginning.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
+use std::ops::Deref;
+use std::rc::Rc;
 
 use muster_types::{DurationMillis, LogIndex, NodeId};
+use ring::digest::{SHA256, digest};
 
 use super::*;
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
@@ -71,14 +75,67 @@ enum Violation {
     Deadlock,
 }
 
+/// Returns 128 bits of the digest of a value.
+fn fingerprint(value: &impl Serialize) -> u128 {
+    let sum = digest(&SHA256, &rmp_serde::to_vec_named(value).unwrap());
+    u128::from_le_bytes(*sum.as_ref().first_chunk().unwrap())
+}
+
+/// A step with its fingerprint.
+type Decision = Option<(Rc<RolloutStep>, u128)>;
+
+/// A state that many worlds share, with the results that were computed from it.
+struct MemoisedState {
+    state: ClusterState,
+    /// Fingerprint of the rollouts.
+    key: u128,
+    /// By the machines and the leader.
+    decisions: RefCell<HashMap<([Machine; NODES], usize), Decision>>,
+    successors: RefCell<Vec<(Command, Rc<Self>)>>,
+}
+
+impl MemoisedState {
+    fn new(state: ClusterState) -> Rc<Self> {
+        let key = fingerprint(&state.rollouts);
+        Rc::new(Self { state, key, decisions: RefCell::default(), successors: RefCell::default() })
+    }
+
+    /// Returns the state after a command. The time stands still, so that equal worlds are recognised.
+    fn after(&self, command: Command) -> Rc<Self> {
+        let mut successors = self.successors.borrow_mut();
+        if let Some((_, next)) = successors.iter().find(|(known, _)| *known == command) {
+            return Rc::clone(next);
+        }
+        let (mut state, stamped) = (self.state.clone(), TimestampedCommand { now: self.now(), command });
+        state.apply(LogIndex(self.index().0 + 1), &stamped);
+        let next = Self::new(state);
+        successors.push((stamped.command, Rc::clone(&next)));
+        next
+    }
+}
+
+impl Deref for MemoisedState {
+    type Target = ClusterState;
+
+    fn deref(&self) -> &ClusterState {
+        &self.state
+    }
+}
+
+impl std::fmt::Debug for MemoisedState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(&self.state, f)
+    }
+}
+
 #[derive(Debug, Clone)]
 struct World {
     mutant: Option<Mutant>,
-    state: ClusterState,
+    state: Rc<MemoisedState>,
     machines: [Machine; NODES],
     /// Steps that leaders have decided on and not committed yet. The second one is of a leader that was
     /// replaced.
-    pending: [Option<RolloutStep>; 2],
+    pending: [Decision; 2],
     /// The last grant of [`Mutant::UncheckedGrant`].
     unchecked: Option<(NodeId, u64)>,
     crashes: u8,
@@ -86,7 +143,7 @@ struct World {
 }
 
 /// The parts in which two worlds can differ.
-type Key = (Vec<u8>, [Machine; NODES], Vec<u8>, u8, u8);
+type Key = ([u128; 3], [Machine; NODES], Option<(NodeId, u64)>, u8, u8);
 
 fn node(index: usize) -> NodeId {
     id(u8::try_from(index + 1).unwrap())
@@ -105,7 +162,7 @@ impl World {
         let machines = [Machine::Up(1); NODES];
         Self {
             mutant,
-            state: replica.state,
+            state: MemoisedState::new(replica.state),
             machines,
             pending: [None, None],
             unchecked: None,
@@ -115,9 +172,9 @@ impl World {
     }
 
     fn key(&self) -> Key {
-        let pending = rmp_serde::to_vec_named(&(&self.pending, self.unchecked)).unwrap();
-        let rollouts = rmp_serde::to_vec_named(&self.state.rollouts).unwrap();
-        (rollouts, self.machines, pending, self.crashes, self.actions)
+        let pending = |slot: usize| self.pending[slot].as_ref().map_or(0, |(_, key)| *key);
+        let keys = [self.state.key, pending(0), pending(1)];
+        (keys, self.machines, self.unchecked, self.crashes, self.actions)
     }
 
     fn has(&self, mutant: Mutant) -> bool {
@@ -139,10 +196,8 @@ impl World {
         matches!(self.machines[index], Machine::WithoutEtcd(_))
     }
 
-    /// Commits a command. The time stands still, so that equal worlds are recognised.
     fn commit(&mut self, command: Command) {
-        let stamped = TimestampedCommand { now: self.state.now(), command };
-        self.state.apply(LogIndex(self.state.index().0 + 1), &stamped);
+        self.state = self.state.after(command);
     }
 
     fn observe(&self, leader: usize) -> RolloutObservation {
@@ -187,7 +242,16 @@ impl World {
     }
 
     /// Returns the step that this node would propose as the leader.
-    fn decide(&self, leader: usize) -> Option<RolloutStep> {
+    fn decide(&self, leader: usize) -> Decision {
+        let compute = || {
+            let step = self.step_of(leader)?;
+            let key = fingerprint(&step);
+            Some((Rc::new(step), key))
+        };
+        self.state.decisions.borrow_mut().entry((self.machines, leader)).or_insert_with(compute).clone()
+    }
+
+    fn step_of(&self, leader: usize) -> Option<RolloutStep> {
         let rollout = self.state.rollout().filter(|_| self.is_up(leader) && !self.lags(leader))?;
         match next_step(&self.state, rollout, &self.observe(leader), self.state.now()) {
             RolloutDecision::Propose(step) => Some(step),
@@ -233,8 +297,8 @@ impl World {
                 is_whole || self.is_up(index) && node(index) == granted
             })
         };
-        let grants = |leader| match self.decide(leader) {
-            Some(RolloutStep::Grant { node, .. }) => !is_safe(node),
+        let grants = |leader| match self.decide(leader).map(|(step, _)| step).as_deref() {
+            Some(RolloutStep::Grant { node, .. }) => !is_safe(*node),
             _ => false,
         };
         if (0..NODES).any(grants) {
@@ -251,7 +315,7 @@ impl World {
             change(&mut world);
             next.push(world);
         };
-        let Some(rollout) = self.state.rollout().cloned() else { return next };
+        let Some(rollout) = self.state.rollout() else { return next };
         let voting = (0..NODES).filter(|index| self.is_up(*index) && !self.lags(*index));
         let has_majority = voting.count() > NODES / 2;
         for index in 0..NODES {
@@ -260,7 +324,7 @@ impl World {
                 add(&|world| world.machines[index] = Machine::Up(instance + 1));
                 continue;
             }
-            if self.is_ordered(&rollout, index) {
+            if self.is_ordered(rollout, index) {
                 add(&|world| world.machines[index] = Machine::Restarting(instance));
             }
             if self.lacks_etcd(index) || self.lags(index) {
@@ -284,10 +348,10 @@ impl World {
             }
         }
         for slot in 0..2 {
-            if let Some(step) = self.pending[slot].clone().filter(|_| has_majority) {
+            if let Some((step, _)) = self.pending[slot].clone().filter(|_| has_majority) {
                 add(&|world| {
                     world.pending[slot] = None;
-                    world.commit_step(&rollout, &step);
+                    world.commit_step(rollout, &step);
                 });
             }
         }
