@@ -10,17 +10,18 @@ use muster_state::feature_level::SUPPORTED;
 use muster_types::NodeName;
 
 use crate::operator_reset::Reset;
+use crate::version::VERSION;
 
 /// Returns the text of `--version`. `musterctl release build` reads it.
 fn long_version() -> &'static str {
     static TEXT: LazyLock<String> =
-        LazyLock::new(|| format!("{}\nfeature level {SUPPORTED}", muster_types::VERSION));
+        LazyLock::new(|| format!("{VERSION}\nfeature level {SUPPORTED}"));
     &TEXT
 }
 
 /// One node of a Muster cluster. All nodes use the same configuration file.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "musterd", version = muster_types::VERSION, long_version = long_version())]
+#[command(name = "musterd", version = VERSION, long_version = long_version())]
 pub struct Args {
     #[command(subcommand)]
     pub command: Option<MusterdCommand>,

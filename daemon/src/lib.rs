@@ -49,3 +49,4 @@ mod tick;
 pub mod trust_store;
 pub mod unit_orders;
 pub mod user_check;
+mod version;

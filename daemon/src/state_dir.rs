@@ -12,13 +12,14 @@ use muster_init::logs::{LogConfig, ProcessLog};
 use muster_state::feature_level::{SUPPORTED, too_old};
 use muster_types::error::chain;
 use muster_types::format::NewerFormat;
-use muster_types::{FeatureLevel, Timeline, VERSION};
+use muster_types::{FeatureLevel, Timeline};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tracing::warn;
 
 use crate::fatal::FatalError;
 use crate::log_output::LogOutput;
+use crate::version::VERSION;
 
 /// Format version that this build reads and writes. A directory with a higher one is rejected.
 const FORMAT: u32 = 1;

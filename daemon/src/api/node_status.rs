@@ -14,7 +14,7 @@ use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
 use muster_release::Digest;
 use muster_state::view::authority_kind;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
-use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis, VERSION};
+use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -26,6 +26,7 @@ use crate::status::{
     ConfigStatus, NodeStatus, OtherClusterContact, PublishedUnit, ReleaseStatus, SnapshotStatus,
     StatusReader, UnitCertificate,
 };
+use crate::version::VERSION;
 
 /// Provides this node's status.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_types::error::chain;
-use muster_types::{LogIndex, NodeId, VERSION};
+use muster_types::{LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +16,8 @@ use crate::fatal::FatalError;
 use crate::raft::{GroupError, RaftGroup};
 use crate::tick::next_tick;
 use muster_state::{ClusterState, Command};
+
+use crate::version::VERSION;
 
 /// Interval between two checkpoints of one leader.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(10);

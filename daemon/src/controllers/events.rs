@@ -12,8 +12,8 @@ use muster_state::command::RecordEvent;
 use muster_state::feature_level::EVENTS;
 use muster_state::limits::MAX_AUDIT_TEXT;
 use muster_state::{Command, ObservedEvent};
+use muster_types::FeatureLevel;
 use muster_types::text::sanitize_within;
-use muster_types::{FeatureLevel, VERSION};
 use rand::seq::IteratorRandom as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::node_status::NodeStatusProvider;
 use crate::raft::codec::encode;
 use crate::status::{NodeStatus, StatusReader};
+use crate::version::VERSION;
 
 /// Events that wait to be recorded. Further ones are dropped.
 const QUEUE_CAPACITY: usize = 64;

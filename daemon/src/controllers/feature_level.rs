@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use muster_state::feature_level::{SUPPORTED, too_old};
-use muster_types::{FeatureLevel, VERSION, VersionText};
+use muster_types::{FeatureLevel, VersionText};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -12,6 +12,7 @@ use tracing::{info, warn};
 use crate::fatal::FatalError;
 use crate::raft::RaftGroup;
 use crate::state_dir::StateDir;
+use crate::version::VERSION;
 
 /// Runs until `stop`.
 pub async fn run(

@@ -7,8 +7,8 @@ use std::time::Duration;
 use muster_messages::node::{ReportReply, ReportRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
+use muster_types::NodeId;
 use muster_types::error::chain;
-use muster_types::{NodeId, VERSION};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,8 @@ use crate::status::{self, StatusReader};
 use muster_state::Command;
 use muster_state::command::MemberReport;
 use muster_state::feature_level::SUPPORTED;
+
+use crate::version::VERSION;
 
 /// Interval of a check without events, in case a report was lost.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);

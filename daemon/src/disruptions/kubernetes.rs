@@ -12,9 +12,9 @@ use muster_kubernetes::units::UnitDefinition;
 use muster_kubernetes::{release, units};
 use muster_release::Digest;
 use muster_state::feature_level::SUPPORTED;
+use muster_types::Role;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CommandLineFlags, KUBELET, PROGRAMS, UpgradeStage};
-use muster_types::{Role, VERSION};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
@@ -22,6 +22,7 @@ use super::former_programs;
 use crate::node_paths::NodePaths;
 use crate::releases::NodeReleases;
 use crate::state_dir::StateDir;
+use crate::version::VERSION;
 
 /// File in the state directory that names the last good release with Kubernetes: a line each for its slot and its
 /// digest. Later lines are ignored.

@@ -20,7 +20,7 @@ use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
 use muster_types::kubernetes::{PROGRAMS, UpgradeStage, kubelet_reserve};
-use muster_types::{FeatureLevel, Role, VERSION};
+use muster_types::{FeatureLevel, Role};
 use tokio::fs;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -31,6 +31,7 @@ use super::job::{Attempt, DisruptionProgress, Job};
 use crate::node_paths::NodePaths;
 use crate::releases::NodeReleases;
 use crate::state_dir::StateDir;
+use crate::version::VERSION;
 
 /// Name of the program that a slot starts.
 const MUSTERD: &str = "musterd";

@@ -6,7 +6,7 @@ use muster_gossip::{self, Gossip, NodeMeta};
 use muster_sources::remembered::MAX_PEERS;
 use muster_sources::{DiscoverySources, RememberedPeer};
 use muster_transport::endpoint::ClusterTrust;
-use muster_types::{ConfigVersion, Role, UnixMillis, VERSION};
+use muster_types::{ConfigVersion, Role, UnixMillis};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{MemberRuntime, MemberTasks};
+use crate::version::VERSION;
 use crate::{clock, throttle};
 
 impl MemberRuntime {

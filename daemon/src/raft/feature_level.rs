@@ -1,10 +1,11 @@
 //! Detects that the group has moved to a feature level that this build does not support.
 
 use muster_state::feature_level::SUPPORTED;
-use muster_types::{FeatureLevel, VERSION};
+use muster_types::FeatureLevel;
 use tonic::Status;
 
 use super::group::RaftGroup;
+use crate::version::VERSION;
 
 impl RaftGroup {
     /// Refuses a message of a newer member that this build cannot read, and records the level that

@@ -37,11 +37,7 @@ pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline, VersionText};
 pub type ConfigFiles = std::collections::BTreeMap<String, String>;
 
 /// The version of this build, as every node and `musterctl` report it.
-pub const VERSION: &str = if cfg!(feature = "next") {
-    concat!(env!("CARGO_PKG_VERSION"), "+next")
-} else {
-    env!("CARGO_PKG_VERSION")
-};
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// UDP (QUIC) and TCP (operator API) port of every node, unless the config says otherwise.
 pub const DEFAULT_PORT: u16 = 50_000;

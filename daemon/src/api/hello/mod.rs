@@ -21,7 +21,7 @@ use muster_transport::endpoint::{ClusterTrust, RpcCaller};
 use muster_transport::hello::{AuthenticatedPeer, HelloHandler, PeerRejection, RejectReason};
 use muster_types::address::address_strings;
 use muster_types::error::chain;
-use muster_types::{ClusterId, Role, Timeline, VERSION};
+use muster_types::{ClusterId, Role, Timeline};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tracing::debug;
@@ -37,6 +37,8 @@ use crate::convert;
 use crate::raft::RaftGroup;
 use crate::status::{self, StatusReader, StatusWriter};
 use muster_state::{ClusterState, PowerAction, TokenStatus, view};
+
+use crate::version::VERSION;
 
 /// The hello service of one node.
 #[derive(Debug)]

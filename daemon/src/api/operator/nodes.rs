@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_types::{NodeId, OperatorKey, VERSION};
+use muster_types::{NodeId, OperatorKey};
 use tonic::Status;
 
 use super::OperatorContext;
@@ -12,6 +12,8 @@ use crate::clock;
 use muster_state::Command;
 use muster_state::command::RaiseFeatureLevel;
 use muster_state::view::feature_levels;
+
+use crate::version::VERSION;
 
 impl OperatorContext {
     #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]

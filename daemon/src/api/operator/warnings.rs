@@ -8,9 +8,10 @@ use muster_messages::operator as wire;
 use muster_state::rollout::RolloutPhase;
 use muster_state::{AuditAction, ClusterAuthorities, ClusterState, rotation};
 use muster_types::text::{counted, sanitize};
-use muster_types::{NodeName, UnixMillis, VERSION};
+use muster_types::{NodeName, UnixMillis};
 
 use crate::agreed_config;
+use crate::version::VERSION;
 
 /// Log entries that a replica may be behind. The nodes are not asked in the same instant.
 const MAX_LAG: u64 = 1_000;

@@ -106,7 +106,8 @@ impl MemoisedState {
         if let Some((_, next)) = successors.iter().find(|(known, _)| *known == command) {
             return Rc::clone(next);
         }
-        let (mut state, stamped) = (self.state.clone(), TimestampedCommand { now: self.now(), command });
+        let (mut state, stamped) =
+            (self.state.clone(), TimestampedCommand { now: self.now(), command });
         state.apply(LogIndex(self.index().0 + 1), &stamped);
         let next = Self::new(state);
         successors.push((stamped.command, Rc::clone(&next)));
@@ -248,7 +249,12 @@ impl World {
             let key = fingerprint(&step);
             Some((Rc::new(step), key))
         };
-        self.state.decisions.borrow_mut().entry((self.machines, leader)).or_insert_with(compute).clone()
+        self.state
+            .decisions
+            .borrow_mut()
+            .entry((self.machines, leader))
+            .or_insert_with(compute)
+            .clone()
     }
 
     fn step_of(&self, leader: usize) -> Option<RolloutStep> {
