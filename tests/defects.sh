@@ -39,7 +39,7 @@ copy_tree() {
   for package in "${!folders[@]}"; do
     grep -qE "^(Test: $package |\+\+\+ b/${folders[$package]}/src/)" "$@" || continue
     # Another profile keeps the artefacts apart from those of the tree. The value is the default.
-    sed -i "/^$package = { opt-level/d; \$a [profile.dev.package.$package]\nsplit-debuginfo = 'off'" "$copy/Cargo.toml"
+    sed -i "/^$package = { \(opt-level\|debug-assertions\)/d; \$a [profile.dev.package.$package]\nsplit-debuginfo = 'off'" "$copy/Cargo.toml"
     # A patch may leave code without a use. The change also outdates the artefacts of the last run.
     find "$copy/${folders[$package]}/src" -maxdepth 1 \( -name lib.rs -o -name main.rs \) \
       -exec sed -i '1s/^/#![allow(warnings)] /' {} +

@@ -68,6 +68,8 @@ previous() {
     # Another version has other file names in the shared folder, and its name in messages.
     sed -i 's/^\(version = "[^"]*\)/\1+previous/' "$folder/source/Cargo.toml"
     sed -i '/^name = "muster/{n;s/"$/+previous"/}' "$folder/source/Cargo.lock"
+    # Only its tests need the optimisation.
+    sed -i '/^muster-formation = { opt-level/d' "$folder/source/Cargo.toml"
     echo "$commit" >"$folder/commit"
   fi
   # Lints are for the present code.
