@@ -124,6 +124,7 @@ impl DisruptionExecutor {
             _ if request.by_updater && updater::is_pending(&self.paths.state_dir).await => {
                 DisruptionProgress::Working
             }
+            _ if request.by_updater && cancelled.is_some() => drain::progress(request.drain()),
             _ if request.by_updater => DisruptionProgress::Done,
             None if request.release.is_empty() => self.restart(request, status, orders),
             None => self.switch(request, &request.release, (status, orders), is_ready).await,
@@ -435,6 +436,12 @@ mod tests {
         }
         let reply = node.disrupt(&begun, &status, &orders, false).await;
         assert_eq!(reply.result(), Outcome::Unspecified, "it keeps the slot");
+
+        let update = DisruptRequest { by_updater: true, ..order(3, node.instance, "") };
+        for (is_pending, expected) in [(true, Outcome::Unspecified), (false, Outcome::Failed)] {
+            updater::set_pending(root.path(), is_pending).await.unwrap();
+            assert_eq!(node.disrupt(&update, &status, &orders, false).await.result(), expected);
+        }
     }
 
     #[test]

@@ -168,6 +168,12 @@ fn the_only_voter_reports_a_damaged_log_and_runs_until_two_nodes_are_added() {
         cluster.run("token create --role worker --description after-damage")?.success()?;
         let backup = cluster.operator.dir().join("backup").display().to_string();
         cluster.ctl(&["etcd", "snapshot", &backup])?.success()?;
+        let log = eventually("the advice", || {
+            let log = fs::read_to_string(dir.join("musterd.log"))?;
+            ensure!(log.contains("the cluster needs this node"), "{log}");
+            Ok(log)
+        })?;
+        ensure!(!log.contains("re-initialised"), "{log}");
 
         cluster.nodes.append(&mut added);
         cluster.start("cp-2")?;
