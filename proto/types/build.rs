@@ -17,7 +17,8 @@ fn main() {
 }
 
 fn commit_date() -> Option<u64> {
-    let arguments = ["log", "-1", "--no-show-signature", "--format=%ct"];
+    // An unpacked archive may lie within another repository.
+    let arguments = ["--git-dir=../../.git", "log", "-1", "--no-show-signature", "--format=%ct"];
     let output = Command::new("git").args(arguments).output().ok()?;
     String::from_utf8(output.stdout).ok()?.trim().parse().ok()
 }
