@@ -263,8 +263,9 @@ fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
             (cluster.node(witness).host.address(), OperatorCredentials::of(&cluster)?);
         let mut process = cluster.node_mut(name).process.take().context("it was started")?;
         std::thread::scope(|scope| {
-            scope.spawn(|| process.stop(HEALTHY));
-            inside(&cluster.operator, async || {
+            let (answered, first_answer) = std::sync::mpsc::channel();
+            scope.spawn(move || first_answer.recv().map(|()| process.stop(HEALTHY)));
+            inside(&cluster.operator, async move || {
                 let (mut client, start) = (operator.connect(witness).await?, Instant::now());
                 let mut answers = 0;
                 // Without a pause and without the leader: the change takes half a second.
@@ -275,6 +276,7 @@ fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
                     if let Ok(status) = client.node_status(request).await {
                         ensure!(status.get_ref().ready, "{}", status.get_ref().waiting_for);
                         answers += 1;
+                        answered.send(()).ok(); // only the first is awaited
                     }
                 }
                 ensure!(answers > 0, "the worker's status was never read");
