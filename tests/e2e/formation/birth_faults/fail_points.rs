@@ -28,7 +28,8 @@ fn a_node_says_that_a_fail_point_is_armed_and_is_quiet_without_the_setting() {
     scenario("birth-failpoint-armed", |lab| {
         let mut founders = Founders::plan(lab, &ClusterPlan::of(1).workers(1))?;
         // A message that no birth without faults has.
-        founders.start_armed(&["cp-1"], "birth.send.inquiry-reply.before")?;
+        founders.arm("cp-1", "birth.send.inquiry-reply.before")?;
+        founders.cluster.start("worker-1")?;
         founders.cluster.until_healthy()?;
         let log = |name: &str| {
             let path = founders.cluster.node(name).host.dir().join("musterd.log");

@@ -25,6 +25,7 @@ pub(crate) struct Founders {
     /// Names ordered by node id: the first proposes, the first `expect` are founders, the others
     /// are spare.
     pub(crate) ranked: Vec<String>,
+    expect: usize,
 }
 
 /// The process did not reach its fail point in time in this run.
@@ -41,7 +42,7 @@ impl Founders {
             let (identity, _) = prepare::identity::open(&state, false)?;
             ids.insert(identity.node_id(), name);
         }
-        Ok(Self { cluster, ranked: ids.into_values().collect() })
+        Ok(Self { cluster, ranked: ids.into_values().collect(), expect: plan.expect.into() })
     }
 
     /// Returns all names except these.
@@ -49,10 +50,17 @@ impl Founders {
         self.ranked.iter().filter(|name| !names.contains(&name.as_str())).cloned().collect()
     }
 
-    /// Starts all, those with a fail point first. `setting` is `POINT` or `POINT:stop`.
+    /// Starts the founders, those with a fail point first. `setting` is `POINT` or `POINT:stop`.
     pub(crate) fn start_armed(&mut self, armed: &[&str], setting: &str) -> Result<()> {
         armed.iter().try_for_each(|name| self.arm(name, setting))?;
-        self.all_but(armed).iter().try_for_each(|name| self.cluster.start(name))
+        let mut others =
+            self.ranked.iter().take(self.expect).filter(|name| !armed.contains(&name.as_str()));
+        others.try_for_each(|name| self.cluster.start(name))
+    }
+
+    /// Starts the spare machines. One that starts with the founders may take the place of a slower one.
+    pub(crate) fn start_spares(&mut self) -> Result<()> {
+        self.ranked.iter().skip(self.expect).try_for_each(|name| self.cluster.start(name))
     }
 
     /// Starts a node with a fail point.

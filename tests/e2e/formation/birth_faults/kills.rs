@@ -54,6 +54,7 @@ pub(crate) fn kill(place: &str, rank: usize, then: RestartTime) {
             return Ok(Err(not_reached));
         }
         if matches!(then, RestartTime::AfterBirth) {
+            founders.start_spares()?;
             founders.await_one_cluster(&founders.all_but(&[&victim]))?;
             // Two of three, if the killed one is a member of etcd.
             founders.serves(2)?;
@@ -134,7 +135,9 @@ fn a_machine_killed_as_it_joins_returns_and_is_a_member() {
         until_reached(&format!("{place}-joiner"), |lab| {
             let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
             let joiner = founders.ranked[3].clone();
-            founders.start_armed(&[&joiner], place)?;
+            founders.start_armed(&[], "")?;
+            founders.await_one_cluster(&founders.all_but(&[&joiner]))?;
+            founders.arm(&joiner, place)?;
             if let Err(not_reached) = founders.await_killed(&joiner)? {
                 return Ok(Err(not_reached));
             }

@@ -32,6 +32,7 @@ pub(crate) fn cut(place: &str, rank: usize, side: Partition) {
         if let Err(not_reached) = founders.await_stopped(&stopped)? {
             return Ok(Err(not_reached));
         }
+        founders.start_spares()?;
         let here = match side {
             Partition::Alone => vec![stopped.clone()],
             Partition::WithSpare => vec![stopped.clone(), founders.ranked[3].clone()],
@@ -94,7 +95,7 @@ fn a_partition_in_which_no_side_can_found_ends_in_one_cluster() {
 fn a_network_that_comes_and_goes_during_the_birth_ends_in_one_cluster() {
     scenario("birth-flapping", |lab| {
         let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
-        founders.start_armed(&[], "")?;
+        founders.cluster.start_all()?;
         let hosts: Vec<_> =
             founders.ranked.iter().map(|n| founders.cluster.node(n).host.clone()).collect();
         for round in 0..6 {
