@@ -55,11 +55,11 @@ in_memory() {
   return "$status"
 }
 
-# Starts a command with the lowest priority, and writes its output to a file. It ends with the script.
+# Starts a command that runs only on idle processors, and writes its output to a file. It ends with the script.
 in_background() {
   # Job control gives it a process group.
   set -m
-  nice -n 19 "${@:2}" </dev/null &>"$1" &
+  chrt --idle 0 "${@:2}" </dev/null &>"$1" &
   background=$!
   set +m
   trap 'kill -- "-$background" 2>/dev/null || true' EXIT

@@ -36,19 +36,22 @@ run_tests() {
     --profile ci -E "$1"
 }
 
+step 'floods' run_tests 'test(/^floods::/)'
+
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
 in_background target/background.log sh -ec \
   'tests/other-versions.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal
   tests/drivers.sh; tests/download.sh'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
-step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
-step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'other versions, two defects of the past, drivers' finish_background target/background.log
-step 'floods' run_tests 'test(/^floods::/)'
 
 # These tests leave enough time for the build of the oldest Kubernetes.
 [[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
-step 'unit, model, store and lab tests' run_tests 'not (binary(kubernetes) | test(/^floods::/))'
+step 'demo' in_memory deploy/demo.sh --upgrade --check
+step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
+# Not next to the lab: some have time limits of a second.
+step 'unit, model and store tests' run_tests 'not package(muster-tests)'
+step 'tests of the lab' run_tests 'package(muster-tests) & not (binary(kubernetes) | test(/^floods::/))'
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
   step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 else

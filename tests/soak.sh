@@ -98,7 +98,7 @@ part_gossip() {
 
 part_rounds() {
   for ((round = 1; round <= rounds; round++)); do
-    check "all tests, round $round of $rounds" in_memory cargo nextest run --locked --workspace --profile ci
+    check "run.sh, round $round of $rounds" tests/run.sh
   done
 }
 
