@@ -4,7 +4,8 @@
 #   tests/soak.sh [--short] [PART...]    these parts; all by default. --short: fewer cases
 #   tests/soak.sh --list                 the parts
 #
-# MUSTER_SEEDS=FIRST..LAST selects the schedules, and MUSTER_ROUNDS=N the number of rounds.
+# MUSTER_SEEDS=FIRST..LAST selects the schedules. MUSTER_ROUNDS, MUSTER_CUTS, MUSTER_MODEL_SECONDS and
+# MUSTER_FUZZ_SECONDS set the length of their parts. Different parts may run at the same time.
 # docs/proof/soak.md records what has been run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -17,8 +18,9 @@ if [[ ${1-} == --short ]]; then
   mapfile -t defects < <(cd tests/defects && grep -L '^Test: muster-tests ' -- * | shuf -n 20)
   shift
 fi
-seeds=${MUSTER_SEEDS:-$seeds} rounds=${MUSTER_ROUNDS:-$rounds}
-unset MUSTER_SEEDS
+seeds=${MUSTER_SEEDS:-$seeds} rounds=${MUSTER_ROUNDS:-$rounds} cuts=${MUSTER_CUTS:-$cuts}
+model=${MUSTER_MODEL_SECONDS:-$model} fuzz=${MUSTER_FUZZ_SECONDS:-$fuzz}
+unset MUSTER_SEEDS MUSTER_CUTS
 # Always the whole workspace, as it was built; see run.sh.
 tests=(cargo test --locked --workspace)
 
@@ -45,15 +47,11 @@ part_damage() {
 }
 
 part_schedules() {
-  check "seeded fault schedules: $seeds" \
-    env MUSTER_SEEDS="$seeds" timeout 8h "${tests[@]}" --test group schedules:: -- --nocapture
+  check "seeded fault schedules: $seeds" in_batches MUSTER_SEEDS "$seeds" schedules::under_any_faults
 }
 
-# A cluster mostly waits, so several run at a time: one for each batch of 12 seeds.
 part_rollouts() {
-  check "rollouts with a fault in each: $rollouts" in_memory timeout 10h \
-    xargs -P 4 -I {} env MUSTER_ROLLOUTS={} "${tests[@]}" --test group rollout_faults:: -- --nocapture \
-    < <(seq 1 12 "$rollouts" | while read -r first; do echo "$first..$((first + 11))"; done)
+  check "rollouts with a fault in each: $rollouts" in_batches MUSTER_ROLLOUTS "1..$rollouts" rollout_faults::
 }
 
 part_kubernetes() {
@@ -102,13 +100,20 @@ part_rounds() {
   done
 }
 
+# Runs a test with a variable set to each batch of 12 seeds of FIRST..LAST. A cluster mostly waits, so four run at a time.
+in_batches() {
+  local first last=${2#*..}
+  for first in $(seq "${2%..*}" 12 "$last"); do echo "$first..$((first + 11 < last ? first + 11 : last))"; done |
+    in_memory timeout 10h xargs -P 4 -I {} env "$1={}" "${tests[@]}" --test group "$3" -- --nocapture
+}
+
 # Runs a command. A failure is reported at the end, after the other parts.
 check() {
-  local from=$SECONDS result=passed
+  local from=$SECONDS result=passed log=target/soak-$part.log
   printf '\n== %s\n' "$1"
-  "${@:2}" | tee target/soak.log || result=FAILED status=1
+  "${@:2}" | tee "$log" || result=FAILED status=1
   # Cargo succeeds if a filter selects nothing.
-  if grep -q '^running 0 tests' target/soak.log && ! grep -q '^running [1-9]' target/soak.log; then
+  if grep -q '^running 0 tests' "$log" && ! grep -q '^running [1-9]' "$log"; then
     result='RAN NO TEST' status=1
   fi
   results+=("$result in $((SECONDS - from)) s: $1")
