@@ -6,6 +6,7 @@ mod former_programs;
 mod job;
 pub mod kubernetes;
 mod reboot;
+mod retry;
 mod stages;
 pub mod updater;
 pub mod upgrade;

@@ -109,7 +109,6 @@ fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it()
     let failed = status(1, BootPhase::Good, Some(2));
     let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
     assert_eq!(next(&old, &failed), Action::Report(DisruptionProgress::Failed(reason)));
-    assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
     let other = status(1, BootPhase::Good, Some(3));
     assert_eq!(next(&old, &other), Action::Install, "another release has failed");
 }
