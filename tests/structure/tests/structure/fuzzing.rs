@@ -1,28 +1,14 @@
-//! `tests/fuzz.sh` reaches every fuzz target, and every folder of the corpus has its target.
+//! The folders of the corpus are the fuzz targets. `tests/fuzz.sh` relies on that to miss none.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_structure::prose::rust_files;
-use muster_structure::{layers, workspace};
+use muster_structure::workspace;
 
 /// Start of a target in the source.
 const CALL: &str = "target(\"";
-
-#[test]
-fn the_fuzz_script_builds_every_crate_with_targets() -> Result<()> {
-    let script = fs::read_to_string(workspace().join("tests/fuzz.sh"))?;
-    for package in layers::packages()?.values() {
-        let files = rust_files(&package.folder.join("src"))?;
-        let mut texts = files.iter().map(fs::read_to_string);
-        if texts.any(|text| text.is_ok_and(|text| text.contains("use muster_fuzz::"))) {
-            let part = format!("\"{} --", package.name);
-            ensure!(script.contains(&part), "tests/fuzz.sh leaves out {}", package.name);
-        }
-    }
-    Ok(())
-}
 
 #[test]
 fn every_corpus_belongs_to_a_target_and_every_target_has_a_corpus() -> Result<()> {
