@@ -5,7 +5,8 @@
 #   tests/soak.sh --list                 the parts
 #
 # MUSTER_SEEDS=FIRST..LAST selects the schedules. MUSTER_ROUNDS, MUSTER_CUTS, MUSTER_MODEL_SECONDS and
-# MUSTER_FUZZ_SECONDS set the length of their parts. Different parts may run at the same time.
+# MUSTER_FUZZ_SECONDS set the length of their parts. Once a part has begun, another may start next to it,
+# except for `defects`, `kubernetes` and `rounds`.
 # docs/proof/soak.md records what has been run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -21,6 +22,8 @@ fi
 seeds=${MUSTER_SEEDS:-$seeds} rounds=${MUSTER_ROUNDS:-$rounds} cuts=${MUSTER_CUTS:-$cuts}
 model=${MUSTER_MODEL_SECONDS:-$model} fuzz=${MUSTER_FUZZ_SECONDS:-$fuzz}
 unset MUSTER_SEEDS MUSTER_CUTS
+[[ $seeds =~ ^[0-9]+(\.\.[0-9]+)?$ && ${seeds%..*} -le ${seeds#*..} ]] ||
+  { echo "soak.sh: MUSTER_SEEDS=$seeds is no range; write it like 1..300" >&2; exit 64; }
 # Always the whole workspace, as it was built; see run.sh.
 tests=(cargo test --locked --workspace)
 
@@ -134,7 +137,7 @@ cargo build --locked --workspace --all-targets --quiet
 tests/other-versions.sh
 results=() status=0
 for part; do "part_$part"; done
-check 'advisories' tests/advisories.sh --if-reachable
+part=advisories check 'advisories' tests/advisories.sh --if-reachable
 echo
 printf 'soak: %s\n' "${results[@]}"
 exit "$status"
