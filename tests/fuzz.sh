@@ -8,7 +8,7 @@
 #                                       that `cargo clean` does not delete them
 #   tests/fuzz.sh --list                lists all targets
 #
-# Needs a C++ compiler (Debian: g++) for libFuzzer, which is part of the crate libfuzzer-sys, and the
+# Needs jq, a C++ compiler (Debian: g++) for libFuzzer, which is part of the crate libfuzzer-sys, and the
 # pinned toolchain: stable rustc can enable LLVM's coverage pass.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -44,10 +44,10 @@ case ${1-} in
   *) seconds=$1 names=("${@:2}") ;;
 esac
 
-# Name, binary and test of each target: `mod fuzz` contains nothing else.
+# Name, binary and test of each target. A target has the name of its test and of its corpus.
 targets=$(while read -r binary; do
-  "$binary" --list | sed -nE '/(^|::)fuzz::/s/: test$//p' | while read -r test; do
-    printf '%s\t%s\t%s\n' "${test##*::}" "$binary" "$test"
+  "$binary" --list | sed -n 's/: test$//p' | while read -r test; do
+    [[ ! -d tests/fuzz/corpus/${test##*::} ]] || printf '%s\t%s\t%s\n' "${test##*::}" "$binary" "$test"
   done || exit
 done <<<"$binaries")
 missing=$(comm -13 <(cut -f 1 <<<"$targets" | sort) <(ls tests/fuzz/corpus) | xargs)
