@@ -61,7 +61,10 @@ pub(crate) fn read_datagram(
             NetlinkPayload::Done(_) => return Ok(true),
             // An acknowledgement.
             NetlinkPayload::Error(error) if error.code.is_none() => return Ok(true),
-            NetlinkPayload::Error(error) => return Err(error.to_io()),
+            // `to_io` overflows for the lowest code.
+            NetlinkPayload::Error(error) => {
+                return Err(io::Error::from_raw_os_error(error.raw_code().saturating_abs()));
+            }
             _ => {}
         }
         // Messages begin at multiples of four bytes (netlink(7), `NLMSG_ALIGN`).
