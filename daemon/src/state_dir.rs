@@ -135,6 +135,7 @@ impl StateDir {
             )
             .map_err(|e| FatalError::state(path, chain(&e), &e))?;
         }
+        sync_subdirectories(path);
         Ok(dir)
     }
 
@@ -249,6 +250,19 @@ impl StateDir {
     /// Same path, for a directory that is not open.
     pub fn etcd_in(path: &Path) -> PathBuf {
         path.join("etcd")
+    }
+}
+
+/// Syncs the names that a killed `musterd` may have left unsynced. This one finds them, and does not write them again.
+/// The store syncs its own. A directory that cannot be synced is reported at the next write to it.
+fn sync_subdirectories(path: &Path) {
+    for name in ["etcd", "kubernetes", "kubernetes-former", "releases", "slots"] {
+        let directory = path.join(name);
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        for directory in below.map(|entry| entry.path()).chain([directory]) {
+            muster_files::sync_directory(&directory).ok();
+        }
     }
 }
 

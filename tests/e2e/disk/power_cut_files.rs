@@ -218,14 +218,22 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
     // Killed at every point with the power on, then cut during the successor's run.
     let (mut disk, mut observed) = (first_disk, Observed::default());
     for (at, event) in trace.events.iter().enumerate() {
-        if soak.is_some() || at < 20 || at % 11 == 0 {
+        // The successor finds this directory, whose name is not synced yet.
+        let is_found = matches!(trace.events[..at].last(), Some(SyscallEvent::MakeDir(path)) if path.ends_with("tls"));
+        let rarity = if is_found { 1 } else { 8 };
+        if soak.is_some() || is_found || at < 20 || at % 11 == 0 {
             let killed = || format!("killed before event {at}");
             let next = scratch()?;
             let mut disk = disk.clone();
             disk.write_live(next.path())?;
             let trace = recorded(next.path()).with_context(killed)?;
-            let more_failures =
-                check_cuts(&mut disk, &trace, observed.clone(), 8, (&mut cuts, 1000 + at as u64))?;
+            let more_failures = check_cuts(
+                &mut disk,
+                &trace,
+                observed.clone(),
+                rarity,
+                (&mut cuts, 1000 + at as u64),
+            )?;
             failures.extend(
                 more_failures
                     .into_iter()
