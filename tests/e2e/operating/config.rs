@@ -256,7 +256,9 @@ fn a_change_that_isolates_a_node_ends_although_all_lose_power(
     cluster: &mut LabCluster,
 ) -> Result<()> {
     // Its only route leads over a link for which it answers no ARP request, and sends none.
-    let deaf = "net.ipv4.conf.all.arp_ignore: 8, net.ipv4.neigh.eth0.mcast_solicit: 0";
+    // It learns addresses from the requests of others, and a unicast probe would tell them its own.
+    let deaf = "net.ipv4.conf.all.arp_ignore: 8, net.ipv4.neigh.eth0.mcast_solicit: 0, \
+                net.ipv4.neigh.eth0.ucast_solicit: 0";
     let text = format!(
         "{}patches: [{{match: {{role: worker}}, patch: {{machine: {{sysctls: {{{deaf}}}}}}}}}]",
         document(82)
