@@ -79,10 +79,7 @@ fn context_secrets() {
             Ok(()) => FuzzVerdict::Accepted,
             Err(error) => {
                 let told = chain(&error);
-                // libFuzzer copies the words and the path of a message into its inputs.
-                let parts =
-                    text.windows(16).filter(|part| part.iter().all(u8::is_ascii_alphanumeric));
-                let mut parts = parts.filter_map(|part| std::str::from_utf8(part).ok());
+                let mut parts = text.windows(16).filter_map(|part| std::str::from_utf8(part).ok());
                 assert!(!parts.any(|part| told.contains(part)), "{told}");
                 refused(told)
             }

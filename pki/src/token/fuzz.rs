@@ -25,11 +25,11 @@ fn token() {
                 let shown = format!("{error} {error:?}");
                 let secret = text.split_once('.').map_or(text, |(_, secret)| secret);
                 // A short part of a secret may occur in the message by chance; twelve characters do
-                // not, unless libFuzzer has copied the message's words.
+                // not.
                 let parts =
                     secret.as_bytes().windows(12).filter_map(|w| std::str::from_utf8(w).ok());
                 let id = text.split('.').next().unwrap_or_default();
-                for part in parts.filter(|part| !id.contains(part) && !part.contains(' ')) {
+                for part in parts.filter(|part| !id.contains(part)) {
                     assert!(!shown.contains(part), "{shown}");
                 }
                 refused(error)

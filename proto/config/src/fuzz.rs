@@ -147,9 +147,8 @@ fn check_positions(error: &ConfigError, text: &str) {
 }
 
 /// Checks that no problem repeats a token field's value, unless that text also occurs elsewhere.
-/// A value with spaces may be words that libFuzzer has copied from a message.
 fn check_redaction(error: &ConfigError, text: &str, tokens: &[String]) {
-    for token in tokens.iter().filter(|token| token.len() >= 12 && !token.contains(' ')) {
+    for token in tokens.iter().filter(|token| token.len() >= 12) {
         if text.matches(token.as_str()).count() == 1 {
             let report = error.in_file("node.yaml");
             assert!(!report.contains(token.as_str()), "{report}");
