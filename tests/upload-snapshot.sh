@@ -80,8 +80,11 @@ age-keygen -y "$work/key" >"$hook.recipients"
 
 configure backups/prod/ "${secret}wrong"; fails '403 SignatureDoesNotMatch'
 configure backups/prod/ "$secret" us-west-2; fails '400 AuthorizationHeaderMalformed'
-# Some of these answers are lost with the connection.
 configure missing/prod/ "$secret"
+mv "$snapshot" "$work/large"
+echo small >"$snapshot"; fails '404 NoSuchBucket'
+mv "$work/large" "$snapshot"
+# With a large body, some of these answers are lost with the connection.
 for _ in {1..20}; do fails '404 NoSuchBucket\|that the bucket exists'; done
 configure backups/prod "$secret"; fails 'ends with a slash'
 store=http://127.0.0.1:1 configure backups/prod/ "$secret"; fails 'Failed to connect'
