@@ -127,7 +127,7 @@ struct TrialState {
     has_started_twice: bool,
 }
 
-/// Decides the next action. `status`: the slots, as they are now, without a fallback from before the order.
+/// Decides the next action. `status`: the slots, as they are now.
 fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action {
     let is_target = |digest: Option<Digest>| (digest == Some(order.release)) != order.is_rollback;
     if is_target(status.digest) {
@@ -150,9 +150,10 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
     if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
         return Action::Restart;
     }
+    // A failure from before the order is what the operator wants to try again.
     let failed =
         status.fallback.as_ref().filter(|fallback| is_target(Some(fallback.release.digest)));
-    match failed {
+    match failed.filter(|_| !order.is_new) {
         Some(fallback) => Action::Report(DisruptionProgress::Failed(format!(
             "it returned to {}: {}",
             status.version, fallback.reason
@@ -202,14 +203,16 @@ impl NodeUpgrader {
         readiness: TrialReadiness,
     ) -> Result<Action, String> {
         let slots = self.slots()?;
-        let mut status = slots.status().map_err(|error| chain(&error))?;
-        status.fallback.take_if(|fallback| {
-            super::retry::precedes(&self.paths.state_dir, fallback.at, order.attempt, order.is_new)
-        });
+        let status = slots.status().map_err(|error| chain(&error))?;
         let path = self.paths.state_dir.join(SECOND_START);
         let attempt = encode_second_start(order.attempt);
         let has_started_twice =
             std::fs::read_to_string(&path).is_ok_and(|last| last.starts_with(&attempt));
+        // An order that retries a fallback stays new after a restart, until its own trial fails.
+        let is_new = status.fallback.as_ref().map_or(order.is_new, |fallback| {
+            super::retry::precedes(&self.paths.state_dir, fallback.at, order.attempt, order.is_new)
+        });
+        let order = &UpgradeOrder { is_new, ..order.clone() };
         let action = next(order, &status, TrialState { readiness, has_started_twice });
         match &action {
             Action::StartAgain => {

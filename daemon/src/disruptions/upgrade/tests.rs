@@ -30,7 +30,7 @@ fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> BootStatus {
     }
 }
 
-fn order(is_accepted: bool) -> UpgradeOrder {
+fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
     let deadline = Duration::from_mins(5);
     UpgradeOrder {
         attempt: (1, 1),
@@ -38,7 +38,7 @@ fn order(is_accepted: bool) -> UpgradeOrder {
         permission: Drain::Done,
         release: release(2).digest,
         is_rollback: false,
-        is_new: false,
+        is_new,
         verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
         starts_twice: false,
         deadline,
@@ -51,7 +51,7 @@ const READY: TrialState = TrialState { readiness: TrialReadiness::Ready, has_sta
 #[test]
 fn a_drain_holds_back_the_installation_and_nothing_after_it() {
     for drain in [DisruptionProgress::Working, DisruptionProgress::Failed("no".into())] {
-        let order = UpgradeOrder { drain: drain.clone(), ..order(true) };
+        let order = UpgradeOrder { drain: drain.clone(), ..order(false, true) };
         assert_eq!(next(&order, &status(1, BootPhase::Good, None), READY), Action::Report(drain));
         let on_trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
         assert_eq!(next(&order, &on_trial, READY), Action::Confirm);
@@ -60,7 +60,7 @@ fn a_drain_holds_back_the_installation_and_nothing_after_it() {
 
 #[test]
 fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
-    let order = UpgradeOrder { starts_twice: true, ..order(true) };
+    let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
     let next = |attempts_left, trial| {
         next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
     };
@@ -75,7 +75,7 @@ fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
 fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
     let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
     let deferred = TrialState { readiness: TrialReadiness::OtherNodeWaits, ..READY };
-    let accepted = UpgradeOrder { starts_twice: true, ..order(true) };
+    let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
     assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
     let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
     assert_eq!(next(&rejected, &trial, deferred), Action::Report(DisruptionProgress::Working));
@@ -87,19 +87,19 @@ fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() 
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
     let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
     let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
-    assert_eq!(upgrades.copy(order(false)).now_or_never(), None);
+    assert_eq!(upgrades.copy(order(true, false)).now_or_never(), None);
     assert_eq!(upgrades.check_upgrade(release(2).digest, None).now_or_never(), None);
 }
 
 #[test]
 fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
     let next = |order, status: &BootStatus| next(order, status, READY);
-    let (open, accepted) = (order(false), order(true));
-    assert_eq!(next(&open, &status(1, BootPhase::Good, None)), Action::Install);
+    let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
+    assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
     let waits = BootPhase::WaitsForRestart { to: release(2) };
-    assert_eq!(next(&open, &status(1, waits, None)), Action::Restart);
+    assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
     let trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
-    assert_eq!(next(&open, &trial), Action::Report(DisruptionProgress::Done));
+    assert_eq!(next(&old, &trial), Action::Report(DisruptionProgress::Done));
     assert_eq!(next(&accepted, &trial), Action::Confirm);
     assert_eq!(
         next(&accepted, &status(2, BootPhase::Good, None)),
@@ -108,9 +108,10 @@ fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it()
 
     let failed = status(1, BootPhase::Good, Some(2));
     let reason = "it returned to 0.1.0: it ended 3 times".to_owned();
-    assert_eq!(next(&open, &failed), Action::Report(DisruptionProgress::Failed(reason)));
+    assert_eq!(next(&old, &failed), Action::Report(DisruptionProgress::Failed(reason)));
+    assert_eq!(next(&new, &failed), Action::Install, "an operator tries it again");
     let other = status(1, BootPhase::Good, Some(3));
-    assert_eq!(next(&open, &other), Action::Install, "another release has failed");
+    assert_eq!(next(&old, &other), Action::Install, "another release has failed");
 }
 
 #[test]
