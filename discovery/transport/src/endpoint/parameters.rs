@@ -3,7 +3,7 @@
 //!
 //! Other bounds on strangers:
 //! - bytes of one message: `MAX_HELLO_MESSAGE` in `muster_types::limits`;
-//! - HTTP/2 (calls at a time, window, header list): `Http2Limits::HELLO` in `rpc/http2.rs`;
+//! - HTTP/2 (calls at a time, window, header list, bytes per poll): `Http2Limits::HELLO` in `rpc/http2.rs`;
 //! - calls before the proof: `hello/session.rs`;
 //! - handshakes, failed proofs and sessions, per source and in total: `limits` of this crate.
 

@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tonic::Status;
 
 use crate::endpoint::close::{CloseCode, DisconnectReason};
-use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect, stream};
+use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect};
 
 /// Stream of the connection that a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl PeerConnection {
                     DisconnectReason::of(&e).status(self.connection.remote_address())
                 })?;
             send.set_priority(priority).map_err(|e| unavailable(&e))?;
-            let sender = connect(stream(send, receive), limits, self.tasks.clone())
+            let sender = connect((send, receive), limits, self.tasks.clone())
                 .await
                 .map_err(|e| unavailable(&e))?;
             Ok::<_, Status>(StreamChannel { sender, connection: self.connection.clone() })

@@ -10,7 +10,7 @@ use http_body_util::Limited;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_types::error::chain;
-use tokio::io::Join;
+use tokio::io::{AsyncRead, AsyncWrite, Join};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
@@ -19,16 +19,18 @@ use tower::Service as _;
 use tower::util::BoxCloneSyncService;
 
 use super::deadline::RpcDeadline;
+use crate::cooperative::CooperativeReader;
 use crate::endpoint::close::DisconnectReason;
-
-/// One stream, in the form that HTTP/2 needs.
-pub(crate) type QuicStreamIo = TokioIo<Join<quinn::RecvStream, quinn::SendStream>>;
 
 /// Sending half of a client connection: cheap to clone, one per lane.
 pub(crate) type Http2Sender = hyper::client::conn::http2::SendRequest<Body>;
 
-pub(crate) fn stream(send: quinn::SendStream, receive: quinn::RecvStream) -> QuicStreamIo {
-    TokioIo::new(tokio::io::join(receive, send))
+/// Returns one stream in the form that HTTP/2 needs.
+fn stream<W: AsyncWrite, R: AsyncRead + Unpin>(
+    (send, receive): (W, R),
+    limits: Http2Limits,
+) -> TokioIo<Join<CooperativeReader<R>, W>> {
+    TokioIo::new(tokio::io::join(CooperativeReader::new(receive, limits.quantum), send))
 }
 
 /// Runs the background tasks of HTTP/2 and ends them with the connection.
@@ -66,13 +68,20 @@ pub(crate) struct Http2Limits {
     total_window: u32,
     /// Bytes of a reply that may wait unsent.
     unsent: usize,
+    /// Bytes that are parsed before other tasks run. Strangers may have hundreds of streams.
+    quantum: u64,
 }
 
 impl Http2Limits {
     pub(crate) const HELLO: Self =
-        Self { calls: 4, window: 64 << 10, total_window: 64 << 10, unsent: 64 << 10 };
-    pub(crate) const NODE: Self =
-        Self { calls: 128, window: 1 << 20, total_window: 1 << 20, unsent: 1 << 20 };
+        Self { calls: 4, window: 64 << 10, total_window: 64 << 10, unsent: 64 << 10, quantum: 256 };
+    pub(crate) const NODE: Self = Self {
+        calls: 128,
+        window: 1 << 20,
+        total_window: 1 << 20,
+        unsent: 1 << 20,
+        quantum: 16 << 10,
+    };
     /// For replies that are read as slowly as an operator reads: 32 of them may stand still, and the
     /// next call still gets its reply.
     pub(crate) const OPERATORS: Self =
@@ -98,7 +107,7 @@ pub(crate) trait AuthorizeCall: Clone + Send + Sync + 'static {
 
 /// Serves one stream until the peer closes it or the connection is lost.
 pub(crate) async fn serve<A: AuthorizeCall>(
-    io: QuicStreamIo,
+    halves: (impl AsyncWrite + Unpin, impl AsyncRead + Unpin),
     service: GuardedService<A>,
     limits: Http2Limits,
     tasks: Http2Executor,
@@ -111,13 +120,13 @@ pub(crate) async fn serve<A: AuthorizeCall>(
         .max_send_buf_size(limits.unsent)
         .max_header_list_size(MAX_HEADERS)
         .max_frame_size(16 << 10)
-        .serve_connection(io, service)
+        .serve_connection(stream(halves, limits), service)
         .await
 }
 
 /// Opens the client end. The connection runs in `tasks` and ends when the last sender is dropped.
 pub(crate) async fn connect(
-    io: QuicStreamIo,
+    halves: (quinn::SendStream, quinn::RecvStream),
     limits: Http2Limits,
     tasks: Http2Executor,
 ) -> hyper::Result<Http2Sender> {
@@ -128,7 +137,7 @@ pub(crate) async fn connect(
         .max_send_buf_size(limits.unsent)
         .max_header_list_size(MAX_HEADERS)
         .max_frame_size(16 << 10)
-        .handshake(io)
+        .handshake(stream(halves, limits))
         .await?;
     hyper::rt::Executor::execute(&tasks, connection);
     Ok(sender)
@@ -255,8 +264,45 @@ impl tower::Service<http::Request<Body>> for StreamChannel {
 #[cfg(test)]
 mod tests {
     use muster_pki::identity::IdentityKey;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+
+    #[derive(Clone)]
+    struct AllowAll;
+
+    impl AuthorizeCall for AllowAll {
+        fn authorize<B>(&self, request: http::Request<B>) -> Result<http::Request<B>, Box<Status>> {
+            Ok(request)
+        }
+    }
+
+    /// The bug: such floods of strangers held both threads of a leader until it was deposed.
+    #[tokio::test]
+    async fn other_tasks_run_during_a_flood_of_pings() {
+        const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0muster!!";
+        let (mut stranger, node) = tokio::io::duplex(1 << 20);
+        stranger.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+        let mut flood = PING.repeat(5_000);
+        stranger.write_all(&flood).await.unwrap();
+        let empty = tower::service_fn(|_| async { Ok(http::Response::new(Body::empty())) });
+        let service = GuardedService { service: service(empty), guard: AllowAll, timeout: None };
+        let (receive, send) = tokio::io::split(node);
+        let tasks = Http2Executor::new(CancellationToken::new());
+        let mut served = Box::pin(serve((send, receive), service, Http2Limits::HELLO, tasks));
+        let mut polls = 0;
+        let counted = std::future::poll_fn(|context| {
+            polls += 1;
+            served.as_mut().poll(context)
+        });
+        // The answers are as long as the pings.
+        tokio::select! {
+            biased;
+            answers = stranger.read_exact(&mut flood) => answers.unwrap(),
+            ended = counted => panic!("the server ended: {ended:?}"),
+        };
+        assert!(polls > 250, "5,000 pings were answered in {polls} polls");
+    }
 
     #[tokio::test]
     async fn a_call_that_hyper_never_answers_ends_with_its_connection() {
@@ -265,9 +311,9 @@ mod tests {
             muster_kit::raw_client::raw_client(b"muster-hello/1", Some(&IdentityKey::generate()));
         let connection =
             quic.connect_with(config, node.address, "muster.internal").unwrap().await.unwrap();
-        let (send, receive) = connection.open_bi().await.unwrap();
+        let io = stream(connection.open_bi().await.unwrap(), Http2Limits::HELLO);
         let tasks = Http2Executor::new(CancellationToken::new());
-        let opened = hyper::client::conn::http2::handshake(tasks, stream(send, receive));
+        let opened = hyper::client::conn::http2::handshake(tasks, io);
         let (sender, _never_polled) = opened.await.unwrap();
         connection.close(0u32.into(), b"");
         let call = StreamChannel { sender, connection }.send(http::Request::new(Body::empty()));

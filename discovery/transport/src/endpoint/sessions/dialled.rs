@@ -13,7 +13,7 @@ use crate::endpoint::close::CloseCode;
 use crate::endpoint::connections::dead_peer::{
     CHECK_INTERVAL, ConnectionCounters, DeadPeerDetector, max_silent_samples,
 };
-use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect, stream};
+use crate::endpoint::rpc::http2::{Http2Executor, Http2Limits, StreamChannel, connect};
 use crate::endpoint::tls::handshake::{CompletedHandshake, exporter};
 
 /// Session with a listener on `muster-hello/1`. It closes when dropped, and about three seconds
@@ -49,8 +49,8 @@ impl DialledSession {
         let exporter = exporter(&connection).ok_or("the session has no keying material")?;
         let stop = CancellationToken::new();
         let tasks = Http2Executor::new(stop.clone());
-        let (send, receive) = connection.open_bi().await?;
-        let sender = connect(stream(send, receive), Http2Limits::HELLO, tasks.clone()).await?;
+        let sender =
+            connect(connection.open_bi().await?, Http2Limits::HELLO, tasks.clone()).await?;
         hyper::rt::Executor::execute(&tasks, close_when_silent(connection.clone()));
         let channel = StreamChannel { sender, connection: connection.clone() };
         let binding = ChannelBinding { exporter, dialer: me, listener: peer.public_key };

@@ -12,7 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::endpoint::auth::{PeerRejection, PreAuthService, SessionAuthorizer};
 use crate::endpoint::rpc::guard::{HelloGuard, NodeGuard};
 use crate::endpoint::rpc::http2::{
-    AuthorizeCall, GrpcHandler, GuardedService, Http2Executor, Http2Limits, serve, stream,
+    AuthorizeCall, GrpcHandler, GuardedService, Http2Executor, Http2Limits, serve,
 };
 use crate::endpoint::tls::trust::ClusterTrust;
 
@@ -80,12 +80,12 @@ async fn accept_streams<A: ConnectionGuard>(
     tasks: Http2Executor,
 ) {
     let connection = service.guard.connection().clone();
-    while let Ok((send, receive)) = connection.accept_bi().await {
+    while let Ok(halves) = connection.accept_bi().await {
         let (service, tasks) = (service.clone(), tasks.clone());
         let executor = tasks.clone();
         let remote = connection.remote_address();
         hyper::rt::Executor::execute(&executor, async move {
-            if let Err(error) = serve(stream(send, receive), service, limits, tasks).await {
+            if let Err(error) = serve(halves, service, limits, tasks).await {
                 tracing::debug!(%remote, error = chain(&error), "stream ended");
             }
         });
