@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_pki::operator::operator_key_of;
 use muster_pki::tls::PeerError;
 use muster_state::OperatorOrigin;
-use muster_transport::cooperative::CooperativeReader;
+use muster_transport::cooperative::CooperativeStream;
 use muster_transport::limits::{ConcurrencyLimiter, ConcurrencyPermit, SourceAddress};
 use muster_types::error::chain;
 use muster_types::{OperatorKey, OperatorRole};
@@ -53,7 +53,7 @@ const READ_QUANTUM: u64 = 4 << 10;
 /// An operator's connection.
 #[derive(Debug)]
 pub struct OperatorStream {
-    stream: CooperativeReader<TlsStream<TcpStream>>,
+    stream: CooperativeStream<TlsStream<TcpStream>>,
     peer: OperatorPeer,
     _permit: OperatorPermit,
 }
@@ -158,7 +158,7 @@ pub(super) async fn listen(
             let Some(permit) = role_of(&key).and_then(|role| limiter.try_acquire(key, role)) else {
                 return debug!(%remote, %key, "too many connections of operators");
             };
-            let stream = CooperativeReader::new(stream, READ_QUANTUM);
+            let stream = CooperativeStream::new(stream, READ_QUANTUM);
             let stream =
                 OperatorStream { stream, peer: OperatorPeer { key, remote }, _permit: permit };
             ready.send(Ok(stream)).await.ok(); // the server has stopped
@@ -211,15 +211,15 @@ impl AsyncWrite for OperatorStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(self.stream.get_mut()).poll_write(cx, bytes)
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.stream.get_mut()).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.stream.get_mut()).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -19,18 +19,18 @@ use tower::Service as _;
 use tower::util::BoxCloneSyncService;
 
 use super::deadline::RpcDeadline;
-use crate::cooperative::CooperativeReader;
+use crate::cooperative::CooperativeStream;
 use crate::endpoint::close::DisconnectReason;
 
 /// Sending half of a client connection: cheap to clone, one per lane.
 pub(crate) type Http2Sender = hyper::client::conn::http2::SendRequest<Body>;
 
 /// Returns one stream in the form that HTTP/2 needs.
-fn stream<W: AsyncWrite, R: AsyncRead + Unpin>(
+fn stream<W: AsyncWrite + Unpin, R: AsyncRead + Unpin>(
     (send, receive): (W, R),
     limits: Http2Limits,
-) -> TokioIo<Join<CooperativeReader<R>, W>> {
-    TokioIo::new(tokio::io::join(CooperativeReader::new(receive, limits.quantum), send))
+) -> TokioIo<CooperativeStream<Join<R, W>>> {
+    TokioIo::new(CooperativeStream::new(tokio::io::join(receive, send), limits.quantum))
 }
 
 /// Runs the background tasks of HTTP/2 and ends them with the connection.
