@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::api::hello::{HelloService, JoinLimiter, audit, rejection_queue};
+use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
 use crate::api::instances::CallerInstances;
 use crate::api::node::NodeService;
 use crate::api::node_calls::NodeCalls;
@@ -155,13 +155,13 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         birth_fields: prepared.birth_fields(),
         rejections: rejections.clone(),
         joins: JoinLimiter::default(),
+        token_validity: TokenValidityCache::default(),
     });
     let handler = Arc::clone(&hello_handler) as Arc<dyn HelloHandler>;
     let hello_service = hello::AuthenticatingHelloServer::new(handler).service();
-    let node_service = node_server(&node_calls);
+    let node_service = service(node_server(&node_calls));
     let quic = quic.with_rejections(rejections);
-    endpoint_tasks
-        .spawn("endpoint", quic.run(hello_service, service(node_service), stop_endpoint.clone()));
+    endpoint_tasks.spawn("endpoint", quic.run(hello_service, node_service, stop_endpoint.clone()));
 
     let lock = Arc::clone(&prepared.state);
     let member = MemberRuntime {

@@ -259,10 +259,12 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
     };
     assert!(!accepts(&lab, 4, &lab.token).await, "it has received no view yet");
     tell().await;
-    assert!(accepts(&lab, 4, &lab.token).await);
-    let session = dial(&lab, 5, 4).await?;
-    session.prove(&lab.token).await?;
-    let outcome = session.client().join(me(&lab, 5, "n6", Role::Worker)).await?.into_inner();
+    let outcome = until("the worker accepts the token", async || {
+        let session = dial(&lab, 5, 4).await.ok()?;
+        session.prove(&lab.token).await.ok()?;
+        Some(session.client().join(me(&lab, 5, "n6", Role::Worker)).await.ok()?.into_inner())
+    })
+    .await;
     let Some(join_reply::Outcome::Redirect(redirect)) = outcome.outcome else {
         panic!("a worker admitted a node: {outcome:?}")
     };
@@ -286,6 +288,40 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
         let unproven = other.prove_with(lab.token.id(), &Token::generate().verifier()).await;
         assert!(matches!(unproven, Err(ProveError::Rejected { .. })), "{unproven:?}");
     }
+    Ok(())
+}
+
+/// The bug: a worker accepted its own token by its last view, however old that was.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_with_an_old_view_honours_no_revoked_token() -> Test {
+    let lab = lab().await;
+    lab.admit(4).await;
+    let state = lab.group(0).catch_up().await?;
+    lab.nodes[4].status.set_cluster_view(Arc::new(view::cluster_view(&state)));
+    let until_answer = async |what: &str, fits: fn(Result<(), ProveError>) -> bool| {
+        until(what, async || {
+            fits(dial(&lab, 5, 4).await.ok()?.prove(&lab.token).await).then_some(())
+        })
+        .await;
+    };
+    lab.isolate(0);
+    until_answer("a majority confirms the token", |proved| proved.is_ok()).await;
+    lab.isolate(1);
+    until_answer("a minority does not", |proved| {
+        matches!(proved, Err(ProveError::Undecided { .. }))
+    })
+    .await;
+    lab.heal(0);
+    lab.heal(1);
+    until("the token is revoked", async || {
+        let revoke = RevokeToken { token: lab.token.id().clone(), by: AuditActor::Cluster };
+        lab.group(2).propose(Command::RevokeToken(revoke)).await.ok()
+    })
+    .await;
+    until_answer("the worker refuses it", |proved| {
+        matches!(proved, Err(ProveError::Refused { .. }))
+    })
+    .await;
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! admits nodes.
 
 mod admission;
+mod own_token;
 mod redirect;
 mod rejections;
 mod strangers;
@@ -28,6 +29,7 @@ use tracing::debug;
 
 pub use admission::JoinLimiter;
 use admission::admission_reply;
+pub use own_token::{TokenValidityCache, token_validity};
 pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
 
@@ -59,6 +61,8 @@ pub struct HelloService {
     pub rejections: mpsc::Sender<PeerRejection>,
     /// Limits how often a member changes its entry by joining again.
     pub joins: JoinLimiter,
+    /// On a worker: the control plane's last answer about `token`.
+    pub token_validity: TokenValidityCache,
 }
 
 /// Stage of this node, as far as it decides how hello calls are answered.
@@ -205,7 +209,11 @@ impl HelloHandler for HelloService {
                 (Role::ControlPlane, _) => own().filter(|_| self.is_at_genesis()),
                 (Role::Worker, None) => None,
                 (Role::Worker, Some(cluster_view)) => {
-                    own().filter(|_| cluster_view.token_ids.iter().any(|id| id == token.as_str()))
+                    let is_listed = cluster_view.token_ids.iter().any(|id| id == token.as_str());
+                    match own() {
+                        Some(own) if is_listed && self.is_own_token_valid().await? => Some(own),
+                        _ => None,
+                    }
                 }
             },
         })

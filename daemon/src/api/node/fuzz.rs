@@ -31,18 +31,22 @@ fn kind(number: u8, body: Vec<u8>) -> Vec<u8> {
     [vec![number], body].concat()
 }
 
+fn wrong_proof() -> CheckProofRequest {
+    CheckProofRequest {
+        validity_only: false,
+        token_id: "abcdefghij".to_owned(),
+        proof: vec![1; 32],
+        exporter: vec![2; 32],
+        dialer: vec![3; 32],
+    }
+}
+
 #[test]
 fn node_request() {
     let forward = ForwardRequest {
         method: "NodeStatus".to_owned(),
         request: vec![8, 1],
         operator: vec![1; 32],
-    };
-    let check = CheckProofRequest {
-        token_id: "abcdefghij".to_owned(),
-        proof: vec![1; 32],
-        exporter: vec![2; 32],
-        dialer: vec![3; 32],
     };
     let event = RecordEventRequest { event: encode(&ObservedEvent::NodeDown), nonce: 1 };
     let seeds = [
@@ -52,7 +56,7 @@ fn node_request() {
         kind(3, ReportRequest { instance: 7, received: 8, ..Default::default() }.encode_to_vec()),
         kind(4, forward.encode_to_vec()),
         kind(5, ProposeReply::default().encode_to_vec()),
-        kind(7, check.encode_to_vec()),
+        kind(7, wrong_proof().encode_to_vec()),
         kind(9, event.encode_to_vec()),
         kind(8, DisruptRequest { rollout: 1, instance: 7, ..Default::default() }.encode_to_vec()),
     ];

@@ -37,7 +37,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use view_stream::{ViewCache, Watcher};
 
-use super::hello::redirect_for;
+use super::hello::{redirect_for, token_validity};
 use super::node_calls::NodeCalls;
 use super::node_status::NodeStatusProvider;
 use super::slot_request;
@@ -429,9 +429,12 @@ impl Node for NodeService {
         request: Request<CheckProofRequest>,
     ) -> Result<Response<ProveReply>, Status> {
         let worker = RpcCaller::of(&request)?.public_key;
-        let state = self.group().await?.state();
+        let (group, request) = (self.group().await?, request.into_inner());
+        if request.validity_only {
+            return token_validity(&group, &request.token_id).await.map(Response::new);
+        }
         let trust = Arc::clone(&self.node_status.trust.borrow());
-        let answer = redirect_for(&state, &trust, worker, &request.into_inner());
+        let answer = redirect_for(&group.state(), &trust, worker, &request);
         answer.map(Response::new).ok_or_else(|| Status::not_found(""))
     }
 

@@ -15,7 +15,7 @@ use muster_transport::endpoint::{self, ClusterTrust, Endpoint, EndpointOptions, 
 use muster_transport::hello;
 use muster_types::wire::MAX_MESSAGE;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
-use musterd::api::hello::{HelloService, JoinLimiter};
+use musterd::api::hello::{HelloService, JoinLimiter, TokenValidityCache};
 use musterd::api::instances::CallerInstances;
 use musterd::api::node::NodeService;
 use musterd::api::node_calls::NodeCalls;
@@ -113,6 +113,7 @@ impl LabNode {
             birth_fields: BTreeMap::new(),
             rejections,
             joins: JoinLimiter::default(),
+            token_validity: TokenValidityCache::default(),
         });
         let node = NodeServer::new(NodeService::new(node_calls))
             .max_decoding_message_size(MAX_MESSAGE)
