@@ -52,7 +52,7 @@ fn view() {
             assert_eq!(*id, muster_pki::identity::node_id(&peer.public_key));
             assert!(peer.addresses.len() <= 16, "{peer:?}");
         }
-        assert_eq!(directory(&peers(&known)), known);
+        assert_eq!(directory(&peers(known.values().map(Arc::as_ref))), known);
         let received = received.expect("the generated decoder accepts it");
         assert_eq!(received.registry, known);
         assert_eq!(received.view, ClusterView { members: Vec::new(), ..view });

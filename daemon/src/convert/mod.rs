@@ -64,15 +64,15 @@ fn parse_peer(message: &WirePeer) -> Option<DirectoryEntry> {
     })
 }
 
-/// Converts a directory to messages.
-pub fn peers(directory: &MemberDirectory) -> Vec<WirePeer> {
-    let peer = |peer: &Arc<DirectoryEntry>| WirePeer {
+/// Converts members to messages.
+pub fn peers<'a>(members: impl Iterator<Item = &'a DirectoryEntry>) -> Vec<WirePeer> {
+    let peer = |peer: &DirectoryEntry| WirePeer {
         public_key: peer.public_key.to_vec(),
         name: peer.name.to_string(),
         role: NodeRole::from(peer.role).into(),
         addresses: address_strings(&peer.addresses),
     };
-    directory.values().map(peer).collect()
+    members.map(peer).collect()
 }
 
 /// Returns the control-plane members as hints, for a peer that called the wrong node.

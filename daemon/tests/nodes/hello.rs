@@ -406,3 +406,16 @@ async fn the_reply_to_a_join_lists_no_other_worker() -> Test {
     assert_eq!(names, ["n1", "n2", "n3", "n6"]);
     Ok(())
 }
+
+/// The same for the first contact of an operator.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_anchor_lists_no_worker() -> Test {
+    let lab = lab().await;
+    lab.admit(4).await;
+    let session = dial(&lab, 5, 0).await?;
+    session.prove(&lab.token).await?;
+    let peers = session.client().anchor(AnchorRequest {}).await?.into_inner().peers;
+    let is_listed = |name: &str| peers.iter().any(|peer| peer.name == name);
+    assert!(is_listed("n2") && !is_listed("n5"), "{peers:?}");
+    Ok(())
+}

@@ -347,7 +347,7 @@ impl HelloHandler for HelloService {
             cluster_id,
             cluster_name,
             machine_authorities: authorities,
-            peers: convert::peers(&trust.directory),
+            peers: convert::peers(trust.control_plane().map(|(_, peer)| peer)),
         })
     }
 
