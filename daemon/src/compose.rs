@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use muster_formation::FormationError;
 use muster_formation::birth::failpoint::FailPointHook;
+use muster_formation::planner::JoinOnlyReason;
 use muster_init::logs::ProcessLog;
 use muster_services::node::node_server::NodeServer;
 use muster_sources::{self, DiscoverySources, mdns};
@@ -278,7 +279,11 @@ fn formation(
         token_id: prepared.token.id.to_string(),
         expect: usize::from(config.cluster.expect),
         founders: config.cluster.founders.clone(),
-        is_join_only: node_reset::was_reset(prepared.state.path()),
+        join_only: if prepared.token.id.is_join_only() {
+            Some(JoinOnlyReason::CreatedToken)
+        } else {
+            node_reset::was_reset(prepared.state.path()).then_some(JoinOnlyReason::Reset)
+        },
         birth_fields: prepared.birth_fields(),
         feature_level: muster_state::feature_level::SUPPORTED,
         wall_clock: clock::now_millis,

@@ -25,6 +25,8 @@ use crate::key::random;
 
 /// Length of a token id, in characters.
 const ID_LEN: usize = 10;
+/// Beginning of the id of a token that founds no cluster. Older nodes read it as any other id.
+const JOIN_PREFIX: &str = "join";
 /// Length of the secret, in characters of five bits.
 const SECRET_LEN: usize = 32;
 /// Fewest characters with at least 128 bits.
@@ -48,6 +50,16 @@ pub struct TokenIdError {
 impl TokenId {
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns true if the token was made for a cluster that exists.
+    pub fn is_join_only(&self) -> bool {
+        self.0.starts_with(JOIN_PREFIX)
+    }
+
+    fn generate() -> Self {
+        let id = random::<ID_LEN>().map(|byte| char::from(ALPHABET[usize::from(byte % 32)]));
+        Self(id.iter().collect())
     }
 }
 
@@ -134,10 +146,24 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// Generates a new token from the kernel's randomness.
+    /// Generates a token that can found a cluster, from the kernel's randomness.
     pub fn generate() -> Self {
-        let id = random::<ID_LEN>().map(|byte| char::from(ALPHABET[usize::from(byte % 32)]));
-        let id = TokenId(id.iter().collect());
+        loop {
+            let id = TokenId::generate();
+            if !id.is_join_only() {
+                return Self::with_new_secret(&id);
+            }
+        }
+    }
+
+    /// Generates a token for a cluster that exists. Its holders never found one.
+    pub fn generate_join_only() -> Self {
+        let mut id = TokenId::generate();
+        id.0.replace_range(..JOIN_PREFIX.len(), JOIN_PREFIX);
+        Self::with_new_secret(&id)
+    }
+
+    fn with_new_secret(id: &TokenId) -> Self {
         loop {
             let token = Self { id: id.clone(), secret: random() };
             if has_enough_distinct(token.expose_secret().as_bytes()) {

@@ -109,7 +109,7 @@ impl TokenCommand {
 
 impl Create {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let token = Token::generate();
+        let token = Token::generate_join_only();
         let message = CreateTokenRequest {
             id: token.id().to_string(),
             verifier: token.verifier().to_bytes().to_vec(),

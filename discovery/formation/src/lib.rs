@@ -56,8 +56,8 @@ pub struct FormationSettings {
     pub expect: usize,
     /// The names of the founders if the config lists them; otherwise empty.
     pub founders: Vec<NodeName>,
-    /// This node was a member of a cluster before, and takes part in no birth.
-    pub is_join_only: bool,
+    /// Set if this node takes part in no birth.
+    pub join_only: Option<planner::JoinOnlyReason>,
     /// The birth fields by path; public values only.
     pub birth_fields: BTreeMap<String, String>,
     /// Highest feature level of the replicated state that this node supports.
@@ -150,7 +150,7 @@ pub fn prepare<N: PeerDialer>(
     network: N,
     discovery: DiscoveryInputs,
 ) -> Result<(Formation, FormationTask<N>), FormationError> {
-    let FormationSettings { identity, name, role, mut addresses, token_id, is_join_only, .. } =
+    let FormationSettings { identity, name, role, mut addresses, token_id, join_only, .. } =
         settings;
     let FormationSettings {
         expect, founders, birth_fields, feature_level, wall_clock, hook, ..
@@ -175,7 +175,7 @@ pub fn prepare<N: PeerDialer>(
     };
     let birth = driver::BirthDriver::new(config, identity, store, hook)?;
     let planner = FormationPlanner::new(
-        LocalCandidate { candidate, expect, founders, is_join_only },
+        LocalCandidate { candidate, expect, founders, join_only },
         Instant::now().into_std(),
     );
     let (requests, inbox) = mpsc::channel(INBOX);

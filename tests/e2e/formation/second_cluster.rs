@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
-use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, LabHost, scenario, until};
+use muster_tests::{
+    ClusterPlan, DiscoveryMethod, LabCluster, LabHost, eventually, scenario, until,
+};
 use muster_types::ClusterId;
 
 /// Time for two clusters to meet, or to be forgotten: each greets strangers twice a minute.
@@ -119,6 +121,38 @@ fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
             let health = cluster.ctl_at("cp-1", &["health"]).map_err(|e| format!("{e:#}"))?;
             if health.code == Some(0) { Ok(()) } else { Err(health.out) }
         })?;
+        Ok(())
+    });
+}
+
+/// The bug: mDNS names only nodes of the same token. So machines with a created token saw no member, and founded a
+/// cluster of their own.
+#[test]
+fn a_created_token_founds_no_cluster() {
+    scenario("created-token", |lab| {
+        let plan = ClusterPlan::of(2).expect(1).discovery(DiscoveryMethod::Mdns);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
+        cluster.start("cp-1")?;
+        cluster.until_healthy()?;
+        let token = cluster.run("token create --role control-plane")?.success()?;
+        let mut document = cluster.document()?;
+        document["machine"]["token"] = token.trim().into();
+        let file = cluster.node("cp-2").host.dir().join("node.yaml");
+        cluster.write_config(&file, &document)?;
+        cluster.start_with("cp-2", &file, &[])?;
+        eventually("cp-2 to decide", || {
+            let log = std::fs::read_to_string(file.with_file_name("musterd.log"))?;
+            ensure!(log.contains("founds none") || log.contains("belongs to a cluster"), "{log}");
+            Ok(())
+        })?;
+
+        cluster.stop("cp-2")?;
+        let member = cluster.node("cp-1").host.address();
+        document["machine"]["discovery"] = serde_json::json!({"static": [member]});
+        cluster.write_config(&file, &document)?;
+        cluster.start_with("cp-2", &file, &[])?;
+        let found = clusters(&cluster, &["cp-1", "cp-2"])?;
+        ensure!(found.len() == 1, "two clusters: {found:?}");
         Ok(())
     });
 }

@@ -7,14 +7,11 @@ use std::time::{Duration, Instant};
 use muster_types::{NodeId, Role};
 
 use super::{
-    ALONE_DELAY, BOUND_PEER_GRACE, FormationAction, FormationPlanner, KnownCandidate,
-    LocalCandidate, PEER_TTL, RANK_DELAY, STABLE_TIME,
+    ALONE_DELAY, BOUND_PEER_GRACE, FormationAction, FormationPlanner, JoinOnlyReason,
+    KnownCandidate, LocalCandidate, PEER_TTL, RANK_DELAY, STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Founder};
 use crate::candidate::{CandidateCommitment, FormationCandidate};
-
-/// A node that cannot reach its former cluster would found a second one with the same token.
-const JOIN_ONLY: &str = "a cluster to join: this node was reset; to found a new one, delete `join-only` in its state directory, and restart it";
 
 impl FormationPlanner {
     /// Decides on the next step while nothing is promised.
@@ -48,7 +45,9 @@ impl FormationPlanner {
             return wait(reason, None);
         }
         if self.own.candidate.role == Role::Worker {
-            let again = self.living_cluster(now);
+            let is_created = self.own.join_only == Some(JoinOnlyReason::CreatedToken);
+            let again =
+                self.living_cluster(now).or_else(|| self.join_only().filter(|_| is_created));
             let cluster = || format!("a cluster to join{}", self.unreachable_addresses());
             return wait(again.unwrap_or_else(cluster), None);
         }
@@ -68,10 +67,22 @@ impl FormationPlanner {
     pub fn birth_obstacle(&self, now: Instant) -> Option<String> {
         self.duplicate_identity(now)
             .or_else(|| self.living_cluster(now))
-            .or_else(|| self.own.is_join_only.then(|| JOIN_ONLY.to_owned()))
+            .or_else(|| self.join_only())
             .or_else(|| self.unset_clock())
             .or_else(|| self.clock_difference(now))
             .or_else(|| self.too_many_candidates(now))
+    }
+
+    fn join_only(&self) -> Option<String> {
+        let reason = match self.own.join_only? {
+            JoinOnlyReason::Reset => {
+                "this node was reset; to found a new one, delete `join-only` in its state directory, and restart it"
+            }
+            JoinOnlyReason::CreatedToken => {
+                "a token of `musterctl token create` founds none; machine.discovery.static or .dns must name a member"
+            }
+        };
+        Some(format!("a cluster to join: {reason}{}", self.unreachable_addresses()))
     }
 
     /// With twice as many candidates as founders, two disjoint sets of them could each found a cluster.

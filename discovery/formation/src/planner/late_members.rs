@@ -64,7 +64,7 @@ fn run(timing: Timing) -> Outcome {
         candidate: all[0].clone(),
         expect: 3,
         founders: Vec::new(),
-        is_join_only: false,
+        join_only: None,
     };
     let mut planner = FormationPlanner::new(own, start);
     let mut member = all[MEMBER].clone();

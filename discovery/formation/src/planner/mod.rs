@@ -67,6 +67,15 @@ pub struct KnownCandidate {
     bound_since: Option<Instant>,
 }
 
+/// Evidence that this node's cluster exists, even if it is out of reach. A birth would found a second one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinOnlyReason {
+    /// This node was a member before.
+    Reset,
+    /// Its token comes from `musterctl token create`.
+    CreatedToken,
+}
+
 /// This node's own parameters for a birth.
 #[derive(Debug, Clone)]
 pub struct LocalCandidate {
@@ -75,8 +84,8 @@ pub struct LocalCandidate {
     pub expect: usize,
     /// The names of the founders if the config lists them, otherwise empty.
     pub founders: Vec<NodeName>,
-    /// This node was a member of a cluster before, and takes part in no birth.
-    pub is_join_only: bool,
+    /// Set if this node takes part in no birth.
+    pub join_only: Option<JoinOnlyReason>,
 }
 
 impl LocalCandidate {

@@ -83,8 +83,7 @@ mod tests {
     /// Machine `me` of three, with 64 hints.
     fn planner(me: usize, role: Role, now: Instant) -> FormationPlanner {
         let candidate = FormationCandidate { role, ..candidates(3).remove(me) };
-        let own =
-            LocalCandidate { candidate, expect: 3, founders: Vec::new(), is_join_only: false };
+        let own = LocalCandidate { candidate, expect: 3, founders: Vec::new(), join_only: None };
         let mut planner = FormationPlanner::new(own, now);
         planner.on_hints(&(100..164).map(address).collect(), now);
         planner

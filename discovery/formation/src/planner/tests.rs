@@ -67,7 +67,7 @@ impl Scenario {
             candidate: all[me].clone(),
             expect: 3,
             founders: Vec::new(),
-            is_join_only: false,
+            join_only: None,
         };
         let mut planner = FormationPlanner::new(own, start);
         planner.on_search_answered(u64::MAX);

@@ -378,7 +378,7 @@ impl Machine {
             expect,
             founders: founders.into_iter().map(|n| name(n).parse().unwrap()).collect(),
             birth_fields: fields,
-            is_join_only: false,
+            join_only: None,
             feature_level: FeatureLevel::FIRST,
             wall_clock,
             hook,

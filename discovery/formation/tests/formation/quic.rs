@@ -109,7 +109,7 @@ impl Node {
             expect: 3,
             founders: Vec::new(),
             birth_fields: BTreeMap::new(),
-            is_join_only: false,
+            join_only: None,
             feature_level: FeatureLevel::FIRST,
             wall_clock: || UnixMillis::from_millis(3_000_000_000_000),
             hook: FailPointHook::noop(),

@@ -79,6 +79,6 @@ fn a_node_that_was_reset_takes_part_in_no_birth() {
     scenario.reaches(&[1, 2], MET);
     let now = scenario.start + MET;
     assert_eq!(scenario.planner.birth_obstacle(now), None);
-    scenario.planner.own.is_join_only = true;
+    scenario.planner.own.join_only = Some(crate::planner::JoinOnlyReason::Reset);
     assert!(scenario.planner.birth_obstacle(now).unwrap().contains("was reset"));
 }
