@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::prepare::AddressSelection;
-use crate::status::{NodeLifecycleStage, StatusWriter};
+use crate::status::StatusWriter;
 
 /// Inputs and outputs of the task.
 #[derive(Debug)]
@@ -38,8 +38,8 @@ impl AddressWatcher {
                 let machine = found.borrow_and_update().clone();
                 let bound = self.addresses.bound(&machine);
                 self.sources.set_own_addresses(bound.chain(own.announced.clone()).collect());
-                let is_member =
-                    self.status.reader().get(|node| node.stage == NodeLifecycleStage::Member);
+                // Also while a member starts, before its tasks run.
+                let is_member = self.status.reader().get(|node| node.cluster.is_some());
                 let routes = RouteSourceAddresses::toward(self.peers());
                 let now = self.addresses.after_change(&machine, &routes, &own, is_member);
                 if let Some(now) = now.filter(|now| *now != own) {

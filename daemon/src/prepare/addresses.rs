@@ -63,6 +63,28 @@ impl Rule {
         facts::best_address(&found, kept, routes, scope)
     }
 
+    /// Returns an address of the family that this node must use, if that is known. The socket keeps its family, and
+    /// the machine may get an address of the other one first.
+    fn family(&self, kept: Option<IpAddr>, static_peers: &[IpAddr]) -> Option<IpAddr> {
+        let is_allowed = |ip: &IpAddr| {
+            if self.configured.is_empty() {
+                self.subnets.is_empty()
+                    || self.subnets.iter().any(|of| of.is_ipv6() == ip.is_ipv6())
+            } else {
+                self.configured.iter().any(|of| of.is_ipv6() == ip.is_ipv6())
+            }
+        };
+        let of_all = |all: &[IpAddr]| {
+            all.first()
+                .copied()
+                .filter(|first| all.iter().all(|ip| ip.is_ipv6() == first.is_ipv6()))
+        };
+        [of_all(&self.configured), kept, of_all(static_peers)]
+            .into_iter()
+            .flatten()
+            .find(is_allowed)
+    }
+
     /// Returns the addresses to announce. While this node looks for a cluster, it also announces the
     /// `former` ones that it still has: other nodes may know only those.
     fn announced(
@@ -156,7 +178,7 @@ pub(super) fn choose(
     let network = &config.network;
     let configured = given.map_or_else(|| network.addresses.clone(), |address| vec![address]);
     let rule = Rule { configured, subnets: network.subnets.clone(), port: network.port };
-    let found = facts::addresses()
+    let mut found = facts::addresses()
         .map_err(|error| FatalError::Missing(muster_types::error::chain(&error)))?;
     let directory = member.map(|(me, membership)| (me, membership.directory()));
     let own = directory.as_ref().and_then(|(me, directory)| directory.get(me));
@@ -168,6 +190,9 @@ pub(super) fn choose(
         let ip = || peer.parse().ok().map(|ip| SocketAddr::new(ip, network.port));
         peer.parse().ok().or_else(ip)
     });
+    let static_peers: Vec<_> = configured_peers.clone().map(|peer: SocketAddr| peer.ip()).collect();
+    let family = rule.family(kept, &static_peers);
+    found.retain(|own| family.is_none_or(|family| family.is_ipv6() == own.address.is_ipv6()));
     let peers = members.copied().take(MAX_PEERS).chain(configured_peers);
     // Another machine may announce an address that this one has, too.
     let peers = peers.filter(|peer| !found.iter().any(|own| own.address == peer.ip()));
@@ -176,12 +201,16 @@ pub(super) fn choose(
         None => rule.local(&found, kept, &RouteSourceAddresses::toward(peers)),
     };
     let local = local.ok_or_else(|| {
-        StartupBlocker::Awaited(
-            "an address that other nodes can reach: this machine has only loopback and link-local \
+        let over = match family {
+            Some(IpAddr::V4(_)) => " over IPv4 (machine.network can select IPv6 instead)",
+            Some(IpAddr::V6(_)) => " over IPv6 (machine.network can select IPv4 instead)",
+            None => "",
+        };
+        StartupBlocker::Awaited(format!(
+            "an address that other nodes can reach{over}: this machine has only loopback and link-local \
              ones and those of containers, or none in machine.network.subnets; configure one, or \
              give --address"
-                .to_owned(),
-        )
+        ))
     })?;
     let bind = match (given, local) {
         (Some(address), _) => address,
@@ -264,6 +293,24 @@ mod tests {
         let late =
             addresses.after_change(&late, &RouteSourceAddresses::default(), first, true).unwrap();
         assert_eq!(late.local, "203.0.113.7".parse::<IpAddr>().unwrap());
+    }
+
+    #[test]
+    fn the_family_is_that_of_the_configuration_then_the_own_then_that_of_the_peers() {
+        let [v4, v6] = ["10.0.0.9", "fd00::9"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        let rule = |configured: &[IpAddr], subnets: &[&str]| Rule {
+            configured: configured.to_vec(),
+            subnets: subnets.iter().map(|subnet| subnet.parse().unwrap()).collect(),
+            port: 50_000,
+        };
+        assert_eq!(rule(&[v6], &[]).family(Some(v4), &[v4]), Some(v6));
+        assert_eq!(rule(&[v6, v4], &[]).family(Some(v4), &[]), Some(v4));
+        assert_eq!(rule(&[], &["fd00::/64"]).family(Some(v4), &[v4]), None);
+        assert_eq!(rule(&[], &["fd00::/64", "10.0.0.0/8"]).family(Some(v4), &[]), Some(v4));
+        assert_eq!(rule(&[v6, v4], &[]).family(None, &[v4]), Some(v4));
+        assert_eq!(rule(&[], &[]).family(Some(v4), &[v6]), Some(v4));
+        assert_eq!(rule(&[], &[]).family(None, &[v6]), Some(v6));
+        assert_eq!(rule(&[], &[]).family(None, &[v4, v6]), None);
     }
 
     /// DHCP was late, and the member stayed at the floating address.

@@ -87,6 +87,42 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
     });
 }
 
+/// Router advertisements come before the lease of DHCP. The member chose IPv6, and stayed there until its next start.
+/// A new node would choose the second address of IPv4: it is the lowest, and has the default route.
+#[test]
+fn a_member_waits_for_its_address_family_and_keeps_its_address_across_restarts() {
+    scenario("kept-address", |lab| {
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(1).discovery(DiscoveryMethod::Mdns))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        cluster.stop("cp-1")?;
+        let host = &cluster.node("cp-1").host;
+        let (own, log) = (format!("{}/24", host.address()), host.dir().join("musterd.log"));
+        let read_log = || std::fs::read_to_string(&log);
+        ip_on(host, &["addr", "del", &own, "dev", "eth0"])?;
+        ip_on(host, &["addr", "add", "fd00:9::1/64", "dev", "eth0", "nodad"])?;
+        cluster.start("cp-1")?;
+        let text = eventually("cp-1 to decide", || {
+            let text = read_log()?;
+            ensure!(text.contains("reach over IPv4") || text.contains("fd00:9::1"), "{text}");
+            Ok(text)
+        })?;
+        ensure!(!text.contains("fd00:9::1"), "it chose IPv6: {text}");
+        ip_on(&cluster.node("cp-1").host, &["addr", "add", &own, "dev", "eth0"])?;
+        cluster.until_healthy()?;
+
+        cluster.stop("cp-1")?;
+        let host = &cluster.node("cp-1").host;
+        add_interface(host, "eth1", "10.6.0.1/24")?;
+        ip_on(host, &["route", "replace", "default", "dev", "eth1"])?;
+        cluster.start("cp-1")?;
+        cluster.until_healthy()?;
+        ensure!(!read_log()?.contains("10.6.0.1:50000"), "it has moved");
+        assert_addresses(&cluster)
+    });
+}
+
 /// The machine does not have the address that it announces. Its start failed with "does another etcd
 /// run?". `health` probes every port between all nodes, in both directions.
 #[test]
