@@ -4,7 +4,6 @@ use muster_config::{ImportedAuthority, NodeConfig};
 use muster_pki::authority::{Authority, AuthorityKind, ImportError};
 use muster_pki::inspect::describe;
 use muster_types::UnixMillis;
-use muster_types::error::chain;
 
 /// Reads each given authority. Returns it with the path of its section.
 pub(crate) fn read(
@@ -17,7 +16,10 @@ pub(crate) fn read(
 }
 
 /// Refuses an authority that a new cluster could not use. Without the right time, only one that cannot be read.
-pub(crate) fn check(config: &NodeConfig, now: UnixMillis) -> Result<(), String> {
+pub(crate) fn check(
+    config: &NodeConfig,
+    now: UnixMillis,
+) -> Result<(), (&'static str, ImportError)> {
     let mut others = Vec::new();
     read(config).try_for_each(|(section, authority)| {
         let checked = authority.and_then(|authority| {
@@ -25,9 +27,7 @@ pub(crate) fn check(config: &NodeConfig, now: UnixMillis) -> Result<(), String> 
             others.push(authority.clone());
             if now.is_plausible() { authority.check_lifetime(now.into()) } else { Ok(()) }
         });
-        checked.map_err(|error| {
-            format!("{section}: {}; remove it to get a new authority", chain(&error))
-        })
+        checked.map_err(|error| (section, error))
     })
 }
 

@@ -20,6 +20,7 @@ use muster_init::units::etcd;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
+use muster_pki::authority::ImportError;
 use muster_pki::identity::IdentityKey;
 use muster_types::Role;
 use tracing::warn;
@@ -143,7 +144,7 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
     } else {
-        imported_authorities::check(&config, clock::now_millis()).map_err(FatalError::Machine)?;
+        check_authorities(&config)?;
     }
     let token = match token {
         Ok(token) => NodeToken::usable(token, membership.as_mut()),
@@ -190,6 +191,20 @@ fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
         )));
     }
     StateDir::check(path).map_err(StartupBlocker::Fatal)
+}
+
+fn check_authorities(config: &NodeConfig) -> Result<(), StartupBlocker> {
+    imported_authorities::check(config, clock::now_millis()).map_err(|(section, error)| {
+        let (why, remedy) =
+            (muster_types::error::chain(&error), "remove it to get a new authority");
+        if matches!(error, ImportError::Validity) {
+            StartupBlocker::Awaited(format!(
+                "the right time, or another {section}: {why}; if `date` is right, {remedy}"
+            ))
+        } else {
+            FatalError::Machine(format!("{section}: {why}; {remedy}")).into()
+        }
+    })
 }
 
 /// Checks the ports of a node that starts. Returns the problem that keeps only etcd from starting.

@@ -1,11 +1,12 @@
 //! A cluster from machine documents of Talos, with authorities that openssl has made in the form of Talos.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use muster_tests::ctl::output_of;
-use muster_tests::{ClusterPlan, LabCluster, scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
 const DOCUMENTS: &str = r#"
 openssl genpkey -algorithm ed25519 -out machine.key
@@ -54,7 +55,7 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         let shown = report + &fs::read_to_string(directory.join("new/worker.yaml"))?;
         ensure!(!shown.contains("LS0tLS1") && !shown.contains("NOT converted"), "{shown}");
 
-        cluster.start_with("cp-1", &directory.join("new/node.yaml"), &[])?;
+        start_with_a_wrong_clock(&mut cluster, &directory.join("new/node.yaml"))?;
         cluster.start_with("worker-1", &directory.join("new/worker.yaml"), &[])?;
         cluster.until_complete()?;
         let pki = cluster.run("pki show -o json")?.json()?;
@@ -75,4 +76,18 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         ensure!(settings.contains("install.disk: /dev/sda"), "{settings}");
         cluster.run("pki rotate machine --settle 100ms --allow-outage --watch")?.success().map(drop)
     });
+}
+
+/// The bug: the authorities seemed to have expired, and the node ended with code 78.
+fn start_with_a_wrong_clock(cluster: &mut LabCluster, file: &Path) -> Result<()> {
+    cluster.node("cp-1").host.set_clock(20 * 365 * 86_400)?;
+    cluster.start_with("cp-1", file, &[])?;
+    let host = &cluster.node("cp-1").host;
+    let log = eventually("the check of the authorities", || {
+        let log = fs::read_to_string(host.dir().join("musterd.log"))?;
+        ensure!(log.contains("must be valid now"), "{log}");
+        Ok(log)
+    })?;
+    ensure!(log.contains("cannot start yet"), "it does not wait: {log}");
+    host.set_clock(0)
 }
