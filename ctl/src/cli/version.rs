@@ -35,7 +35,7 @@ impl Version {
                 return Ok(out.show(&VersionView::of_client(client))?);
             }
             Err(error) => return Err(error.into()),
-            Ok(mut api) => ask(&mut api).await,
+            Ok(mut api) => ask(&mut api).await.or_else(before_birth),
         };
         let (view, failure) = match asked {
             Ok(Asked { servers, levels, failed }) => {
@@ -57,6 +57,13 @@ struct Asked {
     servers: Vec<Server>,
     levels: Option<FeatureLevels>,
     failed: Option<CommandFailure>,
+}
+
+/// Without a cluster, the nodes have told their versions at the first contact.
+fn before_birth(error: CallError) -> Result<Asked, CallError> {
+    let CallError::NoCluster { nodes, .. } = error else { return Err(error) };
+    let servers = nodes.into_iter().map(|of| Server { node: of.name, version: of.version });
+    Ok(Asked { servers: servers.collect(), levels: None, failed: None })
 }
 
 /// Asks the nodes that `--node` selects, otherwise any node. Only the latter reports the feature levels.

@@ -65,6 +65,8 @@ fn before_birth_every_node_says_what_it_waits_for() {
     let status = user.run_at(&[node.address], &["status", "-o", "json"]).json();
     assert_eq!(status["nodes"][0]["waitingFor"], waits);
     assert!(status["clusterId"].is_null());
+    let version = user.run_at(&[node.address], &["version", "-o", "json"]).json();
+    assert_eq!(version["server"]["node"], status["nodes"][0]["name"]);
     assert!(user.path("config/contexts/demo/token").exists(), "it is still needed");
 
     cluster.script(|script| script.waiting_for = None);
