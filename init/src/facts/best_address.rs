@@ -113,7 +113,7 @@ mod tests {
     /// The lowest address was announced: docker0's on every machine.
     #[test]
     fn the_address_toward_the_peers_is_chosen_and_kept() {
-        use AddressKind::{Container, Local, Primary, Secondary};
+        use AddressKind::{Container, Expiring, Local, Primary, Secondary};
         let machine = found(&[
             ("lo", "127.0.0.1", Local),
             ("docker0", "172.17.0.1", Container),
@@ -121,7 +121,7 @@ mod tests {
             ("eth1", "192.168.1.11", Primary),
             ("eth1", "192.168.1.5", Secondary),
             ("eth1", "fd00::1", Primary),
-            ("eth1", "fd00::77", Secondary),
+            ("eth1", "fd00::77", Expiring),
         ]);
         let best = |kept: Option<&str>, to_peers: &[&str], default: &[&str]| {
             let sources = |of: &[&str]| of.iter().map(|source| ip(source)).collect();
@@ -135,6 +135,7 @@ mod tests {
         assert_eq!(best(None, &toward, &default), Some(ip("192.168.1.11")));
         // A temporary source address stands for the stable one.
         assert_eq!(best(None, &["fd00::77"], &default), Some(ip("fd00::1")));
+        assert_eq!(best(None, &["192.168.1.5"], &default), Some(ip("192.168.1.11")));
         // Also a peer that announces a container's address does not change it.
         assert_eq!(best(None, &["172.17.0.1"], &default), Some(ip("10.9.0.7")));
         assert_eq!(best(Some("10.9.0.7"), &toward, &[]), Some(ip("10.9.0.7")));
