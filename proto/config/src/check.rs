@@ -300,6 +300,10 @@ fn known_names(map: &Map) -> String {
 fn describe_value(value: &Value) -> &'static str {
     match value {
         Value::Null => "nothing",
+        // Text from a web page has one after `-` or `:`, where it looks like a space.
+        Value::Scalar { text, .. } if text.contains('\u{a0}') => {
+            "text with a no-break space (U+00A0): replace it with a space"
+        }
         Value::Scalar { .. } | Value::Leaf(_) => "a single value",
         Value::List(_) => "a list",
         Value::Map(_) => "a mapping",

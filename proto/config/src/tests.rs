@@ -483,3 +483,10 @@ fn a_member_reads_its_document_without_a_usable_token() {
         assert!(ConfigDocument::parse_without_token(text).is_err(), "{text}");
     }
 }
+
+#[test]
+fn a_no_break_space_in_a_list_is_named() {
+    let parsed = ConfigDocument::parse("cluster:\n  founders:\n    -\u{a0}cp-1\n", &|_| Ok(()));
+    let problems = parsed.map(drop).unwrap_err().in_file("node.yaml");
+    assert!(problems.contains("must be a list, not text with a no-break space"), "{problems}");
+}
