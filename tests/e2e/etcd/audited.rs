@@ -70,7 +70,8 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
         for action in ["etcd-snapshot", "etcd-client-certificate", "etcd-defragment"] {
             let mut entries = audit["entries"].as_array().into_iter().flatten();
-            let is_begun = entries.any(|e| e["action"] == action && e["outcome"] == "begun");
+            let is_begun = entries
+                .any(|e| e["action"] == action && e["actor"] == "admin" && e["outcome"] == "begun");
             ensure!(is_begun, "{action} was not recorded as begun: {audit}");
         }
         Ok(())
