@@ -42,6 +42,8 @@ part_cuts() {
     env MUSTER_CUTS=$cuts timeout 6h "${tests[@]}" --test disk power_cut -- --nocapture
   check "power cuts: names in any order, $cuts" \
     env MUSTER_CUTS=$cuts MUSTER_NAMES=any timeout 3h "${tests[@]}" --test disk no_cut_loses_what -- --nocapture
+  check "power cuts of a whole cluster: $((2 + cuts / 100))" \
+    env MUSTER_POWER_CUTS=$((2 + cuts / 100)) timeout 3h "${tests[@]}" --test disk power_cut_cluster
 }
 
 part_damage() {
