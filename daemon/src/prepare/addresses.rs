@@ -49,9 +49,10 @@ impl Rule {
         kept: Option<IpAddr>,
         routes: &RouteSourceAddresses,
     ) -> Option<IpAddr> {
-        let is_here = |ip: &&IpAddr| found.iter().any(|own| own.address == **ip);
-        if let Some(configured) = self.configured.iter().find(is_here) {
-            return Some(*configured);
+        let here =
+            self.configured.iter().filter_map(|ip| found.iter().find(|own| own.address == *ip));
+        if let Some(configured) = here.min_by_key(|own| own.kind == AddressKind::NoCarrier) {
+            return Some(configured.address);
         }
         let is_chosen = |own: &&InterfaceAddress| {
             self.subnets.is_empty()
@@ -119,7 +120,7 @@ impl AddressSelection {
         let is_ipv6 = self.bind.is_ipv6();
         let found: Vec<_> =
             found.iter().filter(|own| own.address.is_ipv6() == is_ipv6).cloned().collect();
-        let kept = is_member.then(|| address_to_keep(&found, before.local, &self.lost));
+        let kept = is_member.then(|| address_to_keep(&found, before.local, &self.lost, routes));
         let local = self.rule.local(&found, kept, routes)?;
         let former = if is_member { &[] } else { before.announced.as_slice() };
         let mut announced = self.rule.announced(local, &found, former);
@@ -159,14 +160,29 @@ impl AddressSelection {
 }
 
 /// Returns the address that a member keeps. A floating address looks like the machine's own while that one is
-/// absent. So a member that has moved to one returns once a `lost` address is back.
-fn address_to_keep(found: &[InterfaceAddress], current: IpAddr, lost: &[IpAddr]) -> IpAddr {
+/// absent. So a member that has moved to one returns once a `lost` address is back. From another network it returns
+/// to an older address that leads to a peer.
+fn address_to_keep(
+    found: &[InterfaceAddress],
+    current: IpAddr,
+    lost: &[IpAddr],
+    routes: &RouteSourceAddresses,
+) -> IpAddr {
     let is_stable = |ip: IpAddr| {
         found.iter().any(|own| {
             own.address == ip && own.kind == AddressKind::Primary && own.interface != "lo"
         })
     };
-    lost.iter().copied().find(|lost| is_stable(*lost) && !is_stable(current)).unwrap_or(current)
+    if found.iter().any(|own| own.address == current && own.kind == AddressKind::NoCarrier) {
+        return current;
+    }
+    let mut lost = lost.iter().copied().filter(|lost| is_stable(*lost));
+    let back = if is_stable(current) {
+        lost.take_while(|lost| *lost != current).find(|lost| routes.leads_to_peer(*lost))
+    } else {
+        lost.next()
+    };
+    back.unwrap_or(current)
 }
 
 /// Chooses the addresses. `given` is the only one to use, if there is one. A member keeps its own.
@@ -353,5 +369,18 @@ mod tests {
         assert_eq!(own.local, found[0].address);
         found[0].kind = AddressKind::Secondary;
         assert_eq!(selection.after_change(&found, &routes, &own, true).unwrap(), selection.first);
+    }
+
+    /// DHCP was late, and the member stayed on its management network.
+    #[test]
+    fn a_member_returns_once_to_a_lost_address_that_leads_to_its_peers() {
+        let mut found = machine(&["127.0.0.1", "10.0.0.5"]);
+        let (former, other) = (found[0].address, found[1].address);
+        let routes = RouteSourceAddresses::toward([socket("127.0.0.1:1")]);
+        assert_eq!(address_to_keep(&found, other, &[former], &routes), former);
+        assert_eq!(address_to_keep(&found, other, &[other, former], &routes), other);
+        found[1].kind = AddressKind::NoCarrier;
+        assert_eq!(address_to_keep(&found, other, &[other, former], &routes), other);
+        assert_eq!(addresses(&["10.0.0.5", "127.0.0.1"], &found).first.local, former);
     }
 }

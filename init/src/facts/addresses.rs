@@ -16,7 +16,7 @@ use tracing::warn;
 /// Polling interval of a watch. Addresses change rarely, and the kernel answers in microseconds.
 const POLL: Duration = Duration::from_secs(5);
 
-/// An address of an interface that is up.
+/// An address of an interface.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InterfaceAddress {
     /// Name of the interface, such as `eth0`.
@@ -38,6 +38,8 @@ pub enum AddressKind {
     Expiring,
     /// Address of a network of containers or virtual machines, which is often equal on all machines.
     Container,
+    /// Address of an interface without a carrier. A member keeps it, but no node chooses it.
+    NoCarrier,
 }
 
 /// The kernel did not list the addresses.
@@ -45,17 +47,24 @@ pub enum AddressKind {
 #[error("cannot list the addresses of this machine")]
 pub struct AddressesError(#[source] io::Error);
 
-/// All usable addresses, sorted and without duplicates.
+/// All assigned addresses, sorted and without duplicates.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
     let listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
     // The kernel has no such file without IPv6.
     let flags = fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
-    let listed = listed.into_iter().filter(if_addrs::Interface::is_oper_up).map(|interface| {
+    let (up, down): (Vec<_>, Vec<_>) =
+        listed.into_iter().partition(if_addrs::Interface::is_oper_up);
+    let named = |interface: if_addrs::Interface| {
         // An IPv4 address may have a label: `eth0:1`.
         let name = interface.name.split(':').next().unwrap_or_default().to_owned();
         (name, AssignedAddress::of(&interface.addr))
-    });
-    let mut found = classify(listed, &Ipv6Flags::parse(&flags));
+    };
+    let flags = Ipv6Flags::parse(&flags);
+    let mut found = classify(up.into_iter().map(named), &flags);
+    let down = classify(down.into_iter().map(named), &flags);
+    found.extend(
+        down.into_iter().map(|own| InterfaceAddress { kind: AddressKind::NoCarrier, ..own }),
+    );
     found.sort();
     found.dedup();
     Ok(found)

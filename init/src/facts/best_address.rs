@@ -33,6 +33,11 @@ pub struct RouteSourceAddresses {
 }
 
 impl RouteSourceAddresses {
+    /// Returns true if the route to a peer begins at this address.
+    pub fn leads_to_peer(&self, source: IpAddr) -> bool {
+        self.to_peers.contains(&source)
+    }
+
     /// Asks the kernel. Sends nothing.
     pub fn toward(peers: impl IntoIterator<Item = SocketAddr>) -> Self {
         Self {
@@ -68,7 +73,7 @@ pub fn best_address(
     }
     let is_in_scope = |own: &InterfaceAddress| match scope {
         AddressScope::Routable => own.kind == AddressKind::Primary,
-        AddressScope::Any => own.kind != AddressKind::Expiring,
+        AddressScope::Any => !matches!(own.kind, AddressKind::Expiring | AddressKind::NoCarrier),
     };
     let is_source = |ip: &IpAddr| routes.to_peers.contains(ip) || routes.default.contains(ip);
     // Servers behind a load balancer have its address on `lo`. A routed machine has its own there.

@@ -118,6 +118,20 @@ fn a_member_waits_for_its_address_family_and_keeps_its_address_across_restarts()
         ip_on(host, &["route", "replace", "default", "dev", "eth1"])?;
         cluster.start("cp-1")?;
         cluster.until_healthy()?;
+
+        // The switch boots last, and the other network is there.
+        cluster.stop("cp-1")?;
+        ip_on(&cluster.node("cp-1").host, &["link", "set", "eth0", "down"])?;
+        let starts = || read_log().map(|text| text.matches(" starting name=").count());
+        let before = starts()?;
+        cluster.start("cp-1")?;
+        eventually("the start", || {
+            ensure!(starts()? > before, "not yet");
+            Ok(())
+        })?;
+        ip_on(&cluster.node("cp-1").host, &["link", "set", "eth0", "up"])?;
+        cluster.until_healthy()?;
+        ensure!(!read_log()?.contains("now=10.6.0.1"), "it has moved at a start");
         ensure!(!read_log()?.contains("10.6.0.1:50000"), "it has moved");
         assert_addresses(&cluster)
     });
