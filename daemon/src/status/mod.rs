@@ -244,9 +244,10 @@ impl StatusWriter {
 
     /// Sets the addresses at which other nodes reach this one.
     pub fn set_addresses(&self, own: &OwnAddresses) {
-        self.set(|node| &mut node.local_address, Some(own.local));
+        // etcd's relay dials from the local address, which may change alone.
+        let has_moved = self.set(|node| &mut node.local_address, Some(own.local));
         self.addresses.send_if_modified(|known| {
-            let changed = *known != own.announced;
+            let changed = has_moved || *known != own.announced;
             known.clone_from(&own.announced);
             changed
         });

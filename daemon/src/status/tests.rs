@@ -143,3 +143,15 @@ fn readers_are_notified_of_changes_only() {
     etcd.publish(running(UnitHealth::Unknown));
     assert!(reader.node.has_changed().unwrap());
 }
+
+/// The bug: etcd's relay went on dialling from the former one.
+#[test]
+fn a_new_local_address_is_a_change_although_the_announced_one_stays() {
+    let status = member();
+    let at = |last| OwnAddresses { local: [10, 0, 0, last].into(), announced: Vec::new() };
+    status.set_addresses(&at(1));
+    let mut addresses = status.reader().addresses();
+    addresses.mark_unchanged();
+    status.set_addresses(&at(2));
+    assert!(addresses.has_changed().unwrap());
+}
