@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::Role;
-use rand::seq::IteratorRandom as _;
+use rand::seq::{IteratorRandom as _, SliceRandom as _};
 
 /// Addresses of workers that a worker asks in its first round: so many that a source names, and so many
 /// others. The seventh round asks all of 200.
@@ -39,7 +39,10 @@ impl AddressSampler {
     ) -> Vec<SocketAddr> {
         let workers = trust.directory.values().filter(|peer| peer.role == Role::Worker);
         let workers: BTreeSet<_> = workers.flat_map(|peer| &peer.addresses).copied().collect();
-        let control_plane = trust.control_plane().flat_map(|(_, peer)| &peer.addresses);
+        // The first answer counts. A node with a wrong clock must not give it every time.
+        let mut control_plane: Vec<_> = trust.control_plane().collect();
+        control_plane.shuffle(&mut rand::rng());
+        let control_plane = control_plane.into_iter().flat_map(|(_, peer)| &peer.addresses);
         let mut addresses: Vec<_> =
             control_plane.chain(hints.difference(&workers)).copied().collect();
         let most = if role == Role::Worker { self.size.min(workers.len()) } else { workers.len() };
@@ -117,5 +120,26 @@ mod tests {
             let asked = sampler.next_round(&trust, hints(1..=fresh), Role::Worker);
             assert_eq!(asked[..2], [100, fresh].map(address));
         }
+    }
+
+    /// The bug: one control-plane node with a wrong clock gave all workers useless certificates, until theirs expired.
+    #[test]
+    fn each_control_plane_node_is_sometimes_asked_first() {
+        let promote = |(id, peer): (&NodeId, &Arc<DirectoryEntry>)| {
+            (
+                *id,
+                Arc::new(DirectoryEntry {
+                    role: Role::ControlPlane,
+                    ..DirectoryEntry::clone(peer)
+                }),
+            )
+        };
+        let trust = ClusterTrust {
+            credentials: None,
+            directory: cluster().directory.iter().take(3).map(promote).collect(),
+        };
+        let first =
+            |_| AddressSampler::new(Arc::default()).next_round(&trust, hints([]), Role::Worker)[0];
+        assert_eq!((0..200).map(first).collect::<BTreeSet<_>>().len(), 3);
     }
 }
