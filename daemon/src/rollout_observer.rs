@@ -191,7 +191,7 @@ impl RolloutObserver {
         let recent = self.last.as_ref().filter(|(at, _)| at.elapsed() < MAX_GATE_AGE);
         let obstacles = recent.map(|(_, observed)| obstacles_of_holder(state, observed, &node));
         let known = (&drains, obstacles.as_deref());
-        let (may_cancel, now) = (self.ready.is_some(), clock::cluster_now(state));
+        let (may_cancel, now) = (self.ready.is_some(), self.group.deadline_time());
         let mut order = rollout_orders::for_holder(state, node, known, may_cancel, now)?;
         let mut others = state.control_plane_ids();
         let is_ready = |other| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));

@@ -31,6 +31,16 @@ impl RaftGroup {
         self.is_leader() && agreed().is_some_and(|agreed| self.state().is_ahead_of(agreed))
     }
 
+    /// Returns the time for deadlines that commands have started. On the leader, that is the time of its next command.
+    /// Another node knows only its own clock.
+    pub(crate) fn deadline_time(&self) -> UnixMillis {
+        let state = self.state();
+        if !self.is_leader() {
+            return clock::cluster_now(&state);
+        }
+        self.agreed_time_by(&self.channels.acknowledgements.borrow()).unwrap_or(state.now())
+    }
+
     fn agreed_time_by(&self, known: &Acknowledgements) -> Option<UnixMillis> {
         let voters = self.voters();
         let own = voters.contains(&self.me).then(clock::now_millis);

@@ -104,6 +104,9 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
         let leader = leader["leader"].as_str().context("no leader")?.to_owned();
         let witness = cluster.names().into_iter().find(|name| *name != leader);
         let witness = witness.context("no other node")?;
+        // By its own clock, the leader found the node late at once, and paused the rollout.
+        cluster.node(&leader).host.set_clock(HOUR)?;
+        cluster.run(&format!("restart etcd -n {witness} --settle 1s --watch"))?.success()?;
         cluster.node(&leader).host.set_clock(365 * DAY)?;
         until("health to name the leader's clock", HEALTHY, || {
             let health = cluster.ctl_at(&witness, &["health"]).map_err(|e| format!("{e:#}"))?;

@@ -8,7 +8,6 @@ use muster_types::error::chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::clock;
 use crate::raft::RaftGroup;
 
 /// Interval of the check.
@@ -18,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(group: RaftGroup, stop: CancellationToken) {
     while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
         let state = group.state();
-        let is_over = |ends_at| ends_at <= clock::cluster_now(&state);
+        let is_over = |ends_at| ends_at <= group.deadline_time();
         if !group.is_leader() || !state.config_trial().is_some_and(|trial| is_over(trial.ends_at)) {
             continue;
         }

@@ -19,7 +19,6 @@ use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
 use crate::api::operator::OperatorContext;
-use crate::clock;
 use crate::raft::{GroupError, RaftGroup};
 use crate::rollout_observer::{RolloutObserver, relevant};
 
@@ -96,10 +95,11 @@ impl Plan {
     }
 
     /// Decides again without a new observation, if both steps are about workers. Those need no quorum.
-    fn for_next_worker(mut self, state: Arc<ClusterState>) -> Option<Self> {
+    fn for_next_worker(mut self, group: &RaftGroup) -> Option<Self> {
+        let state = group.state();
         self.observed.nodes.remove(&self.worker()?);
         let rollout = state.rollout().filter(|rollout| rollout.id == self.rollout.id).cloned()?;
-        let decision = next_step(&state, &rollout, &self.observed, clock::cluster_now(&state));
+        let decision = next_step(&state, &rollout, &self.observed, group.deadline_time());
         Some(Self { state, rollout, decision, ..self }).filter(|next| next.worker().is_some())
     }
 }
@@ -114,7 +114,7 @@ async fn decide(
     let Some(rollout) = state.rollout().cloned() else { return Ok(None) };
     let mut nodes = observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await?;
     safeguards.hold_refused(&rollout, &mut nodes);
-    let decision = next_step(&state, &rollout, &nodes, clock::cluster_now(&state));
+    let decision = next_step(&state, &rollout, &nodes, group.deadline_time());
     Ok(Some(Plan { state, rollout, observed: nodes, decision }))
 }
 
@@ -143,7 +143,7 @@ async fn proceed(
         if !commit(group, observer, safeguards, &plan, step).await? {
             return Ok(false);
         }
-        match plan.for_next_worker(group.state()).filter(|_| observed_at.elapsed() < INTERVAL) {
+        match plan.for_next_worker(group).filter(|_| observed_at.elapsed() < INTERVAL) {
             Some(next) => plan = next,
             None => return Ok(true),
         }
@@ -162,7 +162,7 @@ async fn remove(
     let remove = RemoveMember { node, by: AuditActor::Cluster, force: false };
     let Err(error) = operators.remove(state, remove).await else { return Ok(true) };
     let is_late = rollout.disrupted().any(|holder| {
-        let held = clock::cluster_now(state).saturating_duration_since(holder.since);
+        let held = group.deadline_time().saturating_duration_since(holder.since);
         holder.node == node && held > rollout.options.deadline.as_duration()
     });
     if error.code() != Code::Unavailable || is_late {
