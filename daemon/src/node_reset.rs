@@ -17,7 +17,7 @@ use tracing::info;
 
 use crate::fatal::FatalError;
 use crate::hooks::HookProgram;
-use crate::state_dir::{RESET, StateDir};
+use crate::state_dir::{OWN_DISKS, RESET, StateDir};
 
 /// Entries of the state directory that stay: the installed releases, the way to the cluster, the log, and the
 /// machine's settings before Muster.
@@ -34,9 +34,6 @@ const KEPT: [&str; 11] = [
     "kubernetes-stage",
     "kubernetes-former",
 ];
-
-/// Directories that may be a disk of their own, or a link to one. Any other link or mount may be a backup.
-const OWN_DISKS: [&str; 3] = ["etcd", "raft", "kubernetes"];
 
 /// The name of the order once it is carried out.
 const JOIN_ONLY: &str = "join-only";

@@ -48,6 +48,17 @@ pub struct StateDir {
     _lock: File,
 }
 
+/// Directories that may be a disk of their own, or a link to one. Any other link or mount may be a backup.
+pub(crate) const OWN_DISKS: [&str; 3] = ["etcd", "raft", "kubernetes"];
+
+fn is_empty_disk(entry: &fs::DirEntry) -> bool {
+    let is_of_mkfs = |inner: io::Result<fs::DirEntry>| {
+        inner.is_ok_and(|inner| inner.file_name() == "lost+found")
+    };
+    OWN_DISKS.iter().any(|name| entry.file_name() == *name)
+        && fs::read_dir(entry.path()).is_ok_and(|mut all| all.all(is_of_mkfs))
+}
+
 impl StateDir {
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), FatalError> {
@@ -93,6 +104,7 @@ impl StateDir {
                 let mut entries = fs::read_dir(path).map_err(|e| failed("cannot list it", e))?;
                 let foreign = |entry: &fs::DirEntry| {
                     !LEFT_BY_INTERRUPTED_START.iter().any(|name| entry.file_name() == *name)
+                        && !is_empty_disk(entry)
                 };
                 match entries.find_map(|entry| entry.ok().filter(foreign)) {
                     Some(entry) => Err(problem(format!(
@@ -127,6 +139,11 @@ impl StateDir {
         sync_with_ancestors(path)?;
         let dir = Self::lock(path)?;
         if !path.join("format").exists() {
+            // Every user may read the root of a new file system.
+            for name in ["etcd", "raft"].into_iter().filter(|name| path.join(name).exists()) {
+                fs::set_permissions(path.join(name), fs::Permissions::from_mode(0o700))
+                    .map_err(|e| failed(path, &format!("cannot make {name} private"), &e))?;
+            }
             let text = format!("{FORMAT}\n");
             muster_files::replace(
                 &path.join("format"),

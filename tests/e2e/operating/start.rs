@@ -277,3 +277,17 @@ fn etcd_on_path() -> Result<PathBuf> {
         std::env::split_paths(&paths).map(|dir| dir.join("etcd")).find(|path| path.exists());
     found.context("no etcd on PATH")
 }
+
+/// The bug: exit code 78, because the state directory was not empty.
+#[test]
+fn a_new_machine_may_have_empty_disks_for_raft_and_etcd() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    for name in ["raft/lost+found", "etcd/lost+found", "etcd/member"] {
+        fs::create_dir_all(machine.state().join(name))?;
+    }
+    fs::set_permissions(machine.state(), fs::Permissions::from_mode(0o700))?;
+    machine.assert_refused_with(&mut machine.musterd()?, &["not a state directory"])?;
+    fs::remove_dir(machine.state().join("etcd/member"))?;
+    output_of(machine.musterd()?.arg("--check"))?.success()?;
+    running(&machine)?.stop()
+}

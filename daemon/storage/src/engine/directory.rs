@@ -202,7 +202,7 @@ fn check_only_leftovers(dir: &Path) -> Result<(), OpenError> {
     let header_temporary = header.file_name().unwrap_or_default();
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let name = entry.map_err(io_error("list", dir))?.file_name();
-        if name != "lock" && name != header_temporary {
+        if name != "lock" && name != "lost+found" && name != header_temporary {
             return Err(DirectoryError::NoHeader { path: dir.to_owned() }.into());
         }
     }
