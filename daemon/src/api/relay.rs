@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_gossip::{LivenessState, LivenessView};
 use muster_transport::endpoint::ClusterTrust;
 use muster_transport::limits::{ConcurrencyLimiter, SourceAddress};
 use muster_types::error::chain;
@@ -46,16 +47,18 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn serve(
     port: OperatorPort,
     trust: watch::Receiver<Arc<ClusterTrust>>,
+    liveness: watch::Receiver<LivenessView>,
     stop: CancellationToken,
 ) {
     if let Some(listener) = stop.run_until_cancelled(port.into_listener()).await {
-        relay(listener, trust, stop.clone()).await;
+        relay(listener, trust, liveness, stop.clone()).await;
     }
 }
 
 async fn relay(
     listener: TcpListener,
     trust: watch::Receiver<Arc<ClusterTrust>>,
+    liveness: watch::Receiver<LivenessView>,
     stop: CancellationToken,
 ) {
     let unproven = UnprovenConnections::new(MAX_UNPROVEN, MAX_UNPROVEN_PER_SOURCE);
@@ -63,7 +66,7 @@ async fn relay(
     let serve = |operator, remote| {
         let source = SourceAddress::from(remote);
         let (unproven, proven) = (unproven.add(source), proven.clone());
-        let addresses = control_plane_addresses(&trust.borrow(), remote);
+        let addresses = control_plane_addresses(&trust.borrow(), &liveness.borrow(), remote);
         async move {
             let mut relayed = Box::pin(relay_one(operator, addresses));
             let ended = tokio::select! {
@@ -91,13 +94,18 @@ async fn relay(
     accept(listener, serve, stop).await;
 }
 
-/// Returns the addresses to try. Each connection starts with another node.
-fn control_plane_addresses(trust: &ClusterTrust, client: SocketAddr) -> Vec<SocketAddr> {
-    let nodes = trust.control_plane().map(|(_, peer)| peer.addresses.as_slice());
-    let mut nodes: Vec<_> = nodes.collect();
+/// Returns the addresses to try. Each connection starts with another node. Those that gossip does not find alive
+/// come last: a hung or wiped one accepts connections, and serves none.
+fn control_plane_addresses(
+    trust: &ClusterTrust,
+    seen: &LivenessView,
+    client: SocketAddr,
+) -> Vec<SocketAddr> {
+    let mut nodes: Vec<_> = trust.control_plane().collect();
     let first = usize::from(client.port()) % nodes.len().max(1);
     nodes.rotate_left(first);
-    nodes.concat()
+    nodes.sort_by_key(|(id, _)| seen.get(id).is_none_or(|of| of.state != LivenessState::Alive));
+    nodes.into_iter().flat_map(|(_, peer)| &peer.addresses).copied().collect()
 }
 
 async fn relay_one(mut operator: TcpStream, addresses: Vec<SocketAddr>) -> io::Result<()> {
@@ -165,7 +173,13 @@ mod tests {
         });
         let (sender, trust) = watch::channel(trust);
         tasks.spawn(async move {
-            relay(listener, trust, CancellationToken::new()).await;
+            relay(
+                listener,
+                trust,
+                watch::channel(LivenessView::default()).1,
+                CancellationToken::new(),
+            )
+            .await;
             drop(sender);
         });
         address

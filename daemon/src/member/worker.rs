@@ -43,6 +43,9 @@ impl MemberRuntime {
             "report",
             report::run_on_worker(self.endpoint, trust.clone(), own, stop.clone()),
         );
-        tasks.spawn("relay", relay::serve(self.operator_port, trust, stop.clone()));
+        tasks.spawn(
+            "relay",
+            relay::serve(self.operator_port, trust, gossip.liveness(), stop.clone()),
+        );
     }
 }

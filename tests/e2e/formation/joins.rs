@@ -151,7 +151,12 @@ fn a_machine_that_knows_only_a_worker_joins_with_any_token() {
         // A context with the founding token, which this worker does not know either.
         let context = cluster.operator.dir().join("init").display().to_string();
         cluster.ctl_at("worker-1", &["members", "--context", &context])?.success()?;
-        Ok(())
+        // The kernel of a hung node accepts connections. The worker passed a third of them there.
+        cluster.node("cp-3").host.freeze()?;
+        eventually("many calls in a row", || {
+            (0..30).try_for_each(|_| cluster.ctl_at("worker-1", &["version"])?.success().map(drop))
+        })?;
+        cluster.node("cp-3").host.thaw()
     });
 }
 
