@@ -81,7 +81,7 @@ impl NodeStatusProvider {
         let waiting_for = waiting_for(&inputs);
         let now = Instant::now().into_std();
         let other_clusters = inputs.node.other_clusters.recent(now);
-        let other_clusters = other_clusters.map(|(id, last)| other_cluster(id, last)).collect();
+        let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
         let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
         let NodeStatus {
             units,
@@ -198,10 +198,13 @@ fn config_message(
     }
 }
 
-fn other_cluster(cluster: &ClusterId, last: &OtherClusterContact) -> wire::OtherCluster {
+fn other_cluster(cluster: Option<ClusterId>, last: &OtherClusterContact) -> wire::OtherCluster {
     let OtherClusterContact { node, address, .. } = last;
-    let (node, address) = (node.to_string(), address.to_string());
-    wire::OtherCluster { cluster_id: cluster.to_vec(), node, address }
+    wire::OtherCluster {
+        cluster_id: cluster.map(ClusterId::to_vec).unwrap_or_default(),
+        node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
+        address: address.to_string(),
+    }
 }
 
 pub(super) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {

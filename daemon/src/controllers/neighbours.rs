@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use muster_transport::endpoint::Endpoint;
 use muster_transport::limits::RateLimiter;
-use muster_types::ClusterId;
 use muster_types::error::chain;
+use muster_types::{ClusterId, NodeName};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -111,15 +111,23 @@ impl NeighbourGreeter {
         }
     }
 
-    fn audit_entry(&self, cluster: ClusterId, meeting: &OtherClusterContact) -> RecordAudit {
+    fn audit_entry(
+        &self,
+        cluster: Option<ClusterId>,
+        meeting: &OtherClusterContact,
+    ) -> RecordAudit {
         RecordAudit {
             by: self.group.me(),
             operator: None,
             action: AuditAction::MeetCluster.to_string(),
-            subject: format!("cluster {cluster}"),
+            subject: cluster.map_or_else(
+                || "a cluster that refuses the token".to_owned(),
+                |cluster| format!("cluster {cluster}"),
+            ),
             outcome: format!(
                 "founded with this cluster's token; {} at {} is a member",
-                meeting.node, meeting.address
+                meeting.node.as_ref().map_or("the node", NodeName::as_str),
+                meeting.address
             ),
             address: None,
             is_denial: false,

@@ -237,7 +237,8 @@ impl StatusWriter {
 
     /// Records a meeting with a member of another cluster for this cluster's token. Returns true if that
     /// cluster was not known.
-    pub fn meet_cluster(&self, cluster: ClusterId, node: NodeName, address: SocketAddr) -> bool {
+    pub fn meet_cluster(&self, member: Option<(ClusterId, NodeName)>, address: SocketAddr) -> bool {
+        let (cluster, node) = member.unzip();
         let meeting = OtherClusterContact { node, address, at: Instant::now().into_std() };
         self.node.send_if_modified(|node| node.other_clusters.meet(cluster, meeting))
     }

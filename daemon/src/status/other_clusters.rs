@@ -16,18 +16,23 @@ const MAX_CLUSTERS: usize = 8;
 /// The last meeting with a member of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherClusterContact {
-    pub node: NodeName,
+    /// `None` if it refuses the token.
+    pub node: Option<NodeName>,
     pub address: SocketAddr,
     pub at: Instant,
 }
 
-/// Other clusters by their id.
+/// Other clusters by their id. One that has revoked the token does not tell its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OtherClusters(BTreeMap<ClusterId, OtherClusterContact>);
+pub struct OtherClusters(BTreeMap<Option<ClusterId>, OtherClusterContact>);
 
 impl OtherClusters {
     /// Records a meeting. Returns true if the cluster was not known.
-    pub(super) fn meet(&mut self, cluster: ClusterId, meeting: OtherClusterContact) -> bool {
+    pub(super) fn meet(
+        &mut self,
+        cluster: Option<ClusterId>,
+        meeting: OtherClusterContact,
+    ) -> bool {
         let now = meeting.at;
         self.0.retain(|_, last| now.saturating_duration_since(last.at) < REPORT_TIME);
         let is_new = !self.0.contains_key(&cluster);
@@ -39,7 +44,10 @@ impl OtherClusters {
     }
 
     /// The clusters met recently.
-    pub fn recent(&self, now: Instant) -> impl Iterator<Item = (&ClusterId, &OtherClusterContact)> {
+    pub fn recent(
+        &self,
+        now: Instant,
+    ) -> impl Iterator<Item = (&Option<ClusterId>, &OtherClusterContact)> {
         let is_recent = move |at| now.saturating_duration_since(at) < REPORT_TIME;
         self.0.iter().filter(move |(_, meeting)| is_recent(meeting.at))
     }
@@ -52,9 +60,9 @@ mod tests {
     #[test]
     fn a_cluster_is_news_once_and_forgotten_when_it_is_gone() {
         let start = Instant::now();
-        let cluster = |number| ClusterId::from_bytes([number; 32]);
+        let cluster = |number| Some(ClusterId::from_bytes([number; 32]));
         let meeting = |after| OtherClusterContact {
-            node: "cp-4".parse().unwrap(),
+            node: "cp-4".parse().ok(),
             address: "192.0.2.4:50000".parse().unwrap(),
             at: start + after,
         };

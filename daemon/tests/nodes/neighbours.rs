@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
 use muster_kit::until;
+use muster_state::command::RevokeToken;
+use muster_state::{AuditActor, Command};
 use muster_types::ClusterId;
 use musterd::controllers::neighbours::NeighbourGreeter;
 use musterd::status::StatusWriter;
@@ -21,7 +23,7 @@ async fn until_met(status: &StatusWriter, cluster: ClusterId) {
         let met = status.reader().get(|node| {
             node.other_clusters.recent(now).map(|(cluster, _)| *cluster).collect::<Vec<_>>()
         });
-        (met == [cluster]).then_some(())
+        (met == [Some(cluster)]).then_some(())
     })
     .await;
 }
@@ -62,5 +64,25 @@ async fn two_clusters_of_one_token_meet_at_a_greeting_and_record_it_once() -> an
     stop.cancel();
     tasks.join_next().await.unwrap()?;
     assert_eq!(entries().await.unwrap().len(), 1);
+    Ok(())
+}
+
+/// The bug: neither reported the other once the first had revoked its founding token, as it should.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_has_revoked_the_token_is_reported_without_its_id() -> anyhow::Result<()> {
+    let options = || LabOptions { founders: 1, ..LabOptions::default() };
+    let one = Lab::founded(options()).await;
+    let identity = Some((one.token.clone(), ClusterId::from_bytes([8; 32])));
+    let two = Lab::founded(LabOptions { identity, ..options() }).await;
+    let revoke = RevokeToken { token: one.token.id().clone(), by: AuditActor::Cluster };
+    one.group(0).propose(Command::RevokeToken(revoke)).await?.into_result()?;
+    let (node, address) = (&two.nodes[0], one.nodes[0].plan.address);
+    let met = until("the other cluster is reported", async || {
+        node.hello().greet_stranger(node.endpoint(), address).await;
+        let others = node.status.reader().get(|node| node.other_clusters.clone());
+        others.recent(Instant::now().into_std()).next().map(|(id, met)| (*id, met.address))
+    })
+    .await;
+    assert_eq!(met, (None, address));
     Ok(())
 }

@@ -7,8 +7,9 @@ use muster_formation::{CandidateCommitment, FormationCandidate};
 use muster_messages::hello::{self, GreetRequest};
 use muster_pki::token::{TokenId, TokenVerifier};
 use muster_transport::endpoint::Endpoint;
-use muster_types::PublicKey;
+use muster_transport::hello::ProveError;
 use muster_types::error::chain;
+use muster_types::{NodeId, PublicKey};
 use tracing::{debug, warn};
 
 use super::{HelloService, HelloStage};
@@ -37,7 +38,13 @@ impl HelloService {
             return true;
         }
         if let Err(error) = session.prove_with(&token, &verifier).await {
-            debug!(%address, error = chain(&error), "a neighbour does not hold the founding token");
+            // It has proved that it knows the token, which this cluster still accepts.
+            let is_other = matches!(error, ProveError::Refused { .. })
+                && self.is_surely_stranger(session.node_id()).await;
+            if is_other && self.status.meet_cluster(None, address) {
+                warn!(%address, "another cluster was founded with this token, and has revoked it");
+            }
+            debug!(%address, error = chain(&error), "a neighbour does not accept the founding token");
             return false;
         }
         let peers = convert::control_plane_hints(&self.trust.borrow());
@@ -62,10 +69,17 @@ impl HelloService {
             return;
         };
         if own.is_some_and(|own| own != cluster)
-            && self.status.meet_cluster(cluster, name.clone(), address)
+            && self.status.meet_cluster(Some((cluster, name.clone())), address)
         {
             warn!(%cluster, node = %name, %address, "another cluster was founded with this token");
         }
+    }
+
+    /// Returns true if a recent state accepts the founding token and has never had this node.
+    async fn is_surely_stranger(&self, node: NodeId) -> bool {
+        let HelloStage::ControlPlane(group, _) = self.stage() else { return false };
+        let Ok(state) = group.recent_state().await else { return false };
+        state.member(&node).is_none() && !state.is_removed(&node) && self.founding_token().is_some()
     }
 
     /// The founding token, while this cluster accepts it.

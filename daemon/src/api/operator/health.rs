@@ -340,15 +340,17 @@ fn copied_identities(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> V
 fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<String> {
     let mut findings = BTreeMap::new();
     for (node, other) in nodes.iter().flat_map(|n| n.other_clusters.iter().map(move |o| (n, o))) {
-        let Ok(cluster) = ClusterId::try_from(other.cluster_id.as_slice()) else { continue };
+        let cluster = ClusterId::try_from(other.cluster_id.as_slice()).ok();
+        let wire::OtherCluster { node: name, address, .. } = other;
         findings.entry(cluster).or_insert_with(|| {
+            let met = match cluster {
+                Some(cluster) => format!("{name} ({address}) belongs to cluster {}", cluster.short()),
+                None => format!("{address} belongs to a cluster that has revoked the token"),
+            };
             format!(
-                "{} ({}) belongs to cluster {}, {} to cluster {}, both founded with one token; keep one \
+                "{met}, {} to cluster {}, both founded with one token; keep one \
                  cluster: on each machine of the other, stop musterd, move the state directory away and \
                  start musterd again",
-                other.node,
-                other.address,
-                cluster.short(),
                 node.name,
                 state.birth().map(|birth| birth.cluster_id.short()).unwrap_or_default(),
             )
