@@ -25,6 +25,15 @@ async fn lab() -> Lab {
     Lab::founded(LabOptions { spares: 1, workers: 2, ..LabOptions::default() }).await
 }
 
+/// Makes machine 5 a stranger to worker 4. The directories of the lab have all machines.
+fn forget_the_other_worker(lab: &Lab) {
+    lab.nodes[4].trust.send_modify(|trust| {
+        let others = trust.directory.iter().filter(|(id, _)| **id != lab.id(5));
+        let directory = others.map(|(id, peer)| (*id, Arc::clone(peer))).collect();
+        *trust = Arc::new(ClusterTrust { credentials: trust.credentials.clone(), directory });
+    });
+}
+
 async fn dial(lab: &Lab, from: usize, to: usize) -> anyhow::Result<HelloSession> {
     Ok(lab.nodes[from].endpoint().dial_hello(lab.nodes[to].plan.address).await?)
 }
@@ -278,6 +287,13 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
         assert!(!accepts(&lab, at, &lab.token).await, "founder {at}");
     }
     assert!(!accepts(&lab, 4, &lab.token).await);
+    // A member that has lost its admission may know no other node.
+    until("a member is sent to the control plane", async || {
+        let proved = dial(&lab, 5, 4).await.ok()?.prove(&lab.token).await;
+        matches!(proved, Err(ProveError::Redirected { .. })).then_some(())
+    })
+    .await;
+    forget_the_other_worker(&lab);
     // Both answer that the cluster exists, so that new machines with this token found no other one.
     for target in [0, 4] {
         let session = dial(&lab, 5, target).await?;
@@ -298,6 +314,7 @@ async fn a_worker_with_an_old_view_honours_no_revoked_token() -> Test {
     lab.admit(4).await;
     let state = lab.group(0).catch_up().await?;
     lab.nodes[4].status.set_cluster_view(Arc::new(view::cluster_view(&state)));
+    forget_the_other_worker(&lab);
     let until_answer = async |what: &str, fits: fn(Result<(), ProveError>) -> bool| {
         until(what, async || {
             fits(dial(&lab, 5, 4).await.ok()?.prove(&lab.token).await).then_some(())

@@ -103,7 +103,8 @@ impl Hello for AuthenticatingHelloServer {
                 verifier.check(HandshakeRole::Dialer, &transcript, &proof)
             };
             let verifier = verifier.filter(holds);
-            if verifier.is_none()
+            // A member may have lost its admission. The control plane lets it in by its key.
+            if (verifier.is_none() || (accepted.is_ok() && caller.role.is_some()))
                 && let Some(redirect) = self.handler.forward_proof(&transcript, &proof).await
             {
                 return Ok(Response::new(redirect));
