@@ -53,8 +53,13 @@ pub(super) fn blocked_ports(replies: &[NodeStatusReply]) -> Vec<String> {
     let answered = probes.iter().filter(|(_, probe)| probe.answered);
     let open: BTreeSet<_> = answered.map(|(_, probe)| port(probe)).collect();
     let is_up = |node: &str| replies.iter().any(|reply| reply.name == node);
+    // A node without incoming UDP cannot reply. Its handshakes still arrive, and its TCP port answers.
+    let is_running = |probe: &PortProbe| {
+        is_up(&probe.node)
+            || (probe.heard && open.contains(&(probe.node.clone(), probe.port, false)))
+    };
     let is_open =
-        |probe: &PortProbe| open.contains(&port(probe)) || (probe.udp && is_up(&probe.node));
+        |probe: &PortProbe| open.contains(&port(probe)) || (probe.udp && is_running(probe));
     let blocked = probes.iter().filter(|(_, probe)| !probe.answered && is_open(probe));
     let findings: BTreeSet<_> = blocked.map(|(from, probe)| finding(from, probe)).collect();
     findings.into_iter().collect()
@@ -172,6 +177,8 @@ mod tests {
             found([("a", vec![udp("b", false, false)]), ("b", vec![at_b])]),
             [blocked, "b cannot reach a on UDP 50000"]
         );
+        let operator_port = PortProbe { port: 50_000, ..tcp("b", true) };
+        assert_eq!(found([("a", vec![at_a.clone(), operator_port])]), [blocked]);
         assert_eq!(found([("a", vec![at_a])]), [""; 0], "b may be down");
     }
 }
