@@ -15,6 +15,7 @@ use muster_formation::{self, FormationOutcome};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
 use muster_sources::DiscoverySources;
+use muster_state::feature_level::SUPPORTED;
 use muster_transport::endpoint::Endpoint;
 use muster_types::error::chain;
 use muster_types::{ClusterId, NodeId, Role};
@@ -420,6 +421,7 @@ impl MemberTasks {
         };
         if let Some((name, panicked)) = ended
             && !self.stop.is_cancelled()
+            && !self.is_too_old()
         {
             error!(name, panicked, "task exited");
             let fatal = match self.store_error().await {
@@ -431,6 +433,12 @@ impl MemberTasks {
             self.stop.cancel();
         }
         self.tasks.drain().await;
+    }
+
+    /// Returns true if this version cannot follow the cluster. Raft and its tasks end then, and the controller of the
+    /// feature level reports the cause.
+    fn is_too_old(&self) -> bool {
+        self.status.group().is_some_and(|group| group.state().feature_level() > SUPPORTED)
     }
 
     /// Returns the error that stopped Raft, if any. Tasks that depend on Raft end with it, and the

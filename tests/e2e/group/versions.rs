@@ -284,3 +284,29 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         upgrade.finish()
     });
 }
+
+/// The bug: it learned of the level from its log, and ended with an error of the store.
+#[test]
+fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
+    scenario("missed-raise", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        for name in cluster.names() {
+            cluster.kill(&name)?;
+            cluster.node_mut(&name).version = DaemonVersion::Next;
+        }
+        cluster.start_all()?;
+        cluster.until_shown("version", "musterctl upgrade finish")?;
+        cluster.kill("cp-3")?;
+        eventually("the raise", || cluster.run("upgrade finish --yes")?.success())?;
+        eventually("a later entry", || cluster.run("etcd defrag -n cp-1")?.success())?;
+        cluster.node_mut("cp-3").version = DaemonVersion::Current;
+        cluster.start("cp-3")?;
+        let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+        let status = process.wait_exit(HEALTHY)?;
+        let log = std::fs::read_to_string(process.log())?;
+        ensure!(status.code() == Some(78) && !log.contains("task exited"), "{status}: {log}");
+        Ok(())
+    });
+}
