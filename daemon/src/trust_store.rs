@@ -7,6 +7,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
@@ -25,6 +26,9 @@ use muster_types::error::chain as chain_of;
 
 /// Capacity of the update queue.
 const QUEUE_CAPACITY: usize = 16;
+
+/// Delay before a failed write is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// An update about the cluster.
 #[derive(Debug)]
@@ -238,6 +242,7 @@ impl TrustStoreTask {
         if let Ok(Err(error)) = saved {
             // A full disk must not keep removed members trusted.
             warn!(error = chain_of(&error), "cannot save the membership; applied in memory only");
+            self.next_save = Some(Instant::now() + RETRY_DELAY);
         }
         self.saved_at = Instant::now();
     }
@@ -407,5 +412,20 @@ mod tests {
         let _entered = stopped.enter();
         assert_eq!(owner.save().now_or_never(), Some(()));
         assert!(!path.exists(), "the save was not cancelled");
+    }
+
+    /// The bug: a voter had no membership on its disk until the next change.
+    #[tokio::test]
+    async fn a_failed_write_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (identity, membership) = member();
+        let path = dir.path().join("late/membership.json");
+        let (_trust_store, mut owner) = create(identity, path.clone(), Some(membership));
+        owner.save().await;
+        std::fs::create_dir(dir.path().join("late")).unwrap();
+        let stop = CancellationToken::new();
+        stop.cancel();
+        owner.run(stop).await;
+        assert!(path.exists());
     }
 }
