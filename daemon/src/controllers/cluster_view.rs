@@ -55,16 +55,24 @@ impl ClusterViewWatcher {
     pub async fn run(self, stop: CancellationToken) {
         // Workers start with different control-plane nodes.
         let mut next_peer = usize::from(self.me.as_bytes()[0]);
-        let mut failures = 0;
+        let (mut failures, mut limit) = (0, MAX_FAILURES);
         while !stop.is_cancelled() {
             let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
             if let Some(peer) = peers.get(next_peer % peers.len().max(1)) {
                 let watched = stop.run_until_cancelled(self.watch(*peer, &mut failures)).await;
-                if let Some(Err(status)) = watched {
+                let status = watched.and_then(Result::err);
+                if let Some(status) = &status {
                     debug!(peer = %peer.short(), %status, "cluster view stream ended");
                 }
+                if failures == 0 {
+                    // A node without a leader may be the only one alive, so it is asked again.
+                    let is_leaderless = status
+                        .is_some_and(|status| status.code() == tonic::Code::FailedPrecondition);
+                    limit =
+                        if is_leaderless { peers.len() + 1 } else { peers.len().min(MAX_FAILURES) };
+                }
                 failures += 1;
-                if failures >= peers.len().min(MAX_FAILURES) {
+                if failures >= limit {
                     self.status.set_connected(false);
                 }
             }

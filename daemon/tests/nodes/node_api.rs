@@ -286,3 +286,19 @@ async fn one_snapshot_is_received_at_a_time_and_none_of_a_deposed_leader() -> Te
     assert_eq!(timed_out.unwrap()?, Code::DeadlineExceeded);
     Ok(())
 }
+
+/// The bug: its workers stayed with it, and learned of no removal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_lost_its_group_ends_the_views_of_its_workers() -> Test {
+    let lab = lab_with_worker().await;
+    let mut views = lab.nodes[3].client(&lab.nodes[0]).watch(WatchRequest {}).await?.into_inner();
+    lab.set_cut(0, 1, true);
+    lab.set_cut(0, 2, true);
+    let end = async {
+        while views.message().await?.is_some() {}
+        Ok::<_, tonic::Status>(())
+    };
+    let end = tokio::time::timeout(Duration::from_mins(1), end).await?;
+    assert_eq!(end.unwrap_err().code(), Code::FailedPrecondition);
+    Ok(())
+}

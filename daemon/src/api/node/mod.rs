@@ -35,7 +35,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
-use view_stream::{ViewCache, Watcher};
+use view_stream::{ViewCache, Watcher, while_in_group};
 
 use super::hello::{redirect_for, token_validity};
 use super::node_calls::NodeCalls;
@@ -310,12 +310,13 @@ impl Node for NodeService {
             .stream_limiter
             .try_acquire(node)
             .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
-        let watcher = Watcher::new(self.group().await?.watch_state(), Arc::clone(&self.view_cache));
+        let group = self.group().await?;
+        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache));
         let views = stream::unfold((watcher, permit), async |(mut watcher, permit)| {
             let view = watcher.next().await?;
             Some((Ok(view), (watcher, permit)))
         });
-        Ok(Response::new(Box::pin(views)))
+        Ok(Response::new(Box::pin(while_in_group(group, views))))
     }
 
     type ForwardStream = ReplyStream<ForwardReply>;

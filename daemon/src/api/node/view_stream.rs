@@ -3,14 +3,40 @@
 //! updated too often.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use futures::{Stream, StreamExt as _, stream};
 use muster_messages::node::ClusterView;
 use muster_types::LogIndex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
 
+use crate::raft::RaftGroup;
 use crate::throttle;
 use muster_state::{ClusterState, view};
+
+/// Time without a leader after which a node sends its watchers to another one. Also the interval of that check.
+const MAX_LEADERLESS: Duration = Duration::from_secs(5);
+
+/// Longest time before the first check. While no node has a leader, each change costs a whole view.
+const MAX_FIRST_DELAY: Duration = Duration::from_mins(1);
+
+/// Ends the views with `FAILED_PRECONDITION` once this node has lost its group: they would miss every removal.
+pub(super) fn while_in_group(
+    group: RaftGroup,
+    views: impl Stream<Item = Result<ClusterView, Status>>,
+) -> impl Stream<Item = Result<ClusterView, Status>> {
+    let lost = async move {
+        sleep(group.leaderless_for().min(MAX_FIRST_DELAY)).await;
+        while group.leaderless_for() < MAX_LEADERLESS {
+            sleep(MAX_LEADERLESS).await;
+        }
+    };
+    views
+        .take_until(lost)
+        .chain(stream::iter([Err(Status::failed_precondition("this node has no leader"))]))
+}
 
 /// Cache of the newest view, shared by all watchers.
 #[derive(Debug, Default)]
@@ -114,8 +140,6 @@ impl Watcher {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures::FutureExt as _;
     use muster_types::Role;
 
