@@ -52,10 +52,20 @@ pub(crate) fn show_answers<T, V: Render>(
 ) -> Result<(), CommandFailure> {
     let NodeAnswers { answers, failures } = answered;
     let total = answers.len() + failures.len();
-    if !answers.is_empty() {
-        out.show(&view(answers))?;
+    let shown = if answers.is_empty() { Ok(()) } else { out.show(&view(answers)) };
+    verdict(shown, failure_of(failures, total), out)
+}
+
+/// Returns the failure of nodes, even if the output was not written. A command that repeats ends with its reader.
+pub(crate) fn verdict(
+    shown: std::io::Result<()>,
+    failure: Option<CommandFailure>,
+    out: &Printer<'_>,
+) -> Result<(), CommandFailure> {
+    match failure {
+        Some(failure) if shown.is_ok() || !out.is_repeating() => Err(failure),
+        _ => Ok(shown?),
     }
-    failure_of(failures, total).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -171,6 +171,22 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
+    /// Like [`Self::show`], for a command that may still fail. A closed pipe would end it with exit code 0.
+    pub(crate) fn show_before_verdict<V: Render>(&mut self, view: &V) -> io::Result<()> {
+        Self::ignore_closed_pipe(self.show(view))
+    }
+
+    pub(crate) fn ignore_closed_pipe(written: io::Result<()>) -> io::Result<()> {
+        match written {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            other => other,
+        }
+    }
+
+    pub(crate) fn is_repeating(&self) -> bool {
+        self.repetition != Repetition::Never
+    }
+
     /// Returns true if a repetition replaces the last output, instead of following it.
     pub(crate) fn can_replace(&self) -> bool {
         self.screen_height().is_some()

@@ -339,6 +339,16 @@ fn no_node_is_disrupted_without_a_snapshot_of_etcd() {
             paused.contains("cannot be saved before cp-1") && starts(&cluster, "cp-1")? == 1,
             "{paused}"
         );
+        // The bug: a closed pipe ended it with exit code 0.
+        let mut watch = cluster.operator.command(binary("musterctl")?);
+        let endpoint = cluster.node("cp-1").host.address().to_string();
+        watch
+            .args(["rollout", "status", "--watch", "-e", &endpoint, "--context"])
+            .arg(cluster.context());
+        let (_, closed) = std::io::pipe()?;
+        let output = watch.stdout(closed).output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(1) && error.contains("cannot be saved"), "{output:?}");
         Ok(())
     });
 }

@@ -244,7 +244,7 @@ fn describe_problems(status: NodeConfigStatus) -> impl Iterator<Item = String> {
 impl Applied {
     /// Shows it. Fails if a dry run has found problems.
     pub(super) fn show(&self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        out.show(self)?;
+        out.show_before_verdict(self)?;
         if self.problems.is_empty() || !self.dry_run {
             Ok(())
         } else {

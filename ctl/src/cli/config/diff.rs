@@ -90,7 +90,7 @@ impl Diff {
         if has_secrets && (self.as_patch || (is_equal && self.file.is_some())) {
             return Err(NeedsSecrets.into());
         }
-        out.show(&DiffView { is_redacted: !self.show_secrets, from, to, diff })?;
+        out.show_before_verdict(&DiffView { is_redacted: !self.show_secrets, from, to, diff })?;
         if is_equal { Ok(()) } else { Err(Differs.into()) }
     }
 }

@@ -114,7 +114,7 @@ impl Container {
         let message = "the node has stopped".to_owned();
         let code = exit_code.ok_or(CallError::Interrupted { what, message })?;
         if !out.is_table() {
-            out.item(&Exited { node: &node, exit_code: code })?;
+            Printer::ignore_closed_pipe(out.item(&Exited { node: &node, exit_code: code }))?;
         }
         if code == 0 { Ok(()) } else { Err(DebugError::Exited { node, code }.into()) }
     }

@@ -132,11 +132,12 @@ async fn show<R: MachineTableRow>(
         let rows = rows(reply).into_iter();
         all.extend(rows.map(|row| NodeRow { node: node.clone(), row }));
     }
+    let mut shown = Ok(());
     if failures.len() < total {
-        out.show(&MachineTable(all))?;
+        shown = out.show(&MachineTable(all));
         out.note(&left_out.join("\n"));
     }
-    failure_of(failures, total).map_or(Ok(()), Err)
+    super::answers::verdict(shown, failure_of(failures, total), out)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl CanGo {
         let nodes: Vec<_> = nodes.into_iter().map(NodeCheck::from).collect();
         let needed: Vec<_> =
             nodes.iter().filter(|node| !node.can_go).map(|node| node.name.clone()).collect();
-        out.show(&DisruptionCheck { nodes })?;
+        out.show_before_verdict(&DisruptionCheck { nodes })?;
         if needed.is_empty() { Ok(()) } else { Err(NeededError { nodes: needed }.into()) }
     }
 }

@@ -72,10 +72,8 @@ pub(super) async fn follow(
                         .is_none_or(|since: Instant| since.elapsed() < OUTAGE_TIMEOUT) =>
             {
                 out.begin_repetition();
-                out.report_failure(
-                    &format!("{}; trying again", summary(&error)),
-                    failing_since.is_none(),
-                )?;
+                let text = format!("{}; trying again", summary(&error));
+                Printer::ignore_closed_pipe(out.report_failure(&text, failing_since.is_none()))?;
                 failing_since.get_or_insert_with(Instant::now);
                 sleep(INTERVAL).await;
                 continue;
@@ -92,9 +90,9 @@ pub(super) async fn follow(
         out.begin_repetition();
         let view = RolloutView::new(last, waiting_for, now_ms);
         if out.can_replace() {
-            out.show(&view)?;
+            out.show_before_verdict(&view)?;
         } else if let Some(changes) = filter.changes(&view) {
-            out.show(&changes)?;
+            out.show_before_verdict(&changes)?;
         }
         if let Some(end) = end {
             return Ok(end?);
