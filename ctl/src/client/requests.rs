@@ -77,13 +77,9 @@ impl ApiClient {
         Ok(nodes.into_iter().filter(is_selected).collect())
     }
 
-    /// Returns the target node of the next calls: what `--node` gives, otherwise the node that answers
-    /// now, which they name from then on. Unlike [`Self::fix_target_node`] it does not need the list
+    /// Fixes the target node that `--node` gives. Unlike [`Self::fix_target_node`] it does not need the list
     /// of members, which the role `backup` may not read.
-    pub(crate) async fn target_or_answering_node(
-        &mut self,
-        what: &'static str,
-    ) -> Result<String, CallError> {
+    pub(crate) async fn target_node(&mut self, what: &'static str) -> Result<String, CallError> {
         if let [NodeArgument::Node(given)] = self.selectors.as_slice() {
             let given = given.clone();
             self.node = Some(self.parse_node(&given)?);

@@ -320,6 +320,8 @@ fn a_snapshot_is_complete_or_absent() {
     let file = user.path("etcd.db");
     let output = user.run_at(&[node.address], &["etcd", "snapshot", "etcd.db", "-o", "json"]);
     assert_eq!(output.json()["bytes"], whole.len());
+    assert_eq!(output.json()["node"], "cp-1");
+    assert_eq!(cluster.received.lock().unwrap().node, None, "any member may serve it");
     assert_eq!((std::fs::read(&file).unwrap(), mode(&file)), (whole.clone(), 0o600));
 
     let output = user.run_at(&[node.address], &["etcd", "snapshot", "etcd.db"]);

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_messages::operator::{EtcdSnapshotChunk, EtcdSnapshotRequest};
+use muster_messages::operator::{EtcdSnapshotChunk, EtcdSnapshotRequest, VersionRequest};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -74,10 +74,15 @@ async fn save(
     left: &'static str,
 ) -> Result<(String, u64, String), CommandFailure> {
     let what = "take a snapshot of etcd";
-    let node = api.target_or_answering_node(what).await?;
-    let stream = api
+    let target = if api.has_target_node() { Some(api.target_node(what).await?) } else { None };
+    let (node, stream) = api
         .call(CallIdempotency::Idempotent, what, EtcdSnapshotRequest {}, async |client, request| {
-            client.etcd_snapshot(request).await
+            // Without a target, the next node saves its own member if this one's is down.
+            let node = match &target {
+                Some(node) => node.clone(),
+                None => client.version(VersionRequest {}).await?.into_inner().node,
+            };
+            Ok(client.etcd_snapshot(request).await?.map(|stream| (node, stream)))
         })
         .await?;
     let mut progress = ProgressDisplay::new();
