@@ -332,7 +332,7 @@ async fn execute(
         Command::Operator(operator) => operator.run(|| context(global), api, out).await,
         Command::Pki(pki) => pki.run(&mut api()?, out).await,
         Command::Audit(audit) => audit.run(&mut api()?, out).await,
-        Command::Etcd(etcd) => etcd.run(&mut api()?, out).await,
+        Command::Etcd(etcd) => etcd.run(&mut api()?, global.timeout, out).await,
         Command::Release(release) => release.run(api, out).await,
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,

@@ -383,3 +383,15 @@ fn openssl_accepts_the_client_certificate_and_its_key() {
     assert!(output.failure(1).contains("already exists"), "{output:?}");
     assert_eq!(std::fs::read(dir.join("client.key")).unwrap(), renewed);
 }
+
+/// Regression: it gave up after 10 s, while the member was still blocked.
+#[test]
+fn a_defragmentation_may_take_as_long_as_the_node_allows() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    assert_eq!(user.run_at(&[node.address], &["etcd", "defrag"]).code, 0);
+    let timeout = cluster.received.lock().unwrap().timeout.clone().unwrap();
+    let millis = timeout.strip_suffix('m').and_then(|number| number.parse::<u32>().ok());
+    assert!(millis > Some(120_000), "{timeout}");
+}

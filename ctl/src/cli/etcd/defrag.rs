@@ -1,5 +1,7 @@
 //! `etcd defrag`.
 
+use std::time::Duration;
+
 use clap::Args;
 use muster_messages::operator::{
     EtcdDefragReply, EtcdDefragRequest, EtcdStatusReply, EtcdStatusRequest,
@@ -14,6 +16,9 @@ use crate::output::{Printer, Render, format_size};
 /// Description of the failure when a call before the defragmentation fails.
 const NOT_STARTED: &str = "defragment etcd's database, and nothing was done";
 
+/// The node gives etcd two minutes.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(130);
+
 /// Release the unused space of one member's database (--node, else the node that answers); the
 /// member does not answer meanwhile
 #[derive(Debug, Args)]
@@ -23,10 +28,12 @@ impl Defrag {
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,
+        timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let node = api.fix_target_node(NOT_STARTED).await?;
         check_etcd_answers(api, &node).await?;
+        api.set_timeout(timeout.unwrap_or(DEFAULT_TIMEOUT));
         let what = "defragment etcd's database";
         let EtcdDefragReply { size_before, size_after } = api
             .call(

@@ -10,6 +10,8 @@ mod saved;
 mod snapshot;
 mod status;
 
+use std::time::Duration;
+
 use clap::Subcommand;
 
 use crate::cli::failure::CommandFailure;
@@ -52,6 +54,7 @@ impl EtcdCommand {
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,
+        timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         match self {
@@ -60,7 +63,7 @@ impl EtcdCommand {
             Self::Snapshot(snapshot) => snapshot.run(api, out).await,
             Self::Snapshots(snapshots) => snapshots.run(api, out).await,
             Self::Alarms(alarms) => alarms.run(api, out).await,
-            Self::Defrag(defrag) => defrag.run(api, out).await,
+            Self::Defrag(defrag) => defrag.run(api, timeout, out).await,
             Self::ForfeitLeadership(forfeit) => forfeit.run(api, out).await,
             Self::ClientConfig(client_config) => client_config.run(api, out).await,
         }

@@ -57,6 +57,8 @@ pub(crate) struct MockBehaviour {
 pub(crate) struct ReceivedRequests {
     pub(crate) calls: Vec<String>,
     pub(crate) node: Option<String>,
+    /// The header `grpc-timeout` of the last call.
+    pub(crate) timeout: Option<String>,
     pub(crate) verifier: Vec<u8>,
 }
 

@@ -30,6 +30,8 @@ impl ScriptedOperator {
             received.calls.push(call.to_owned());
             let node = request.metadata().get(NODE_METADATA);
             received.node = node.map(|node| node.to_str().unwrap().to_owned());
+            let timeout = request.metadata().get("grpc-timeout");
+            received.timeout = timeout.map(|timeout| timeout.to_str().unwrap().to_owned());
             let mut script = self.0.script.lock().unwrap();
             if script.unavailable_calls > 0 {
                 script.unavailable_calls -= 1;
