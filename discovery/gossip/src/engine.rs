@@ -319,6 +319,9 @@ impl GossipEngine {
                 liveness.run_number = id.run_number;
                 if id == me {
                     liveness.last_heard = Some(now);
+                } else if self.metadata.is_of_earlier_run(id.index, id.run_number) {
+                    // It may have another address now, and only its neighbours hear from it.
+                    liveness.meta = None;
                 }
             }
         }

@@ -67,6 +67,10 @@ impl MetadataStore {
         self.known.get(&index).and_then(|known| known.meta.clone())
     }
 
+    pub(super) fn is_of_earlier_run(&self, index: MemberIndex, run: RunNumber) -> bool {
+        self.known.get(&index).is_some_and(|known| known.version.0 < run)
+    }
+
     /// Stores the metadata. Returns true if it is new. Metadata that changes too often is not stored
     /// yet, and requested again later.
     pub(super) fn store(

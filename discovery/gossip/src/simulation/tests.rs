@@ -200,6 +200,17 @@ fn metadata_reaches_all_and_a_new_address_quickly_even_with_loss() {
     assert!(took <= 2 * SECOND, "{took:?}");
 }
 
+/// The bug: routes of pods led to its former address on all nodes but its neighbours.
+#[test]
+fn no_member_keeps_the_address_of_an_earlier_run() {
+    let mut s = settled(100, 5);
+    s.set_meta(7, &meta(1));
+    s.until(60 * SECOND, |s| informed(s, 7, &meta(1)) == 100).expect("sent to all");
+    s.start(7, 9);
+    s.set_meta(7, &meta(2));
+    s.until(60 * SECOND, |s| informed(s, 7, &meta(1)) == 0).expect("forgotten by all");
+}
+
 #[test]
 fn a_removed_member_is_forgotten_at_once_and_cannot_return() {
     let mut s = settled(10, 6);
