@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use self::sampler::AddressSampler;
+use self::sampler::{AddressQueue, AddressSampler};
 use crate::clock_steps::ClockStepDetector;
 use crate::membership::{NodeCertificate, NodeMembership};
 use crate::raft::RaftGroup;
@@ -268,7 +268,10 @@ impl MembershipCheck {
     async fn query_members(&self, sampler: &mut AddressSampler) -> MembershipAnswer {
         let trust = Arc::clone(&self.trust.borrow());
         let hints = Arc::clone(&self.hints.borrow());
-        for address in sampler.next_round(&trust, hints, self.role) {
+        let mut queue =
+            AddressQueue::new(sampler.next_round(&trust, Arc::clone(&hints), self.role), &hints);
+        let current_hints = || Arc::clone(&self.hints.borrow());
+        while let Some(address) = queue.pop(&current_hints()) {
             if self.is_connected() && !self.needs_certificate() {
                 break;
             }

@@ -4,7 +4,7 @@
 //! plane is only busy, workers must not all dial each other. So a worker asks a sample of those addresses,
 //! which doubles with each round until one has an answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -57,6 +57,31 @@ impl AddressSampler {
         self.size = self.size.saturating_mul(2);
         self.old_hints = hints;
         addresses
+    }
+}
+
+/// The rest of a round. Each silent address takes seconds, so a hint that appears meanwhile comes first.
+#[derive(Debug)]
+pub(super) struct AddressQueue {
+    left: VecDeque<SocketAddr>,
+    seen_hints: BTreeSet<SocketAddr>,
+    was_hint: bool,
+}
+
+impl AddressQueue {
+    pub(super) fn new(round: Vec<SocketAddr>, hints: &BTreeSet<SocketAddr>) -> Self {
+        Self { left: round.into(), seen_hints: hints.clone(), was_hint: false }
+    }
+
+    pub(super) fn pop(&mut self, hints: &BTreeSet<SocketAddr>) -> Option<SocketAddr> {
+        let fresh = hints.difference(&self.seen_hints).next().copied();
+        // Every second turn is the round's own, so that made-up hints cannot prevent its end.
+        self.was_hint = !self.was_hint && fresh.is_some();
+        if !self.was_hint {
+            return self.left.pop_front();
+        }
+        self.seen_hints.extend(fresh);
+        fresh
     }
 }
 
@@ -141,5 +166,14 @@ mod tests {
         let first =
             |_| AddressSampler::new(Arc::default()).next_round(&trust, hints([]), Role::Worker)[0];
         assert_eq!((0..200).map(first).collect::<BTreeSet<_>>().len(), 3);
+    }
+
+    /// The bug: after a move of all machines, a control-plane node first dialled every worker's former address.
+    #[test]
+    fn new_hints_alternate_with_the_rest_of_a_round() {
+        let mut queue = AddressQueue::new([1, 2, 3].map(address).into(), &hints([3]));
+        assert_eq!(queue.pop(&hints([3])), Some(address(1)));
+        let rest: Vec<_> = std::iter::from_fn(|| queue.pop(&hints(3..100))).collect();
+        assert_eq!(rest, [4, 2, 5, 3, 6].map(address));
     }
 }
