@@ -156,7 +156,7 @@ async fn run_once(
                 while let Ok(event) = before.recv_async().await {
                     changed |= link.apply(event);
                 }
-                changed
+                changed | link.next_turn()
             }
             number = search_end => {
                 search = None;
@@ -260,6 +260,8 @@ struct LinkState {
     foreign: BTreeSet<String>,
     /// Number of announcements so far.
     announcements: u64,
+    /// Number of times that the older instances have taken turns as hints.
+    turns: usize,
     /// Interfaces that mDNS does not use although it should, in words.
     omitted: Option<String>,
 }
@@ -279,6 +281,7 @@ impl LinkState {
             instances: BTreeMap::new(),
             foreign: BTreeSet::new(),
             announcements: 0,
+            turns: 0,
             omitted: None,
         }
     }
@@ -331,10 +334,21 @@ impl LinkState {
         before.is_none_or(|before| before.addresses != addresses)
     }
 
-    /// Returns the addresses of the latest instances, one of each first.
+    /// Makes other instances hints if not all can be: the few of the control plane must get their turn. Returns true then.
+    fn next_turn(&mut self) -> bool {
+        self.turns += 1;
+        self.instances.len() > MAX_HINTS_PER_SOURCE
+    }
+
+    /// Returns the addresses of the latest instances and of those whose turn it is, one of each first.
     fn hints(&self) -> BTreeSet<SocketAddr> {
         let mut latest: Vec<_> = self.instances.values().collect();
         latest.sort_by_key(|instance| Reverse(instance.latest));
+        if latest.len() > MAX_HINTS_PER_SOURCE {
+            let half = MAX_HINTS_PER_SOURCE / 2;
+            let older = &mut latest[half..];
+            older.rotate_left(self.turns * half % older.len());
+        }
         let nth = |n| latest.iter().filter_map(move |instance| instance.addresses.iter().nth(n));
         let most = latest.iter().map(|instance| instance.addresses.len()).max().unwrap_or(0);
         (0..most).flat_map(nth).copied().take(MAX_HINTS_PER_SOURCE).collect()

@@ -332,3 +332,18 @@ async fn clusters_on_one_link_leave_each_other_alone() {
         node.end().await;
     }
 }
+
+/// The bug: after a move of all machines, a node whose hints were all workers stayed cut off.
+#[test]
+fn each_of_many_instances_gets_its_turn_as_a_hint() {
+    let mut link = LinkState::new("token", NodeId::from_bytes([1; 32]));
+    for n in 0..200 {
+        link.announced(n.to_string(), BTreeSet::from([([10, 0, 0, n], 50_000).into()]));
+    }
+    let mut seen = BTreeSet::new();
+    for _ in 0..6 {
+        assert!(link.next_turn());
+        seen.extend(link.hints());
+    }
+    assert_eq!(seen.len(), 200);
+}
