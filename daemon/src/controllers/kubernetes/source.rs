@@ -14,6 +14,7 @@ use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
 use muster_state::{ClusterState, Command};
+use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
 use muster_types::text::sanitize;
 use muster_types::{NodeId, Role};
@@ -72,12 +73,14 @@ impl SpecSource {
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
             self.node.trust.borrow().directory.get(&self.me).map(|me| me.addresses.clone());
-        let names = (registered.unwrap_or_default(), cert_sans);
+        let mut names = (registered.unwrap_or_default(), cert_sans);
         if !names.0.iter().any(|known| known.ip() == address) {
             return Err(format!(
                 "the cluster does not know this node under its own address {address}; NAT is not supported"
             ));
         }
+        // kubelet's certificate lacks such an address. It is issued again once the address is free.
+        names.0.retain(|own| !is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
         let is_due =
             |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
         let known =
@@ -243,6 +246,12 @@ fn can_issue(state: &ClusterState, me: &NodeId) -> bool {
         && (state.kubernetes().is_some() || !lacks_versions(state))
 }
 
+/// Returns true if another control-plane node is known under this address. It may be off, and get another lease.
+fn is_claimed(trust: &ClusterTrust, me: NodeId, address: IpAddr) -> bool {
+    let others = trust.control_plane().filter(|(id, _)| **id != me);
+    others.flat_map(|(_, peer)| &peer.addresses).any(|other| other.ip() == address)
+}
+
 #[cfg(test)]
 mod tests {
     use muster_state::MemberReport;
@@ -266,5 +275,13 @@ mod tests {
             }
             assert!(can_issue(&replica.state, &id(1)) && !can_issue(&replica.state, &id(3)));
         }
+    }
+
+    #[test]
+    fn the_address_of_a_control_plane_node_is_claimed_for_all_others() {
+        let directory = crate::controllers::directory::registry(&TestReplica::founded(1).state);
+        let address = directory[&id(1)].addresses[0].ip();
+        let trust = ClusterTrust { credentials: None, directory };
+        assert!(is_claimed(&trust, id(2), address) && !is_claimed(&trust, id(1), address));
     }
 }
