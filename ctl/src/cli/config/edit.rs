@@ -1,6 +1,8 @@
 //! `config edit`: the current version in an editor, then a new version.
 
+use std::fs::Permissions;
 use std::io::{self, IsTerminal as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use clap::Args;
@@ -75,8 +77,7 @@ impl Edit {
         if texts.is_empty() {
             texts.insert(files::SINGLE_FILE.to_owned(), FIRST.to_owned());
         }
-        let directory = tempfile::Builder::new().prefix("muster-config-").tempdir();
-        let directory = directory.map_err(EditError::Write)?;
+        let directory = private_directory().map_err(EditError::Write)?;
         let paths: Vec<_> = texts.keys().map(|name| directory.path().join(name)).collect();
         for (path, text) in paths.iter().zip(texts.values()) {
             std::fs::write(path, text).map_err(EditError::Write)?;
@@ -114,5 +115,24 @@ fn edit(paths: &[std::path::PathBuf]) -> Result<(), EditError> {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(EditError::Failed { editor, status }),
         Err(source) => Err(EditError::Start { editor, source }),
+    }
+}
+
+/// The files have secrets, and so have the editor's copies of them.
+fn private_directory() -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new()
+        .prefix("muster-config-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_the_edited_files() {
+        let directory = private_directory().unwrap();
+        assert_eq!(directory.path().metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 }
