@@ -25,8 +25,12 @@ fn watch_under_load(cluster: &LabCluster) -> Result<CommandOutput> {
 fn renew_client(cluster: &LabCluster, kept: &str) -> Result<()> {
     let paused = watch_under_load(cluster)?.failure(1)?;
     ensure!(paused.contains("first renew the files"), "{paused}");
-    fs::rename(cluster.etcd_credentials()?, cluster.operator.dir().join(kept))?;
-    cluster.etcd_credentials()?;
+    let files = cluster.etcd_credentials()?.display().to_string();
+    muster_tests::lab::run(
+        "cp",
+        &["-aT", &files, &cluster.operator.dir().join(kept).to_string_lossy()],
+    )?;
+    cluster.ctl(&["etcd", "client-config", "--out", &files])?.success()?;
     cluster.run("rollout resume")?.success().map(drop)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{EtcdClientConfigReply, EtcdClientConfigRequest};
+use muster_pki::bundle::TrustBundle;
 use muster_pki::leaf::KeyPair;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -62,7 +63,11 @@ impl ClientConfig {
         if reply.endpoints.is_empty() || reply.endpoints.iter().any(|e| !is_url(e)) {
             return Err(api.invalid_reply("no usable endpoints of etcd").into());
         }
-        if previous.as_ref().is_some_and(|previous| **previous != reply.authority_pem) {
+        // During a rotation a cluster has several authorities.
+        let read =
+            |pem: &str| TrustBundle::from_pem(pem).map(|all| all.to_der()).unwrap_or_default();
+        let present = read(&reply.authority_pem);
+        if previous.as_ref().is_some_and(|pem| !read(pem).iter().any(|old| present.contains(old))) {
             return Err(EtcdError::OtherCluster { directory }.into());
         }
         files::create_private_directory(&directory)?;

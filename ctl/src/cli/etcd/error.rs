@@ -37,7 +37,7 @@ pub(crate) enum EtcdError {
     )]
     NoAnswer { node: String, why: String },
     #[error(
-        "{} has credentials of another cluster\n\
+        "{} has credentials of another cluster, or from before a rotation\n\
          nothing was written\n\
          try: another directory with --out",
         directory.display()
