@@ -104,7 +104,13 @@ impl Health {
             let outcome = self.ask(api).await;
             let late = !self.wait || Instant::now() + CHECK_INTERVAL > deadline;
             match &outcome {
-                Ok(view) if view.healthy => break outcome,
+                Ok(view) if view.healthy => {
+                    // The first command after a birth: the context learns the other endpoints.
+                    if self.wait {
+                        api.list_members().await.ok();
+                    }
+                    break outcome;
+                }
                 Err(error) if !error.is_transient() => break outcome,
                 Ok(_) | Err(_) if late => break verdict.or(outcome),
                 Ok(view) => {

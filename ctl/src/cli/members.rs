@@ -34,8 +34,6 @@ impl Members {
 
 async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let reply = api.list_members().await?;
-    let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
-    api.learn(control_planes.map(|m| m.address.clone()).collect());
     Ok(out.show(&MembersView::from(reply))?)
 }
 

@@ -1,5 +1,6 @@
 //! Requests that several commands make, and the node that a command is about. Shows nothing.
 
+use muster_messages::hello::NodeRole;
 use muster_messages::operator::{
     HealthReply, HealthRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
     VersionReply, VersionRequest,
@@ -21,10 +22,14 @@ impl ApiClient {
         &mut self,
         what: &'static str,
     ) -> Result<MembersReply, CallError> {
-        self.call(CallIdempotency::Idempotent, what, MembersRequest {}, async |client, request| {
-            client.members(request).await
-        })
-        .await
+        let reply = self
+            .call(CallIdempotency::Idempotent, what, MembersRequest {}, async |client, request| {
+                client.members(request).await
+            })
+            .await?;
+        let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
+        self.learn(control_planes.map(|m| m.address.clone()).collect());
+        Ok(reply)
     }
 
     /// Returns the version and the name of the node that answers. `what` completes "cannot …".

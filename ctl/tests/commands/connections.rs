@@ -231,3 +231,15 @@ fn a_node_or_a_key_of_another_known_cluster_is_named_in_json() {
     assert_named(&own, "key");
     assert!(user.run(&["members", "--wrong", "-ojson"]).failure(2).starts_with('{'));
 }
+
+/// Regression: only `members` did, so the loss of the one given node ended all other commands.
+#[test]
+fn waiting_for_health_learns_the_other_endpoints() {
+    let user = TestUser::new();
+    let node = MockNode::start(&user.init());
+    assert_eq!(user.run_at(&[node.address], &["health", "--wait"]).code, 0);
+    assert_eq!(
+        user.run(&["context", "show", "-o", "json"]).json()["learned"][0],
+        "127.0.0.9:50000"
+    );
+}
