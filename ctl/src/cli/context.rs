@@ -9,7 +9,7 @@ use super::confirm::confirm;
 use super::failure::CommandFailure;
 use super::{candidates, parse};
 use crate::client::parse_endpoint;
-use crate::context::{ClusterContext, ContextStore};
+use crate::context::{ClusterContext, ContextError, ContextStore};
 use crate::output::{Printer, Render, or_dash, print_notice, table};
 
 /// Manage the clusters known to this user
@@ -92,7 +92,7 @@ impl ContextCommand {
             }
             Self::Rename { name, to } => {
                 store.rename(&name, &to)?;
-                out.note(&format!("The context {name} is now {to}."));
+                out.note(&format!("The context {name} is now {to}. If kubectl uses it, run `musterctl kubeconfig --context {to}` again."));
             }
             Self::Add { from, name, key } => {
                 let given = from.to_string_lossy().into_owned();
@@ -117,12 +117,23 @@ impl ContextCommand {
                     directory.display()
                 );
                 confirm(yes, &reason, &question)?;
-                store.remove(&name)?;
+                remove_context(store, &name)?;
                 out.note(&format!("Removed the context {name}."));
             }
         }
         Ok(())
     }
+}
+
+/// Removes a context. Reports on standard error if the next commands go to another cluster.
+pub(super) fn remove_context(store: &ContextStore, name: &str) -> Result<(), ContextError> {
+    let current = || store.open(None).ok().map(|context| context.name);
+    let before = current();
+    store.remove(name)?;
+    if let Some(now) = current().filter(|now| Some(now) != before.as_ref()) {
+        print_notice(&format!("the current context is now {now}"));
+    }
+    Ok(())
 }
 
 /// Reports on standard error that the current context changed, and how to switch back.

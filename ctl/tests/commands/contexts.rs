@@ -100,7 +100,11 @@ fn a_context_switch_is_reported_with_the_way_back() {
 
     // Regression: nothing was printed if the current context had been deleted.
     std::fs::remove_dir_all(user.path("config/contexts/three")).unwrap();
-    assert_eq!(user.run(&["context", "remove", "two", "--yes"]).code, 0);
+    let output = user.run(&["context", "remove", "two", "--yes"]);
+    assert!(
+        output.code == 0 && output.err.contains("the current context is now one"),
+        "{output:?}"
+    );
     assert_eq!(user.run(&["context", "show", "-o", "json"]).json()["name"], "one");
     let output = user.run(&["init", "three", "--out", "again"]);
     assert!(output.err.contains("is now three (was one)"), "{output:?}");

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::error::LocalError;
 use super::find::directory;
+use crate::cli::context::remove_context;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::{ContextError, ContextStore};
@@ -40,7 +41,7 @@ impl Destroy {
             Err(ClusterRecordError::File(error)) if error.is_missing() && !directory.exists() => 0,
             Err(error) => return Err(LocalError::from(error).into()),
         };
-        match store.remove(&name) {
+        match remove_context(store, &name) {
             Ok(()) | Err(ContextError::Unknown { .. }) => {}
             Err(error) => return Err(error.into()),
         }
