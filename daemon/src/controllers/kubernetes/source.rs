@@ -31,8 +31,9 @@ use crate::{agreed_config, clock};
 /// Time limit for a control-plane node to answer a worker.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The addresses and the additional names that certificates are issued for.
-type Names = (Vec<SocketAddr>, Vec<String>);
+/// The addresses and the additional names that certificates are issued for. Each address has the result of
+/// [`is_claimed`]: kubelet's certificate lacks it until it is free.
+type Names = (Vec<(SocketAddr, bool)>, Vec<String>);
 
 /// Computes the spec, and keeps what need not change.
 #[derive(Debug)]
@@ -73,14 +74,14 @@ impl SpecSource {
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
             self.node.trust.borrow().directory.get(&self.me).map(|me| me.addresses.clone());
-        let mut names = (registered.unwrap_or_default(), cert_sans);
-        if !names.0.iter().any(|known| known.ip() == address) {
+        let mark =
+            |own: SocketAddr| (own, is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
+        let names: Names = (registered.into_iter().flatten().map(mark).collect(), cert_sans);
+        if !names.0.iter().any(|(known, _)| known.ip() == address) {
             return Err(format!(
                 "the cluster does not know this node under its own address {address}; NAT is not supported"
             ));
         }
-        // kubelet's certificate lacks such an address. It is issued again once the address is free.
-        names.0.retain(|own| !is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
         let is_due =
             |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
         let known =
