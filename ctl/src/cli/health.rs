@@ -107,6 +107,7 @@ impl Health {
                 Ok(view) if view.healthy => {
                     // The first command after a birth: the context learns the other endpoints.
                     if self.wait {
+                        api.set_timeout(left());
                         api.list_members().await.ok();
                     }
                     break outcome;
