@@ -24,9 +24,8 @@ static ESCAPED: LazyLock<Encoding> = LazyLock::new(|| {
     hexadecimal.encoding().expect("the symbols and the ignored characters are disjoint")
 });
 
-/// Line for a thread that ended with its process before strace saw it make a call. It changed
-/// nothing, or the later comparison with the directory fails.
-const UNTRACED_THREAD: &str = "???( <detached ...>";
+/// End of a line whose process ended within the call. It means the same as the result `?`.
+const DETACHED: &str = " <detached ...>";
 
 /// Event of a trace. Paths are relative to the traced directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +109,7 @@ impl Reader<'_> {
     fn line(&mut self, line: &str) -> Result<()> {
         let (thread, rest) = line.split_once(' ').context("no thread")?;
         let rest = rest.trim_start();
-        if rest.starts_with("+++") || rest.starts_with("---") || rest == UNTRACED_THREAD {
+        if rest.starts_with("+++") || rest.starts_with("---") || rest.ends_with(DETACHED) {
             return Ok(());
         }
         let now = self.trace.events.len();
@@ -329,10 +328,11 @@ mod tests {
 
     /// One of some hundred victims ended like this, and its whole recording was rejected.
     #[test]
-    fn a_thread_that_was_never_seen_is_passed_over_and_a_call_without_an_end_is_not() {
+    fn a_call_in_which_the_process_ended_counts_for_nothing_and_a_cut_line_is_an_error() {
         let sync = r"7 fsync(3<\x2f\x72\x2f\x61>) = 0";
         let synced = [SyscallEvent::Sync { path: PathBuf::from("a"), begun: 0 }];
         assert_eq!(read(&["21420 ???( <detached ...>", sync]).unwrap(), synced);
-        assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).is_err());
+        assert_eq!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).unwrap(), []);
+        assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61>"]).is_err());
     }
 }
