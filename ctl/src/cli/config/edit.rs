@@ -44,9 +44,9 @@ enum EditError {
     )]
     NoTerminal,
     #[error(
-        "start the editor {editor:?}; nothing was changed\ntry: EDITOR=vi musterctl config edit"
+        "cannot start the editor {editor:?}: {why}; nothing was changed\ntry: EDITOR=vi musterctl config edit"
     )]
-    Start { editor: String, source: io::Error },
+    Start { editor: String, why: io::Error },
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
     #[error(
@@ -114,7 +114,7 @@ fn edit(paths: &[std::path::PathBuf]) -> Result<(), EditError> {
     match Command::new(program).args(words).args(paths).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(EditError::Failed { editor, status }),
-        Err(source) => Err(EditError::Start { editor, source }),
+        Err(why) => Err(EditError::Start { editor, why }),
     }
 }
 
