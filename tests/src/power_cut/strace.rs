@@ -24,8 +24,9 @@ static ESCAPED: LazyLock<Encoding> = LazyLock::new(|| {
     hexadecimal.encoding().expect("the symbols and the ignored characters are disjoint")
 });
 
-/// End of a line whose process ended within the call. It means the same as the result `?`.
-const DETACHED: &str = " <detached ...>";
+/// Line for a thread that ended with its process before strace saw it make a call. It changed
+/// nothing, or the later comparison with the directory fails.
+const UNTRACED_THREAD: &str = "???( <detached ...>";
 
 /// Event of a trace. Paths are relative to the traced directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,11 +90,22 @@ impl SyscallTrace {
         let text = std::fs::read_to_string(log.path()).context("read what strace wrote")?;
         let mut reader =
             Reader { root, trace: self, begun: HashMap::new(), positions: HashMap::new() };
-        for line in text.lines() {
+        for line in before_exit(&text) {
             reader.line(line).with_context(|| excerpt(line))?;
         }
         Ok(())
     }
+}
+
+/// Returns the lines without the last calls, in which the process has ended. An earlier call without an end stays an
+/// error: its thread may have gone on untraced.
+fn before_exit(text: &str) -> Vec<&str> {
+    let ends = [" <detached ...>", " <unfinished ...>", "= ?", "= ? <unavailable>"];
+    let mut lines: Vec<_> = text.lines().collect();
+    while lines.last().is_some_and(|line| ends.iter().any(|end| line.ends_with(end))) {
+        lines.pop();
+    }
+    lines
 }
 
 struct Reader<'a> {
@@ -109,7 +121,7 @@ impl Reader<'_> {
     fn line(&mut self, line: &str) -> Result<()> {
         let (thread, rest) = line.split_once(' ').context("no thread")?;
         let rest = rest.trim_start();
-        if rest.starts_with("+++") || rest.starts_with("---") || rest.ends_with(DETACHED) {
+        if rest.starts_with("+++") || rest.starts_with("---") || rest == UNTRACED_THREAD {
             return Ok(());
         }
         let now = self.trace.events.len();
@@ -328,11 +340,18 @@ mod tests {
 
     /// One of some hundred victims ended like this, and its whole recording was rejected.
     #[test]
-    fn a_call_in_which_the_process_ended_counts_for_nothing_and_a_cut_line_is_an_error() {
+    fn a_thread_that_was_never_seen_is_passed_over_and_a_call_without_an_end_is_not() {
         let sync = r"7 fsync(3<\x2f\x72\x2f\x61>) = 0";
         let synced = [SyscallEvent::Sync { path: PathBuf::from("a"), begun: 0 }];
         assert_eq!(read(&["21420 ???( <detached ...>", sync]).unwrap(), synced);
-        assert_eq!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).unwrap(), []);
-        assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61>"]).is_err());
+        assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).is_err());
+    }
+
+    #[test]
+    fn only_the_last_calls_may_end_with_the_process() {
+        let (done, cut) =
+            (r"7 fsync(3<\x2f\x72\x2f\x61>) = 0", r"8 fsync(3<\x2f\x72\x2f\x61> <detached ...>");
+        assert_eq!(before_exit(&[done, cut].join("\n")), [done]);
+        assert!(read(&before_exit(&[cut, done].join("\n"))).is_err());
     }
 }
