@@ -72,5 +72,8 @@ pub const MAX_ROLLOUT_REASON: usize = 512;
 /// Age up to which `status` shows a refusal. One that is repeated is recorded every ten minutes.
 pub const RECENT_REFUSAL: Duration = Duration::from_mins(11);
 
+/// The same for a peer without a valid token, which is recorded once an hour.
+pub const RECENT_STRANGER: Duration = Duration::from_mins(61);
+
 /// Refusals that `status` shows.
 pub const MAX_RECENT_REFUSALS: usize = 10;

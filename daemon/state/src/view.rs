@@ -302,11 +302,13 @@ pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::Audit
     let is_admission = |entry: &&AuditEntry| entry.action == AuditAction::Admit.as_str();
     let admissions: Vec<_> =
         state.audit().filter(is_admission).filter(|entry| entry.is_ok()).collect();
+    let age = |entry: &AuditEntry| now.saturating_duration_since(entry.time);
     let mut subjects = BTreeSet::new();
     state
         .rejections()
         .rev()
-        .take_while(|entry| now.saturating_duration_since(entry.time) < limits::RECENT_REFUSAL)
+        .take_while(|entry| age(entry) < limits::RECENT_STRANGER)
+        .filter(|entry| !is_admission(entry) || age(entry) < limits::RECENT_REFUSAL)
         .filter(|entry| is_admission(entry) || entry.action == AuditAction::RefuseStranger.as_str())
         .filter(|entry| {
             !admissions

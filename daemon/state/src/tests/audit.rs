@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use muster_types::{LogIndex, Role};
 
 use super::*;
@@ -115,4 +117,16 @@ fn an_actor_evicts_only_its_own_entries() {
     assert_eq!(replica.state.audit().len(), MAX_AUDIT_NODES + MAX_AUDIT_OPERATORS);
     let newest = replica.state.audit().next_back().unwrap();
     assert_eq!((newest.actor.as_str(), newest.subject.as_str()), ("reader", "2099"));
+}
+
+/// The bug: it was recorded once an hour, and shown for eleven minutes.
+#[test]
+fn a_refused_stranger_is_shown_until_it_would_be_recorded_again() {
+    let mut replica = TestReplica::founded(1);
+    let Command::RecordAudit(other) = record(None, 1) else { unreachable!() };
+    let (action, outcome) = ("refuse-stranger".to_owned(), "refused: unknown token".to_owned());
+    replica.done(Command::RecordAudit(RecordAudit { action, outcome, ..other }));
+    let after = |minutes| replica.now.saturating_add(Duration::from_mins(minutes));
+    let shown = |minutes| crate::view::recent_refusals(&replica.state, after(minutes)).len();
+    assert_eq!([0, 60, 62].map(shown), [1, 1, 0]);
 }
