@@ -98,3 +98,12 @@ fn a_service_account_key_is_read_as_it_was_written() {
     let read: ServiceAccountKey = rmp_serde::from_slice(&sample(name)).unwrap();
     assert_eq!(pack(&read), sample(name), "this build writes another encoding");
 }
+
+#[test]
+fn only_a_founding_token_of_a_release_can_found_a_cluster() {
+    if is_blessed() {
+        write_once("pki/join-token.txt", Token::generate_join_only().expose().as_bytes());
+    }
+    let is_join_only = |name| text(name).parse::<Token>().unwrap().id().is_join_only();
+    assert!(is_join_only("pki/join-token.txt") && !is_join_only("pki/token.txt"));
+}
