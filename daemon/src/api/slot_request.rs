@@ -20,7 +20,6 @@ use tonic::Status;
 
 use super::node_calls::NodeCalls;
 use super::status::unavailable;
-use crate::clock::cluster_now;
 use crate::disruptions::damaged_log;
 use crate::raft::RaftGroup;
 use crate::rollout_observer::RolloutObserver;
@@ -118,7 +117,7 @@ async fn restart_kubelet(
     if let Err(refusal) = state.planned_rollout(&start) {
         return Ok(Some(refusal.message));
     }
-    if is_slot_kept_for_operator(&state, cluster_now(&state)) {
+    if is_slot_kept_for_operator(&state, group.deadline_time()) {
         return Ok(Some("an operator has just ended a rollout, and may start another".to_owned()));
     }
     let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);

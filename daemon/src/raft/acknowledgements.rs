@@ -34,11 +34,24 @@ struct PeerAcknowledgements {
     clock: Option<ClockReading>,
 }
 
-/// The clock of a peer, as it was when its reply was received.
+/// The clock of a peer or the voters' agreed time, as it was when this node received it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockReading {
     pub(super) clock: UnixMillis,
     pub(super) received: Instant,
+}
+
+impl ClockReading {
+    /// Returns a reading that is received at this moment.
+    pub(super) fn new(clock: UnixMillis) -> Self {
+        Self { clock, received: Instant::now() }
+    }
+
+    /// Returns the time of that clock at `now`; `None` if the reading is too old.
+    pub(super) fn at(self, now: Instant) -> Option<UnixMillis> {
+        let elapsed = now.saturating_duration_since(self.received);
+        (elapsed < CLOCK_TTL).then(|| self.clock.saturating_add(elapsed))
+    }
 }
 
 impl Acknowledgements {
@@ -83,11 +96,7 @@ impl Acknowledgements {
 
     /// The present time by the clock of each peer that acknowledged an append recently.
     pub(super) fn clocks(&self, now: Instant) -> impl Iterator<Item = (&NodeId, UnixMillis)> {
-        self.peers.iter().filter_map(move |(id, peer)| {
-            let ClockReading { clock, received } = peer.clock?;
-            let elapsed = now.saturating_duration_since(received);
-            (elapsed < CLOCK_TTL).then(|| (id, clock.saturating_add(elapsed)))
-        })
+        self.peers.iter().filter_map(move |(id, peer)| Some((id, peer.clock?.at(now)?)))
     }
 
     /// The peers that acknowledged an append sent at `time` or later.

@@ -4,7 +4,7 @@
 use muster_types::UnixMillis;
 use tokio::time::{Instant, timeout};
 
-use super::acknowledgements::Acknowledgements;
+use super::acknowledgements::{Acknowledgements, ClockReading};
 use super::error::LocalRaftError;
 use super::group::RaftGroup;
 use super::retry::ATTEMPT_TIMEOUT;
@@ -27,16 +27,29 @@ impl RaftGroup {
 
     /// On the leader: returns true if the cluster's time is wrong and a command would correct it.
     pub(crate) fn has_wrong_time(&self) -> bool {
-        let agreed = || self.agreed_time_by(&self.channels.acknowledgements.borrow());
-        self.is_leader() && agreed().is_some_and(|agreed| self.state().is_ahead_of(agreed))
+        self.agreed_time_as_leader().is_some_and(|agreed| self.state().is_ahead_of(agreed))
+    }
+
+    /// Returns the time that the voters agree on, if this node leads and knows the clocks of a majority.
+    pub(super) fn agreed_time_as_leader(&self) -> Option<UnixMillis> {
+        self.is_leader().then(|| self.agreed_time_by(&self.channels.acknowledgements.borrow()))?
+    }
+
+    /// Notes the time in an append. It is 0 from a leader that is older, or does not know the time yet.
+    pub(super) fn on_leaders_time(&self, clock_ms: i64) {
+        if clock_ms != 0 {
+            self.leaders_time
+                .send_replace(Some(ClockReading::new(UnixMillis::from_millis(clock_ms))));
+        }
     }
 
     /// Returns the time for deadlines that commands have started. On the leader, that is the time of its next command.
-    /// Another node knows only its own clock.
+    /// Another node has it from the leader's appends, and uses its own clock without them.
     pub(crate) fn deadline_time(&self) -> UnixMillis {
         let state = self.state();
         if !self.is_leader() {
-            return clock::cluster_now(&state);
+            let told = self.leaders_time.borrow().and_then(|time| time.at(Instant::now()));
+            return told.unwrap_or_else(|| clock::cluster_now(&state));
         }
         self.agreed_time_by(&self.channels.acknowledgements.borrow()).unwrap_or(state.now())
     }

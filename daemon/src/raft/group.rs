@@ -11,6 +11,7 @@ use openraft::Vote;
 use tokio::sync::{Mutex, RwLock, watch};
 use tokio::time::{Instant, sleep};
 
+use super::acknowledgements::ClockReading;
 use super::error::LocalRaftError;
 use super::quorum_watch::WatchChannels;
 use super::read_batch::ReadBatch;
@@ -26,6 +27,8 @@ pub struct RaftGroup {
     pub(super) channels: WatchChannels,
     /// Time of the last append from a leader that has not stepped down.
     pub(super) last_append: Arc<watch::Sender<Option<Instant>>>,
+    /// The voters' agreed time, as a leader last told it.
+    pub(super) leaders_time: Arc<watch::Sender<Option<ClockReading>>>,
     /// The error of a node whose group went back; see [`super::rollback`].
     pub(super) rollback: Arc<watch::Sender<Option<String>>>,
     /// The last leader that a majority follows: it has committed an entry of its own.
@@ -66,6 +69,7 @@ impl RaftGroup {
             state,
             channels,
             last_append: Arc::default(),
+            leaders_time: Arc::default(),
             rollback: Arc::default(),
             proven_leader: Arc::default(),
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),

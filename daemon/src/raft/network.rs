@@ -151,8 +151,7 @@ impl PeerClient {
         let answer = timeout(limit, answer).await.map_err(|elapsed| unreachable(&elapsed))?;
         let RaftMessage { body, clock_ms, .. } =
             answer.map_err(|status| unreachable(&status))?.into_inner();
-        let clock = UnixMillis::from_millis(clock_ms);
-        let reading = ClockReading { clock, received: Instant::now() };
+        let reading = ClockReading::new(UnixMillis::from_millis(clock_ms));
         let answer: Result<T, RaftError<NodeId>> = decode(&body, "answer")
             .map_err(|status| RPCError::Network(NetworkError::new(&status)))?;
         let answer =
@@ -240,6 +239,8 @@ impl RaftNetwork<TypeConfig> for PeerClient {
             known.on_send(rpc.vote, self.target, sent);
             false
         });
+        let agreed = self.leadership.borrow().agreed_time.and_then(|time| time.at(sent));
+        message.clock_ms = agreed.map_or(0, UnixMillis::as_millis);
         let appended = async {
             let answer = client.append_entries(message).await;
             if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {

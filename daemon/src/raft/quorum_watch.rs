@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_types::UnixMillis;
 use openraft::ServerState;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
-use super::acknowledgements::SharedAcknowledgements;
+use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::quorum::{Effect, LeaderState, QuorumSample, STUCK_AFTER, core_silence, step};
 use super::timing::{HEARTBEAT, QUORUM_TIMERS};
 use super::types::{LogReader, Raft};
@@ -46,22 +47,31 @@ pub(super) struct Leadership {
     /// Time since openraft last published metrics, which it does at every tick. Time in which this
     /// process was paused does not count.
     pub core_silence: Duration,
+    /// The time that the voters agree on, while this node leads. Its appends tell it.
+    pub agreed_time: Option<ClockReading>,
 }
 
 impl Default for Leadership {
     fn default() -> Self {
-        Self { stepped_down: false, last_leader_at: Instant::now(), core_silence: Duration::ZERO }
+        Self {
+            stepped_down: false,
+            last_leader_at: Instant::now(),
+            core_silence: Duration::ZERO,
+            agreed_time: None,
+        }
     }
 }
 
 /// Watches this node's leadership and publishes it. Sends a leader's heartbeats,
 /// except while this node has stepped down or hands its leadership over.
+///
+/// `observe` returns whether this node has a live leader, and the voters' agreed time if it leads.
 pub(super) async fn watch_quorum(
     raft: Raft,
     publish: watch::Sender<Leadership>,
     stall: DiskStall,
     mut stepping_down: watch::Receiver<bool>,
-    has_leader: impl Fn() -> bool,
+    observe: impl Fn() -> (bool, Option<UnixMillis>),
 ) {
     let start = Instant::now();
     let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
@@ -104,13 +114,14 @@ pub(super) async fn watch_quorum(
         if leads && !stepping_down && (!stepped_down || is_probe) {
             raft.trigger().heartbeat().await.ok(); // Raft's end is reported by its metrics
         }
-        let has_leader = has_leader();
+        let (has_leader, agreed_time) = observe();
         // The leader was lost at some time since the last sample. A long interval must not count in full.
         let was_led = has_leader || is_following;
         // openraft publishes these metrics first.
         let leads = leads || server.borrow().state.is_leader();
         is_following = has_leader && !leads && sample.core_silence < STUCK_AFTER;
         publish.send_if_modified(|known| {
+            known.agreed_time = agreed_time.map(ClockReading::new);
             known.core_silence = sample.core_silence;
             if was_led && !stepped_down {
                 known.last_leader_at = Instant::now();

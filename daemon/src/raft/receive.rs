@@ -20,6 +20,7 @@ impl RaftGroup {
         self.check_feature_level(message.feature_level.into())?;
         let append: AppendEntriesRequest<TypeConfig> = decode(&message.body, "append")?;
         self.check_append(&append, EntryContent::read(message)).await?;
+        self.on_leaders_time(message.clock_ms);
         // It may be a deposed leader, so its append does not cancel that of another one either.
         if !message.has_stepped_down {
             self.on_append();

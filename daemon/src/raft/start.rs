@@ -59,7 +59,7 @@ impl RaftTask {
         let Self { group, leadership, stall, stepping_down } = self;
         let raft = &group.raft;
         let watch = watch_quorum(raft.clone(), leadership, stall, stepping_down, || {
-            group.has_live_leader()
+            (group.has_live_leader(), group.agreed_time_as_leader())
         });
         stop.run_until_cancelled(futures::future::join(watch, group.run_elections())).await;
         if let Err(error) = raft.shutdown().await {

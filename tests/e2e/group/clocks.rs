@@ -122,8 +122,27 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
         ensure!(times.iter().all(|time| *time < soon.as_str()) && times.len() > 2, "{times:?}");
         cluster.node(&leader).host.set_clock(0)?;
         cluster.until_healthy()?;
-        expire_soon(&cluster, &[&before, &during])
+        expire_soon(&cluster, &[&before, &during])?;
+        a_node_whose_clock_is_ahead_takes_part_in_a_trial(&cluster, &witness)
     });
+}
+
+/// By its own clock the trial was over, so a version was confirmed that this node had never tried.
+fn a_node_whose_clock_is_ahead_takes_part_in_a_trial(
+    cluster: &LabCluster,
+    node: &str,
+) -> Result<()> {
+    let host = &cluster.node(node).host;
+    host.set_clock(HOUR)?;
+    let file = cluster.operator.dir().join("tried.yaml");
+    fs::write(&file, "machine:\n  sysctls: {net.ipv4.ip_default_ttl: 80}\n")?;
+    cluster.run(&format!("config apply -f {} --try 10m", file.display()))?.success()?;
+    let status = cluster.ctl_at(node, &["config", "status", "-o", "json"])?.json()?;
+    ensure!(status["revertedInMs"].as_u64() > Some(0), "{status}");
+    until("the version on trial", HEALTHY, || {
+        let log = fs::read_to_string(host.dir().join("musterd.log")).map_err(|e| e.to_string())?;
+        if log.contains("applied the configuration version=2") { Ok(()) } else { Err(log) }
+    })
 }
 
 /// Every new certificate was not valid yet by its clock, so it asked for another one and wrote it to its

@@ -344,11 +344,12 @@ impl Node for NodeService {
         request: Request<FetchConfigRequest>,
     ) -> Result<Response<FetchConfigReply>, Status> {
         self.limit_rate(RpcCaller::of(&request)?.node_id, LimitedCall::FetchConfig)?;
-        let state = self.group().await?.state();
+        let group = self.group().await?;
+        let state = group.state();
         if state.birth().is_none() {
             return Err(Status::unavailable("the cluster's founding is not committed yet"));
         }
-        Ok(Response::new(view::current_config(&state, clock::cluster_now(&state))))
+        Ok(Response::new(view::current_config(&state, group.deadline_time())))
     }
 
     async fn fetch_audit(

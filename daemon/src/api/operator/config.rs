@@ -19,7 +19,6 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use crate::clock::cluster_now;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(6);
@@ -44,7 +43,10 @@ impl OperatorContext {
         };
         let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
         Ok(wire::GetConfigReply {
-            revision: Some(wire::ConfigRevision { files, ..summary(&state, &revision) }),
+            revision: Some(wire::ConfigRevision {
+                files,
+                ..summary(&state, &revision, self.group.deadline_time())
+            }),
         })
     }
 
@@ -106,7 +108,7 @@ impl OperatorContext {
             ..Default::default()
         };
         if request.dry_run {
-            state.check_config(&apply, cluster_now(&state)).map_err(refusal_status)?;
+            state.check_config(&apply, self.group.deadline_time()).map_err(refusal_status)?;
             let names = reply.changes.iter().flat_map(|changes| changes.nodes.clone()).collect();
             reply.problems = self.ask_machines(caller, names, &request).await;
             return Ok(reply);
@@ -200,7 +202,10 @@ impl OperatorContext {
         _: wire::ConfigHistoryRequest,
     ) -> Result<wire::ConfigHistoryReply, Status> {
         let state = self.current().await?;
-        let revisions = state.revisions().map(|revision| summary(&state, &revision)).collect();
+        let revisions = state
+            .revisions()
+            .map(|revision| summary(&state, &revision, self.group.deadline_time()))
+            .collect();
         Ok(wire::ConfigHistoryReply { revisions })
     }
 
@@ -220,7 +225,7 @@ impl OperatorContext {
         };
         Ok(wire::ConfigStatusReply {
             version: state.config_version().0,
-            trial: trial(&state),
+            trial: trial(&state, self.group.deadline_time()),
             nodes: nodes.into_iter().map(of_node).collect(),
         })
     }
@@ -324,7 +329,11 @@ pub(super) fn parse_apply(
     })
 }
 
-fn summary(state: &ClusterState, revision: &ConfigRevision) -> wire::ConfigRevision {
+fn summary(
+    state: &ClusterState,
+    revision: &ConfigRevision,
+    now: UnixMillis,
+) -> wire::ConfigRevision {
     let is_current = revision.version == state.config_version();
     wire::ConfigRevision {
         version: revision.version.0,
@@ -332,14 +341,14 @@ fn summary(state: &ClusterState, revision: &ConfigRevision) -> wire::ConfigRevis
         created_by: revision.created_by.clone(),
         message: revision.message.clone(),
         files: Vec::new(),
-        trial: trial(state).filter(|_| is_current),
+        trial: trial(state, now).filter(|_| is_current),
     }
 }
 
-fn trial(state: &ClusterState) -> Option<wire::ConfigTrial> {
+fn trial(state: &ClusterState, now: UnixMillis) -> Option<wire::ConfigTrial> {
     state.config_trial().map(|trial| wire::ConfigTrial {
         previous: trial.previous.0,
-        left_ms: whole_millis(trial.ends_at.saturating_duration_since(cluster_now(state))),
+        left_ms: whole_millis(trial.ends_at.saturating_duration_since(now)),
     })
 }
 

@@ -11,7 +11,7 @@ use muster_state::rollout::{
     RolloutPhase, SettleTime, next_step, obstacles, view,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandRefusal, RefusalKind};
-use muster_types::{LogIndex, NodeId};
+use muster_types::{LogIndex, NodeId, UnixMillis};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -78,7 +78,7 @@ impl OperatorContext {
             planned
                 .nodes
                 .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
-            let waiting_for = reasons(&state, &planned, &observed);
+            let waiting_for = reasons(&state, &planned, &observed, self.group.deadline_time());
             let rollout = Some(view::rollout(&state, &planned));
             return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings });
         }
@@ -169,7 +169,7 @@ impl OperatorContext {
             None => (Vec::new(), Vec::new()),
         };
         let rollouts = state.rollouts().map(|rollout| view::rollout(&state, rollout)).collect();
-        let now_ms = cluster_now(&state).as_millis();
+        let now_ms = self.group.deadline_time().as_millis();
         Ok(wire::ListRolloutsReply { rollouts, waiting_for, now_ms, switched_off })
     }
 
@@ -201,19 +201,14 @@ impl OperatorContext {
             return Ok((Vec::new(), Vec::new()));
         }
         let observed = self.observe(state, Some(rollout), relevant(state, rollout)).await?;
-        let mut reasons = reasons(state, rollout, &observed);
+        let now = self.group.deadline_time();
+        let mut reasons = reasons(state, rollout, &observed, now);
         // No person may take a machine that still has pods for one that is off.
         let drains = self.node_calls.status.status.get(|own| own.kubernetes.drains.clone());
         let mut switched_off = Vec::new();
         let holders = rollout.disrupted().filter(|_| rollout.disruption == Disruption::Shutdown);
         for holder in holders.filter(|holder| !observed.nodes.contains_key(&holder.node)) {
-            let order = rollout_orders::for_holder(
-                state,
-                holder.node,
-                (&drains, None),
-                false,
-                cluster_now(state),
-            );
+            let order = rollout_orders::for_holder(state, holder.node, (&drains, None), false, now);
             let name = state.name_or_id(&holder.node);
             match order.and_then(|order| order.undrained) {
                 Some(why) if rollout.options.drain_policy != DrainPolicy::Force => {
@@ -237,8 +232,13 @@ impl OperatorContext {
     }
 }
 
-fn reasons(state: &ClusterState, rollout: &Rollout, observed: &RolloutObservation) -> Vec<String> {
-    match next_step(state, rollout, observed, cluster_now(state)) {
+fn reasons(
+    state: &ClusterState,
+    rollout: &Rollout,
+    observed: &RolloutObservation,
+    now: UnixMillis,
+) -> Vec<String> {
+    match next_step(state, rollout, observed, now) {
         RolloutDecision::Wait(reasons) => reasons,
         // Only the leader's controller knows since when the node is ready.
         RolloutDecision::Propose(RolloutStep::FreeSlot { node, .. })

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 
-use crate::clock;
 use crate::raft::RaftGroup;
 use crate::status::StatusReader;
 
@@ -40,7 +39,7 @@ pub async fn run(group: RaftGroup, current: CurrentConfig, stop: CancellationTok
         let state = Arc::clone(&states.borrow_and_update());
         let key = (state.config_version(), state.config_trial());
         if state.birth().is_some() && last != Some(key) {
-            let reply = view::current_config(&state, clock::cluster_now(&state));
+            let reply = view::current_config(&state, group.deadline_time());
             current.send_replace(Some(Arc::new(reply)));
             last = Some(key);
         }
