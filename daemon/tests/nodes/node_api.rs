@@ -138,7 +138,7 @@ async fn a_report_is_always_about_its_sender() -> Test {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forwarded_call_is_refused_until_the_operator_s_role_can_be_checked() -> Test {
     let spares_and_worker = LabOptions { spares: 1, workers: 1, ..LabOptions::default() };
-    let lab = Lab::founded(spares_and_worker).await;
+    let mut lab = Lab::founded(spares_and_worker).await;
     let status = ForwardRequest {
         method: "NodeStatus".to_owned(),
         operator: vec![7; 32],
@@ -150,6 +150,12 @@ async fn a_forwarded_call_is_refused_until_the_operator_s_role_can_be_checked() 
         let refused = client.forward(status.clone()).await.unwrap_err();
         assert_eq!(refused.code(), code, "node {to}: {refused}");
     }
+    // With an empty state it said that the caller is no operator.
+    lab.start_raft(without_raft).await;
+    let mut client = lab.nodes[1].client(&lab.nodes[without_raft]);
+    let refused = client.forward(status.clone()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert!(refused.message().contains("has not received the cluster's state"), "{refused}");
     // A worker has no list of operators: the control-plane node has checked the role.
     let mut client = lab.nodes[1].client(&lab.nodes[worker]);
     client.forward(status).await?.into_inner().message().await?.unwrap();

@@ -43,8 +43,15 @@ struct GuardedCall {
 
 /// Rejects a call that another node has forwarded to this one, if its author may not make it.
 pub fn check_forwarded(group: &RaftGroup, key: &OperatorKey, method: &str) -> Result<(), Status> {
+    // A joining node knows the operators once it has applied its own admission.
+    let is_joining = group.state().member(&group.me()).is_none();
     match OperatorMethod::ALL.iter().copied().find(|call| call.as_str() == method) {
-        Some(method) => check(group, key, method, None).map(drop),
+        Some(method) => match check(group, key, method, None) {
+            Err(_) if is_joining => Err(Status::unavailable(
+                "this node has not received the cluster's state yet; retry later",
+            )),
+            checked => checked.map(drop),
+        },
         None => Err(Status::unimplemented("unknown call")),
     }
 }
