@@ -156,6 +156,10 @@ fn a_minority_refuses_writes_and_says_so_and_heals_by_itself() {
         ensure!(ill.code == Some(3) && text.contains("raft has a leader"), "{ill:?}");
         let votes = text.lines().find(|line| line.contains("votes in raft")).unwrap_or_default();
         ensure!(votes.contains("UNKNOWN") && votes.contains("no leader confirms"), "{ill:?}");
+        for name in ["each other's ports", "large packets reach", "replicas are caught up"] {
+            let is_unknown = |line: &str| line.contains(name) && line.contains("UNKNOWN");
+            ensure!(text.lines().any(is_unknown), "{name}: {ill:?}");
+        }
         let stale = cluster.ctl_at(&cut, &["members", "-o", "json"])?.json()?;
         ensure!(stale["stale"] == true, "a minority claims to be current: {stale}");
         let args = ["token", "create", "--role", "worker", "--description", "majority"];

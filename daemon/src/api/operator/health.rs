@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes};
 use super::context::CallContext;
-use super::warnings::{HealthInputs, MAX_FINDINGS};
+use super::warnings::{ETCD_LAG, HealthInputs, MAX_FINDINGS, RAFT_LAG};
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
@@ -27,6 +27,11 @@ const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Time limit for etcd to answer a check: less than an operator waits for the whole reply.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Names of the checks of paths.
+const OPEN_PORTS: &str = "control-plane nodes reach each other's ports";
+const OPEN_TO_WORKERS: &str = "workers reach the control plane's ports";
+const LARGE_PACKETS: &str = "large packets reach every control-plane node";
 
 impl OperatorContext {
     pub(super) async fn health(
@@ -95,6 +100,9 @@ impl OperatorContext {
         checks.extend(
             HealthInputs { nodes, etcd, listed, cordoned }.warnings(&state, cluster_now(&state)),
         );
+        if !leaderless.is_empty() {
+            mark_comparisons_unknown(&mut checks);
+        }
         // Without a leader there is no evidence, and a check has failed.
         let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
         Ok(wire::HealthReply { checks, failure_tolerance: tolerance })
@@ -122,22 +130,25 @@ fn connectivity(
     workers: &[wire::NodeStatusReply],
 ) -> [wire::Check; 3] {
     [
+        check(OPEN_PORTS, "probe ADDRESS:PORT -n NODE", Ok(blocked_ports(ports))),
         check(
-            "control-plane nodes reach each other's ports",
-            "probe ADDRESS:PORT -n NODE",
-            Ok(blocked_ports(ports)),
-        ),
-        check(
-            "workers reach the control plane's ports",
+            OPEN_TO_WORKERS,
             "probe ADDRESS:PORT -n NODE",
             Ok(blocked_for_workers(ports, workers)),
         ),
-        check(
-            "large packets reach every control-plane node",
-            "interfaces -n all",
-            Ok(mtu_holes(ports)),
-        ),
+        check(LARGE_PACKETS, "interfaces -n all", Ok(mtu_holes(ports))),
     ]
+}
+
+/// The checks of paths and lag compare the nodes that answer. In a minority only their findings count.
+fn mark_comparisons_unknown(checks: &mut [wire::Check]) {
+    let names = [OPEN_PORTS, OPEN_TO_WORKERS, LARGE_PACKETS, RAFT_LAG, ETCD_LAG];
+    for made in checks {
+        if made.detail.is_empty() && names.contains(&made.name.as_str()) {
+            let why = "there is no majority to compare".to_owned();
+            *made = check(&made.name, "status", Err(why));
+        }
+    }
 }
 
 /// The checks that all nodes have one time, one cluster, one state and one set of operators.

@@ -34,6 +34,10 @@ const MIN_MEMORY: u64 = 1_700 << 20;
 /// Findings that one check lists.
 pub(super) const MAX_FINDINGS: usize = 10;
 
+/// Names of the checks of lag.
+pub(super) const RAFT_LAG: &str = "raft's replicas are caught up";
+pub(super) const ETCD_LAG: &str = "etcd's members are caught up";
+
 /// Answers of the nodes and of etcd.
 #[derive(Debug, Default)]
 pub(super) struct HealthInputs {
@@ -58,7 +62,7 @@ impl HealthInputs {
         let interval = agreed_config::of_state(state).ok().and_then(|all| all.snapshots().interval);
         let mut checks = vec![
             warning(
-                "raft's replicas are caught up",
+                RAFT_LAG,
                 "logs musterd -n NODE",
                 lagging(nodes().map(|node| (&node.name, node.applied_index))),
             ),
@@ -124,7 +128,7 @@ impl HealthInputs {
                 .map(|(node, percent)| format!("{node} uses {percent} %"));
             checks.push(warning("etcd is below its quota", "etcd defrag -n NODE", full));
             checks.push(warning(
-                "etcd's members are caught up",
+                ETCD_LAG,
                 "etcd status",
                 lagging(members.iter().map(|member| (&member.node, member.raft_applied_index))),
             ));
