@@ -89,6 +89,9 @@ struct StatusView {
     cluster_id: Option<String>,
     nodes: Vec<NodeView>,
     refused: Vec<EntryView>,
+    /// No majority has confirmed the list of members.
+    #[serde(skip)]
+    is_stale: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -180,9 +183,14 @@ impl NodeView {
         rows
     }
 
-    /// The command to try for a member that is not ready.
-    fn next_step(&self) -> Option<String> {
+    /// The command to try for a member that is not ready. A removal needs a majority.
+    fn next_step(&self, is_stale: bool) -> Option<String> {
         let name = self.name.as_ref().filter(|_| !self.ready)?;
+        if self.unreachable.is_some() && is_stale {
+            return Some(format!(
+                "try: musterctl describe {name}; if the majority is gone for good, musterctl recover"
+            ));
+        }
         if self.unreachable.is_some() {
             return Some(format!(
                 "try: musterctl describe {name}; if it is gone for good, musterctl node remove {name}"
@@ -250,6 +258,7 @@ impl StatusView {
             cluster_name: non_empty(cluster.cluster_name),
             cluster_id: non_empty(cluster.cluster_id),
             nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
+            is_stale: cluster.stale,
         }
     }
 
@@ -276,7 +285,13 @@ impl StatusView {
                 .into_iter()
                 .map(|a| node(None, None, Some(format!("{}: {}", a.endpoint, a.why)), None)),
         );
-        Self { cluster_name: None, cluster_id: None, nodes: all, refused: Vec::new() }
+        Self {
+            cluster_name: None,
+            cluster_id: None,
+            nodes: all,
+            refused: Vec::new(),
+            is_stale: false,
+        }
     }
 }
 
@@ -316,12 +331,12 @@ impl Render for StatusView {
     fn prose(&self) -> String {
         match (&self.cluster_name, &self.cluster_id) {
             (Some(name), Some(id)) => {
-                let next = self.nodes.iter().filter_map(NodeView::next_step).take(MAX_NEXT_STEPS);
+                let next = self.nodes.iter().filter_map(|node| node.next_step(self.is_stale));
                 [format!("Cluster {name} ({id})")]
                     .into_iter()
                     .chain(self.nodes.iter().filter_map(NodeView::switch))
                     .chain(self.nodes.iter().flat_map(NodeView::warning_lines).take(MAX_WARNINGS))
-                    .chain(next)
+                    .chain(next.take(MAX_NEXT_STEPS))
                     .collect::<Vec<_>>()
                     .join("\n")
             }
@@ -361,6 +376,7 @@ mod tests {
             ..NodeStatusReply::default()
         };
         let view = StatusView {
+            is_stale: false,
             cluster_name: Some("demo".to_owned()),
             cluster_id: Some("x".repeat(52)),
             nodes: vec![node.into(), gone.into()],
@@ -386,6 +402,7 @@ mod tests {
             ..NodeStatusReply::default()
         };
         let view = StatusView {
+            is_stale: false,
             cluster_name: Some("demo".to_owned()),
             cluster_id: Some("x".to_owned()),
             nodes: vec![node.into()],
@@ -420,5 +437,22 @@ mod tests {
         let view = StatusView::of(MembersReply::default(), vec![(String::new(), node)], Vec::new());
         let text = view.text().split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.ends_with("LAST LINES cp-1 kubelet first cp-1 kubelet the cause"), "{text}");
+    }
+
+    #[test]
+    fn without_a_majority_the_advice_is_a_recovery() {
+        let cluster = MembersReply {
+            cluster_name: "demo".to_owned(),
+            cluster_id: "x".to_owned(),
+            stale: true,
+            ..MembersReply::default()
+        };
+        let gone = NodeStatusReply {
+            name: "cp-2".to_owned(),
+            unreachable: "no answer".to_owned(),
+            ..NodeStatusReply::default()
+        };
+        let prose = StatusView::of(cluster, vec![(String::new(), gone)], Vec::new()).prose();
+        assert!(prose.ends_with("musterctl recover") && !prose.contains("remove"), "{prose}");
     }
 }
