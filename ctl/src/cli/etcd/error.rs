@@ -10,6 +10,8 @@ use crate::files::FileError;
 /// Error of an `etcd` command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
+    #[error("cannot take a snapshot of the etcd of {node}: {why}\ntry: musterctl etcd status")]
+    SnapshotUnavailable { node: String, why: String },
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
@@ -57,7 +59,7 @@ pub(crate) enum EtcdError {
 impl CommandError for EtcdError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NoAnswer { .. } => ExitCode::NotReady,
+            Self::NoAnswer { .. } | Self::SnapshotUnavailable { .. } => ExitCode::NotReady,
             Self::Terminal => ExitCode::Usage,
             Self::File(_)
             | Self::OtherCluster { .. }

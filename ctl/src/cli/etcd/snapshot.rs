@@ -12,7 +12,7 @@ use tonic::Streaming;
 
 use super::error::EtcdError;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::files::PendingUserFile;
 use crate::output::{Printer, ProgressDisplay, Render, format_size};
 
@@ -84,12 +84,27 @@ async fn save(
             };
             Ok(client.etcd_snapshot(request).await?.map(|stream| (node, stream)))
         })
-        .await?;
+        .await
+        .map_err(|error| name_target(error, target.as_deref()))?;
     let mut progress = ProgressDisplay::new();
     let received = receive(api, stream, write, (&node, left), &mut progress).await;
     progress.finish();
     let (bytes, sha256) = received?;
     Ok((node, bytes, sha256))
+}
+
+/// Names the target before the endpoint that was tried last: every endpoint has asked the same etcd.
+fn name_target(error: CallError, target: Option<&str>) -> CommandFailure {
+    match (error, target) {
+        (CallError::NotReady { message, endpoint, .. }, Some(node)) => {
+            EtcdError::SnapshotUnavailable {
+                node: node.to_owned(),
+                why: format!("{message} (asked through {endpoint})"),
+            }
+            .into()
+        }
+        (error, _) => error.into(),
+    }
 }
 
 async fn receive(
@@ -185,6 +200,7 @@ impl Render for Saved {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::failure::ExitCode;
 
     fn verify(pieces: &[&[u8]]) -> Option<String> {
         let mut verifier = ChecksumVerifier::default();
@@ -211,5 +227,20 @@ mod tests {
         assert!(verify(&[&damaged]).is_none());
         assert!(verify(&[]).is_none());
         assert!(verify(&[ring::digest::digest(&SHA256, &[]).as_ref()]).is_none(), "no data");
+    }
+
+    #[test]
+    fn an_etcd_that_is_down_is_named_instead_of_the_last_endpoint() {
+        let down = || CallError::NotReady {
+            what: "do it",
+            kind: CallIdempotency::Idempotent,
+            endpoint: "10.0.0.3".to_owned(),
+            message: "refused".to_owned(),
+        };
+        let failure = name_target(down(), Some("cp-2"));
+        let text = failure.to_string();
+        assert!(text.starts_with("cannot take a snapshot of the etcd of cp-2: refused"), "{text}");
+        assert!(matches!(failure.exit_code(), ExitCode::NotReady));
+        assert_eq!(name_target(down(), None).to_string(), down().to_string());
     }
 }
