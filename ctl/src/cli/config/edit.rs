@@ -7,6 +7,7 @@ use std::process::Command;
 
 use clap::Args;
 use muster_config::ClusterConfig;
+use muster_types::ConfigFiles;
 
 use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
@@ -73,10 +74,8 @@ impl Edit {
     ) -> Result<(), CommandFailure> {
         let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
         let options = self.options.based_on(&current)?;
-        let mut texts = files::from_messages(current.files);
-        if texts.is_empty() {
-            texts.insert(files::SINGLE_FILE.to_owned(), FIRST.to_owned());
-        }
+        let before = files::from_messages(current.files);
+        let texts = if before.is_empty() { template() } else { before.clone() };
         let directory = private_directory().map_err(EditError::Write)?;
         let paths: Vec<_> = texts.keys().map(|name| directory.path().join(name)).collect();
         for (path, text) in paths.iter().zip(texts.values()) {
@@ -94,11 +93,20 @@ impl Edit {
             Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
         };
         debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
-        match apply(api, edited, &options).await {
+        match apply(api, files_to_apply(before, edited), &options).await {
             Ok(applied) => applied.show(out),
             Err(error) => Err(kept(directory, error.to_string(), error.exit_code()).into()),
         }
     }
+}
+
+fn template() -> ConfigFiles {
+    [(files::SINGLE_FILE.to_owned(), FIRST.to_owned())].into()
+}
+
+/// An untouched template is no change of a configuration without files.
+fn files_to_apply(before: ConfigFiles, edited: ConfigFiles) -> ConfigFiles {
+    if before.is_empty() && edited == template() { before } else { edited }
 }
 
 /// Runs the user's editor on the files. `$EDITOR` may have arguments.
@@ -134,5 +142,13 @@ mod tests {
     fn other_users_cannot_read_the_edited_files() {
         let directory = private_directory().unwrap();
         assert_eq!(directory.path().metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
+
+    #[test]
+    fn an_untouched_template_is_no_change() {
+        assert!(files_to_apply(ConfigFiles::new(), template()).is_empty());
+        let own = ConfigFiles::from([(files::SINGLE_FILE.to_owned(), "machine: {}".to_owned())]);
+        assert_eq!(files_to_apply(ConfigFiles::new(), own.clone()), own);
+        assert_eq!(files_to_apply(own, template()), template());
     }
 }
