@@ -65,6 +65,8 @@ pub(crate) enum ContextError {
          try: another name (--name), or `musterctl context rename {0} NEW`"
     )]
     AlreadyExists(String),
+    #[error("context {0} already exists\ntry: a name that `musterctl context list` does not show")]
+    NewNameTaken(String),
     #[error(
         "the context {name} belongs to the local cluster of the same name, which finds it by that name\n\
          nothing was changed"

@@ -194,7 +194,10 @@ impl ContextStore {
         if ClusterContext::load(&directory, name)?.description.local.is_some() {
             return Err(ContextError::Local { name: name.to_owned() });
         }
-        let new = self.unused_directory(to)?;
+        let new = self.directory(to)?;
+        if is_context(&new)? {
+            return Err(ContextError::NewNameTaken(to.to_owned()));
+        }
         let is_current = self.open(None).is_ok_and(|context| context.name == name);
         fs::rename(&directory, &new).map_err(|error| FileError::Write(new, error))?;
         if is_current {

@@ -77,6 +77,7 @@ fn a_renamed_context_stays_the_current_one() {
     assert_eq!(current["name"], "staging", "another one was renamed");
     let taken = user.run(&["context", "rename", "prod", "staging"]);
     assert!(taken.failure(78).contains("context staging already exists"), "{taken:?}");
+    assert!(!taken.failure(78).contains("--name"), "it has no such option: {taken:?}");
     let unknown = user.run(&["context", "rename", "demo", "x"]);
     assert!(unknown.failure(78).contains("available: prod, staging"), "{unknown:?}");
 }
