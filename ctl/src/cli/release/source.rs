@@ -1,12 +1,13 @@
 //! Sources of a release other than a file. None is trusted: the nodes verify the signatures.
 
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_types::error::chain;
 use muster_types::text::sanitize;
 use serde_json::Value;
-use tempfile::NamedTempFile;
 
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::files;
@@ -31,10 +32,10 @@ impl CommandError for SourceError {
 }
 
 /// Replaces a URL or a directory by the path of a file. A download exists until the returned value is dropped.
-pub(super) fn resolve(source: &mut PathBuf) -> Result<Option<NamedTempFile>, SourceError> {
+pub(super) fn resolve(source: &mut PathBuf) -> Result<Option<File>, SourceError> {
     if source.starts_with("https:") || source.starts_with("http:") {
         let file = download(source).map_err(|error| SourceError::Download(error.to_string()))?;
-        file.path().clone_into(source);
+        *source = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         return Ok(Some(file));
     }
     if source.is_dir() {
@@ -47,11 +48,15 @@ pub(super) fn resolve(source: &mut PathBuf) -> Result<Option<NamedTempFile>, Sou
 }
 
 /// curl has the user's proxies, authorities and credentials.
-fn download(url: &Path) -> std::io::Result<NamedTempFile> {
-    let file = NamedTempFile::new()?;
+fn download(url: &Path) -> std::io::Result<File> {
+    // A file without a name is gone after a signal too.
+    let file = tempfile::tempfile()?;
     let options = "--fail --silent --show-error --location --netrc-optional --speed-time 60 --max-filesize 8G";
-    let output =
-        Command::new("curl").args(options.split(' ')).arg(url).stdout(file.reopen()?).output()?;
+    let output = Command::new("curl")
+        .args(options.split(' '))
+        .arg(url)
+        .stdout(file.try_clone()?)
+        .output()?;
     if output.status.success() {
         Ok(file)
     } else {
@@ -77,6 +82,7 @@ fn only_blob(layout: &Path, document: &Path, list: &str) -> Result<PathBuf, Stri
 mod tests {
     use std::fs;
     use std::io::{Read as _, Write as _};
+    use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
 
@@ -109,6 +115,7 @@ mod tests {
                 .and_then(|_| client.write_all(b"HTTP/1.0 200 OK\r\n\r\nrelease"))
         });
         let _download = resolve(&mut source).unwrap();
+        assert_eq!(fs::metadata(&source).unwrap().nlink(), 0, "a signal would leave it behind");
         assert_eq!(fs::read(source).unwrap(), b"release");
     }
 }
