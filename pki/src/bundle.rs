@@ -74,6 +74,12 @@ impl TrustBundle {
         self.0.iter().map(|certificate| certificate_pem(certificate)).collect()
     }
 
+    /// Returns true if two texts are bundles with a common authority. During a rotation a cluster has several.
+    pub fn pems_overlap(one: &str, other: &str) -> bool {
+        let both = Self::from_pem(one).ok().zip(Self::from_pem(other).ok());
+        both.is_some_and(|(one, other)| one.0.iter().any(|known| other.0.contains(known)))
+    }
+
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.0
     }

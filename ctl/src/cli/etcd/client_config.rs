@@ -63,11 +63,10 @@ impl ClientConfig {
         if reply.endpoints.is_empty() || reply.endpoints.iter().any(|e| !is_url(e)) {
             return Err(api.invalid_reply("no usable endpoints of etcd").into());
         }
-        // During a rotation a cluster has several authorities.
-        let read =
-            |pem: &str| TrustBundle::from_pem(pem).map(|all| all.to_der()).unwrap_or_default();
-        let present = read(&reply.authority_pem);
-        if previous.as_ref().is_some_and(|pem| !read(pem).iter().any(|old| present.contains(old))) {
+        if previous
+            .as_ref()
+            .is_some_and(|old| !TrustBundle::pems_overlap(old, &reply.authority_pem))
+        {
             return Err(EtcdError::OtherCluster { directory }.into());
         }
         files::create_private_directory(&directory)?;

@@ -66,14 +66,12 @@ impl Entries {
     }
 }
 
-/// Compares two values of `certificate-authority-data`. During a rotation a cluster has several authorities.
+/// Compares two values of `certificate-authority-data`.
 fn share_an_authority(one: &Value, other: &Value) -> bool {
-    let read = |data: &Value| {
-        let pem = String::from_utf8(BASE64.decode(data.as_str()?.as_bytes()).ok()?).ok()?;
-        Some(TrustBundle::from_pem(&pem).ok()?.to_der())
-    };
+    let read =
+        |data: &Value| String::from_utf8(BASE64.decode(data.as_str()?.as_bytes()).ok()?).ok();
     let both = read(one).zip(read(other));
-    one == other || both.is_some_and(|(one, other)| one.iter().any(|known| other.contains(known)))
+    one == other || both.is_some_and(|(one, other)| TrustBundle::pems_overlap(&one, &other))
 }
 
 #[cfg(test)]
