@@ -1,7 +1,6 @@
 //! `health`: checks the cluster and reports which checks fail.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
 use clap::Args;
@@ -168,9 +167,7 @@ fn report(view: &HealthView, out: &mut Printer<'_>) -> Result<(), CommandFailure
     if view.healthy {
         return Ok(shown?);
     }
-    if let Err(error) = shown
-        && error.kind() != io::ErrorKind::BrokenPipe
-    {
+    if let Err(error) = Printer::ignore_closed_pipe(shown) {
         print_notice(&format!("cannot write the output: {error}"));
     }
     Err(NotHealthy(view.summary()).into())
