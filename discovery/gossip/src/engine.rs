@@ -12,6 +12,7 @@
 //!
 //! While handshakes are slow, it opens few sessions (`congestion.rs`).
 
+mod anti_entropy;
 mod congestion;
 mod contacts;
 mod control;
@@ -103,6 +104,7 @@ pub struct GossipEngine {
     effects: Vec<GossipEffect>,
     /// True when the view should be published before its regular time.
     changed: bool,
+    anti_entropy: anti_entropy::AntiEntropy,
     congestion: congestion::Congestion,
     contacts: contacts::Contacts,
     prober: probe::Prober,
@@ -138,6 +140,7 @@ impl GossipEngine {
             idle_gossip: None,
             effects: Vec::new(),
             changed: true,
+            anti_entropy: anti_entropy::AntiEntropy::default(),
             congestion: congestion::Congestion::default(),
             contacts: contacts::Contacts::default(),
             prober: probe::Prober::default(),

@@ -9,6 +9,7 @@
 //! entry:    node [u8; 16] | run number u32 | incarnation u16 | state u8
 //! SUSPECT:  incarnation u16
 //! META:     protobuf (muster.gossip.v1.NodeMeta)
+//! DOWN:     number of nodes u8 | nodes, each [u8; 16]
 //! ```
 //!
 //! A later version may lengthen the preamble, an entry and a body. A reader takes the fields that it
@@ -39,6 +40,10 @@ const SUSPECT: u8 = 0x11;
 const REFUTE: u8 = 0x12;
 const REQUEST_META: u8 = 0x13;
 const META: u8 = 0x14;
+const DOWN: u8 = 0x15;
+
+/// Maximum number of members that this version lists as down in one datagram.
+pub(crate) const MAX_DOWN_MEMBERS: usize = 32;
 
 /// Length of the preamble that this version writes.
 const PREAMBLE: u8 = 14;
@@ -122,6 +127,8 @@ pub(crate) enum ControlMessage {
     /// The sender lacks the receiver's metadata.
     RequestMeta,
     Meta(NodeMeta),
+    /// Some of the members that the sender holds down.
+    DownMembers(Vec<ShortNodeId>),
 }
 
 /// Reads a datagram from the member at index `from`. Returns None when it is about an unknown node.
@@ -137,7 +144,7 @@ pub(crate) fn decode(
     let mut buf = datagram;
     let kind = buf.try_get_u8()?;
     let preamble = match kind {
-        SWIM | SUSPECT | REFUTE | REQUEST_META | META => decode_preamble(&mut buf)?,
+        SWIM | SUSPECT | REFUTE | REQUEST_META | META | DOWN => decode_preamble(&mut buf)?,
         unknown => return Err(DatagramError::UnknownKind(unknown)),
     };
     let control = match kind {
@@ -148,6 +155,10 @@ pub(crate) fn decode(
         SUSPECT => ControlMessage::Suspect { incarnation: buf.try_get_u16()? },
         REFUTE => ControlMessage::Refute,
         REQUEST_META => ControlMessage::RequestMeta,
+        DOWN => {
+            let nodes = (0..buf.try_get_u8()?).map(|_| take_short(&mut buf));
+            ControlMessage::DownMembers(nodes.collect::<Result<_, _>>()?)
+        }
         _ => ControlMessage::Meta(meta::decode(buf)?),
     };
     Ok(Some((preamble, DatagramBody::Control(control))))
@@ -329,6 +340,10 @@ pub(crate) fn encode(preamble: &DatagramHeader, control: &ControlMessage) -> Byt
         ControlMessage::Refute => (REFUTE, Vec::new()),
         ControlMessage::RequestMeta => (REQUEST_META, Vec::new()),
         ControlMessage::Meta(meta) => (META, meta::encode(meta)),
+        ControlMessage::DownMembers(nodes) => {
+            let count = u8::try_from(nodes.len()).expect("at most MAX_DOWN_MEMBERS");
+            (DOWN, [&[count], nodes.as_flattened()].concat())
+        }
     };
     let mut out = start_datagram(kind, preamble, rest.len());
     out.put_slice(&rest);

@@ -1,4 +1,4 @@
-//! Datagrams outside foca's protocol: suspicions, their refutations, and metadata.
+//! Datagrams outside foca's protocol: suspicions, their refutations, metadata, and members that are down.
 
 use std::time::Instant;
 
@@ -34,6 +34,7 @@ impl GossipEngine {
                 }
             }
             ControlMessage::Refute => {}
+            ControlMessage::DownMembers(down) => self.on_down_members(&down),
             ControlMessage::RequestMeta => self.send_meta(index),
             ControlMessage::Meta(meta) => {
                 self.changed |= self.metadata.store(now, index, preamble, meta);

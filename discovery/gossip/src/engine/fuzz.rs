@@ -65,13 +65,19 @@ fn conversation(sent: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     said
 }
 
+/// A datagram that only larger clusters send, as input.
+fn down_members() -> Vec<u8> {
+    let datagram = muster_compat::sample("gossip/down.hex");
+    [vec![2, 0, u8::try_from(datagram.len()).expect("two members")], datagram].concat()
+}
+
 /// Feeds arbitrary datagrams of a member, with time passing in between.
 #[test]
 fn gossip() {
     let longest = MAX_DATAGRAM * 4;
     let target =
         target("gossip").seed(conversation(<[u8]>::to_vec)).seed(conversation(as_later_version));
-    target.longest(longest).memory(1 << 20, 512).run(|bytes| {
+    target.seed(down_members()).longest(longest).memory(1 << 20, 512).run(|bytes| {
         let mut now = Instant::now();
         let mut engine = engine(1, now);
         engine.take_effects();

@@ -117,9 +117,12 @@ impl GossipEngine {
         if self.prober.targets.is_none() {
             self.prober.targets = Some(self.targets());
         }
-        let target = self.prober.next_target().and_then(|index| self.alive(index).next());
+        let doubted = self.anti_entropy.next_probe().and_then(|index| self.alive(index).next());
+        let target = doubted
+            .or_else(|| self.prober.next_target().and_then(|index| self.alive(index).next()));
         if let Some((target, incarnation)) = target {
             self.start_probe(now, target, incarnation);
+            self.send_down_members(target);
         }
         self.ask_contact(now);
         let next = Task::Foca(Timer::ProbeRandomMember(cycle));
@@ -184,6 +187,11 @@ impl GossipEngine {
     fn alive(&self, index: MemberIndex) -> impl Iterator<Item = (MemberIdentity, u16)> {
         let members = self.foca.iter_members().filter(move |member| member.id().index == index);
         members.map(|member| (*member.id(), member.incarnation()))
+    }
+
+    /// Returns true if the cluster has members that this one does not probe.
+    pub(super) fn has_distant_members(&self) -> bool {
+        self.roster.len() > RINGS + 1
     }
 
     fn targets(&self) -> Vec<MemberIndex> {

@@ -323,9 +323,9 @@ fn an_unknown_datagram_is_counted_apart_and_changes_nothing() {
     let preamble =
         DatagramHeader { run_number: 9, incarnation: 0, to_run_number: 9, meta_version: 9 };
     let mut unknown = wire::encode(&preamble, &ControlMessage::Refute).to_vec();
-    unknown[0] = 0x15;
-    assert_eq!(a.receive(now, id(2), &unknown), Err(DatagramError::UnknownKind(0x15)));
-    assert_eq!(a.receive(now, id(2), &unknown[..1]), Err(DatagramError::UnknownKind(0x15)));
+    unknown[0] = 0x16;
+    assert_eq!(a.receive(now, id(2), &unknown), Err(DatagramError::UnknownKind(0x16)));
+    assert_eq!(a.receive(now, id(2), &unknown[..1]), Err(DatagramError::UnknownKind(0x16)));
     assert_eq!(a.receive(now, id(2), &[0x10]), Err(DatagramError::Malformed));
     assert_eq!(a.rejected(), RejectedDatagrams { malformed: 1, unknown: 2 });
     assert_eq!((a.take_effects(), a.view(now)), (Vec::new(), before));

@@ -122,6 +122,23 @@ fn one_member_cut_off_from_all_comes_back() {
     s.until(10 * SECOND, GossipSimulation::converged).expect("all see all again");
 }
 
+/// The bug: it showed them as alive until it restarted, unless they were its neighbours.
+#[test]
+fn a_member_learns_of_the_deaths_that_it_missed_while_it_was_cut_off() {
+    let mut s = settled(100, 19);
+    s.set_group(0, 1);
+    (1..6).for_each(|index| s.kill(index));
+    s.run_for(10 * SECOND);
+    s.heal();
+    let knows =
+        |s: &GossipSimulation| (1..6).all(|dead| s.state(0, dead) == Some(LivenessState::Down));
+    assert!(!knows(&s));
+    s.until(60 * SECOND, |s| s.converged() && knows(s)).expect("all see the living only");
+    s.take_tally();
+    s.run_for(10 * SECOND);
+    assert_eq!(downs(&mut s), 0);
+}
+
 #[test]
 fn a_broken_link_between_two_members_is_not_a_death() {
     let mut s = settled(5, 2);

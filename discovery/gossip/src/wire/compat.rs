@@ -57,8 +57,8 @@ fn read_as(name: &str, encoded: &[u8], roster: &GossipDirectory, expected: &Data
         assert_eq!((preamble, &body), (PREAMBLE_OF_1, expected), "{name}");
     }
     let mut unknown = sample;
-    unknown[0] = META + 1;
-    assert_eq!(decode(&unknown, roster, from, me), Err(DatagramError::UnknownKind(META + 1)));
+    unknown[0] = DOWN + 1;
+    assert_eq!(decode(&unknown, roster, from, me), Err(DatagramError::UnknownKind(DOWN + 1)));
 }
 
 #[test]
@@ -113,6 +113,7 @@ fn every_other_datagram_is_read_from_its_sample_and_from_a_later_version() {
         ("refute", ControlMessage::Refute),
         ("request-meta", ControlMessage::RequestMeta),
         ("meta", ControlMessage::Meta(meta)),
+        ("down", ControlMessage::DownMembers(vec![short_id(&id(3)), short_id(&id(4))])),
     ];
     for (name, control) in notes {
         let datagram = encode(&PREAMBLE_OF_1, &control);

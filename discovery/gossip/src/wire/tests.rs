@@ -235,7 +235,7 @@ proptest! {
             Ok(_) | Err(DatagramError::Malformed) => {}
             Err(DatagramError::TooLong(length)) => prop_assert!(length > MAX_DATAGRAM),
             Err(DatagramError::UnknownKind(unknown)) => {
-                prop_assert!(!(SWIM..=META).contains(&unknown));
+                prop_assert!(!(SWIM..=DOWN).contains(&unknown));
             }
             Err(DatagramError::UnknownMessage(unknown)) => prop_assert!(unknown > 9),
         }
