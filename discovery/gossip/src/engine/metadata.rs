@@ -18,6 +18,9 @@ use crate::wire::{self, ControlMessage, DatagramHeader, NodeMeta};
 const CHANGE_BURST: u32 = 5;
 const CHANGE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Maximum burst of new runs with metadata. A new run number hides the metadata, so each is two changes.
+const RUN_BURST: u32 = 20;
+
 /// Maximum number of members whose changes are counted: as many as a cluster has.
 const MAX_COUNTED: usize = 10_000;
 
@@ -37,6 +40,7 @@ pub(super) struct MetadataStore {
     own_version: u32,
     known: HashMap<MemberIndex, Known>,
     changes: RateLimiter<MemberIndex>,
+    runs: RateLimiter<MemberIndex>,
     to_send: VecDeque<MemberIndex>,
     is_scheduled: bool,
 }
@@ -48,6 +52,7 @@ impl Default for MetadataStore {
             own_version: 0,
             known: HashMap::new(),
             changes: RateLimiter::new(CHANGE_BURST, CHANGE_INTERVAL, MAX_COUNTED),
+            runs: RateLimiter::new(RUN_BURST, CHANGE_INTERVAL, MAX_COUNTED),
             to_send: VecDeque::new(),
             is_scheduled: false,
         }
@@ -86,6 +91,10 @@ impl MetadataStore {
         let is_newer = version > known.version;
         let is_change = known.meta.as_ref().is_some_and(|known| *known != meta);
         if !is_newer || is_change && !self.changes.try_acquire(index, now) {
+            return false;
+        }
+        let is_new_run = known.meta.is_none() || known.version.0 != version.0;
+        if is_new_run && !self.runs.try_acquire(index, now) {
             return false;
         }
         *known = Known { version, meta: Some(meta), requested: None };

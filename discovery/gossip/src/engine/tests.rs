@@ -195,6 +195,29 @@ fn metadata_that_changes_all_the_time_is_accepted_at_a_limited_rate() {
     assert_eq!(b.view(later)[&id(1)].meta, Some(Arc::new(meta(200))), "the last one arrives");
 }
 
+/// The bug: a higher run number hid the metadata, and a step back from the highest ones erased it. Neither counted.
+#[test]
+fn run_numbers_do_not_lift_the_limit_on_metadata() {
+    for steps_back in [false, true] {
+        let now = Instant::now();
+        let mut b = engine(2, &[1, 2], now);
+        let mut has_meta_after = |run_number, control| {
+            let preamble =
+                DatagramHeader { run_number, incarnation: 0, to_run_number: 1, meta_version: 1 };
+            b.receive(now, id(1), &wire::encode(&preamble, &control)).unwrap();
+            b.view(now)[&id(1)].meta.is_some()
+        };
+        let shown = (1..=100).filter(|run| {
+            assert!(!has_meta_after(
+                if steps_back { RunNumber::MAX } else { *run },
+                ControlMessage::Refute
+            ));
+            has_meta_after(*run, ControlMessage::Meta(NodeMeta::default()))
+        });
+        assert_eq!(shown.count(), 20, "steps back: {steps_back}");
+    }
+}
+
 /// A datagram of a member with one entry about another.
 fn claim(about: u8, run_number: RunNumber, state: foca::State) -> Vec<u8> {
     let preamble =
