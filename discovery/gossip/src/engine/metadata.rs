@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use muster_transport::limits::RateLimiter;
 
 use super::GossipEngine;
-use crate::identity::RunNumber;
+use crate::identity::{MemberIdentity, RunNumber};
 use crate::outbox::Task;
 use crate::roster::MemberIndex;
 use crate::wire::{self, ControlMessage, DatagramHeader, NodeMeta};
@@ -116,9 +116,16 @@ impl GossipEngine {
             return;
         }
         let addresses_changed = old.is_none_or(|old| old.addresses != meta.addresses);
+        let has_moved = addresses_changed && old.is_some_and(|old| !old.addresses.is_empty());
         self.metadata.own = Some(meta);
         self.metadata.own_version = self.metadata.own_version.saturating_add(1);
         self.changed = true;
+        // A new run number reaches all members, and ends their use of the former addresses.
+        if has_moved && self.has_distant_members() {
+            let me = *self.foca.identity();
+            let next = MemberIdentity { run_number: me.run_number.saturating_add(1), ..me };
+            self.call_foca(now, |foca, out| foca.change_identity(next, out));
+        }
         // Other members may have no other way to this one than its new address. In a large group they
         // learn it from the registry. The rest is requested by the members that next hear from us.
         if addresses_changed && self.roster.len() <= self.settings.meta_push_max_members {

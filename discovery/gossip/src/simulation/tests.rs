@@ -228,6 +228,20 @@ fn no_member_keeps_the_address_of_an_earlier_run() {
     s.until(60 * SECOND, |s| informed(s, 7, &meta(1)) == 0).expect("forgotten by all");
 }
 
+/// The same bug after a move without a restart, in a group too large to send the address to all.
+#[test]
+fn no_member_keeps_the_address_from_before_a_move() {
+    let mut s =
+        cluster(100, 20, GossipSettings { meta_push_max_members: 0, ..GossipSettings::default() });
+    s.set_meta(7, &meta(1));
+    s.run_for(10 * SECOND);
+    assert!(informed(&s, 7, &meta(1)) > 25, "only its neighbours have the address");
+    s.set_meta(7, &meta(2));
+    s.until(10 * SECOND, |s| informed(s, 7, &meta(1)) == 0).expect("forgotten by all");
+    s.run_for(5 * SECOND);
+    assert_eq!(downs(&mut s), 0);
+}
+
 #[test]
 fn a_removed_member_is_forgotten_at_once_and_cannot_return() {
     let mut s = settled(10, 6);
