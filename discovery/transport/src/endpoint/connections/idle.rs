@@ -12,7 +12,11 @@ use super::dead_peer::ConnectionCounters;
 /// probes 12 members and is probed by about as many.
 pub const MAX_DATAGRAM_SESSIONS: usize = 48;
 
-/// Time in which the first call may begin on a session with a control-plane node. Workers do not call each
+/// Sessions with calls between workers that count towards that limit. For a release, a worker calls 8 others
+/// and is called by as many.
+const MAX_COUNTED_CALLED: usize = 16;
+
+/// Time in which the first call may begin on a session with a control-plane node. Workers rarely call each
 /// other, so their sessions have none.
 const FIRST_CALL_TIME: Duration = Duration::from_secs(10);
 
@@ -54,9 +58,14 @@ impl Usage {
 
 /// Returns the sessions to close: the least recently used ones above the limit.
 pub(super) fn surplus<T>(sessions: impl Iterator<Item = (T, Usage)>, now: Instant) -> Vec<T> {
-    let mut idle: Vec<_> =
-        sessions.filter_map(|(session, usage)| Some((usage.idle_since(now)?, session))).collect();
-    let count = idle.len().saturating_sub(MAX_DATAGRAM_SESSIONS);
+    let (mut idle, mut called) = (Vec::new(), 0);
+    for (session, usage) in sessions {
+        match usage.idle_since(now) {
+            Some(since) => idle.push((since, session)),
+            None => called += usize::from(usage.is_between_workers),
+        }
+    }
+    let count = (idle.len() + called.min(MAX_COUNTED_CALLED)).saturating_sub(MAX_DATAGRAM_SESSIONS);
     if count > 0 {
         idle.sort_by_key(|(since, _)| *since);
     }
@@ -86,7 +95,22 @@ mod tests {
         sessions[1]
             .1
             .sample(ConnectionCounters { streams: 1, ..ConnectionCounters::default() }, second(70));
-        assert_eq!(surplus(sessions.iter().copied(), now), [2], "session 1 had a call");
+        assert_eq!(
+            surplus(sessions.iter().copied(), now),
+            [2, 3],
+            "session 1 had a call, and counts"
+        );
+    }
+
+    #[test]
+    fn a_worker_that_has_fetched_a_release_keeps_at_most_64_sessions() {
+        let now = Instant::now();
+        let sessions = |count, streams, is_between_workers| {
+            let counters = ConnectionCounters { streams, ..ConnectionCounters::default() };
+            vec![((), Usage::new(counters, is_between_workers, now)); count]
+        };
+        let all = [sessions(48, 0, true), sessions(16, 1, true), sessions(7, 1, false)].concat();
+        assert_eq!(all.len() - surplus(all.iter().copied(), now).len(), 55);
     }
 
     #[test]
