@@ -4,6 +4,7 @@
 use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
+use muster_tests::lab::LabDisk;
 use muster_tests::scenario;
 
 use super::disk_faults::three_nodes_with_disks;
@@ -19,30 +20,32 @@ fn cuts() -> Result<usize> {
     cuts.to_str().and_then(|text| text.parse().ok()).context("MUSTER_POWER_CUTS is no number")
 }
 
+fn at_once(disks: &[LabDisk], action: fn(&LabDisk) -> Result<()>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let all: Vec<_> = disks.iter().map(|disk| scope.spawn(move || action(disk))).collect();
+        all.into_iter().try_for_each(|one| one.join().map_err(|_| anyhow!("a panic"))?)
+    })
+}
+
 #[test]
 fn nothing_acknowledged_is_lost_if_all_machines_lose_power() {
     scenario("power-cut", |lab| {
         let (mut cluster, disks) = three_nodes_with_disks(lab)?;
         let clients = WorkloadClients::of(&cluster)?;
+        let mut losses = 0;
         for _ in 0..cuts()? {
             clients.until_more_writes(WRITES)?;
-            std::thread::scope(|scope| {
-                let cut = disks.iter().map(|disk| {
-                    scope.spawn(|| {
-                        disk.write_back_some()?;
-                        disk.cut_power()
-                    })
-                });
-                let cut: Vec<_> = cut.collect();
-                cut.into_iter().try_for_each(|one| one.join().map_err(|_| anyhow!("a panic"))?)
-            })?;
+            at_once(&disks, |disk| disk.write_back_some().and_then(|()| disk.write_unsynced()))?;
+            at_once(&disks, LabDisk::cut_power)?;
             for name in cluster.names() {
                 cluster.kill(&name)?;
             }
-            disks.iter().try_for_each(muster_tests::lab::LabDisk::check_and_mount)?;
+            disks.iter().try_for_each(LabDisk::check_and_mount)?;
+            losses += disks.iter().filter(|disk| disk.check_unsynced_is_lost().is_ok()).count();
             cluster.start_all()?;
             cluster.until_healthy()?;
         }
+        ensure!(losses > 0, "no cut has lost a write without a sync");
         let history = clients.finish()?;
         run::has_enough(&history).map_err(|few| anyhow!("too few operations to check: {few}"))?;
         let violations = invariants::check(&history);

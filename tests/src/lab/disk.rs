@@ -111,6 +111,16 @@ impl LabDisk {
         )
     }
 
+    /// Writes a new file without a sync.
+    pub fn write_unsynced(&self) -> Result<()> {
+        self.sh("cd \"$DISK\" && rm -f unsynced && echo written >unsynced", "write a file")
+    }
+
+    /// Fails if the file of [`Self::write_unsynced`] has its content.
+    pub fn check_unsynced_is_lost(&self) -> Result<()> {
+        self.sh("cd \"$DISK\" && ! grep -qs written unsynced", "find a write lost")
+    }
+
     /// Checks and remounts the disk, as an operator does once nothing uses it.
     pub fn check_and_mount(&self) -> Result<()> {
         self.sh("umount \"$DISK\" && { e2fsck -fy \"$IMAGE\"; test $? -lt 4; }", "check a disk")?;
