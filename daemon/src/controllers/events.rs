@@ -12,6 +12,7 @@ use muster_state::command::RecordEvent;
 use muster_state::feature_level::EVENTS;
 use muster_state::limits::MAX_AUDIT_TEXT;
 use muster_state::{Command, ObservedEvent};
+use muster_transport::limits::RateLimiter;
 use muster_types::FeatureLevel;
 use muster_types::text::sanitize_within;
 use rand::seq::IteratorRandom as _;
@@ -35,6 +36,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time limit for one event to be committed.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum burst of members that are recorded as down. One more follows in each [`INTERVAL`].
+const DOWN_BURST: u32 = 256;
 
 /// Runs until `stop`.
 pub async fn run(
@@ -120,31 +124,49 @@ async fn record(node: &NodeStatusProvider, event: &ObservedEvent, nonce: u64) ->
     NodeClient::new(node.endpoint.channel(peer)).record_event(request).await.ok().map(drop)
 }
 
+/// Turns liveness into events at a limited rate. Any member can claim again and again that others are down.
+struct LivenessEvents(RateLimiter<()>);
+
+impl LivenessEvents {
+    fn new() -> Self {
+        Self(RateLimiter::new(DOWN_BURST, INTERVAL, 1))
+    }
+
+    fn next(
+        &mut self,
+        seen: LivenessState,
+        is_recorded_as_down: bool,
+        now: Instant,
+    ) -> Option<ObservedEvent> {
+        match (seen, is_recorded_as_down) {
+            (LivenessState::Down, false) => {
+                self.0.try_acquire((), now.into_std()).then_some(ObservedEvent::NodeDown)
+            }
+            (LivenessState::Alive, true) => Some(ObservedEvent::NodeUp),
+            _ => None,
+        }
+    }
+}
+
 /// Records the leader's observations while this node leads.
 async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>) {
     let Some(group) = status.wait_for_group().await else { return };
-    let mut recorded_term = 0;
+    let (mut recorded_term, mut events) = (0, LivenessEvents::new());
     loop {
         group.sleep_as_leader(INTERVAL).await;
         let (state, term) = (group.state(), group.metrics().borrow().current_term);
         if !group.is_leader() || state.feature_level() < EVENTS {
             continue;
         }
-        let seen = Arc::clone(&liveness.borrow());
+        let (seen, now) = (Arc::clone(&liveness.borrow()), Instant::now());
         let elected =
             RecordEvent { node: group.me(), event: ObservedEvent::LeaderElected, nonce: term };
         let mut records = Vec::from_iter((term != recorded_term).then_some(elected));
         for node in state.members().map(|member| member.id) {
             let own = (node == group.me()).then_some(LivenessState::Alive);
-            let event = match (
-                own.or(seen.get(&node).map(|seen| seen.state)),
-                state.is_recorded_as_down(&node),
-            ) {
-                (Some(LivenessState::Down), false) => ObservedEvent::NodeDown,
-                (Some(LivenessState::Alive), true) => ObservedEvent::NodeUp,
-                _ => continue,
-            };
-            records.push(RecordEvent { node, event, nonce: rand::random() });
+            let Some(seen) = own.or(seen.get(&node).map(|seen| seen.state)) else { continue };
+            let event = events.next(seen, state.is_recorded_as_down(&node), now);
+            records.extend(event.map(|event| RecordEvent { node, event, nonce: rand::random() }));
         }
         // A leader that is cut off misses all others.
         if records.is_empty() || group.catch_up_within(INTERVAL).await.is_err() {
@@ -158,5 +180,20 @@ async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>)
                 _ => break,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claims_that_all_members_are_down_do_not_flood_the_log() {
+        let (mut events, start) = (LivenessEvents::new(), Instant::now());
+        let recorded = [0, 1, 2].map(|round| {
+            let now = start + INTERVAL * round;
+            (0..1_000).filter_map(|_| events.next(LivenessState::Down, false, now)).count()
+        });
+        assert_eq!(recorded, [256, 1, 1]);
     }
 }
