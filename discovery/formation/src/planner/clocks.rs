@@ -12,7 +12,7 @@ use crate::candidate::CandidateCommitment;
 impl FormationPlanner {
     /// Returns what is wrong if this machine's clock was never set. It neither founds nor joins a cluster
     /// then: no certificate would be valid for it.
-    pub(super) fn unset_clock(&self) -> Option<String> {
+    pub(crate) fn unset_clock(&self) -> Option<String> {
         let own = &self.own.candidate.name;
         self.clock.filter(|clock| !clock.is_plausible()).map(|_| {
             format!(

@@ -153,7 +153,7 @@ impl<N: PeerDialer> FormationTask<N> {
         }
         let waits = [
             self.settle_deadline,
-            self.planner.next_due(),
+            self.planner.next_due().filter(|_| self.birth.record().born().is_none()),
             self.planner.next_decision(now),
             self.next_retry(now),
         ];
@@ -197,7 +197,8 @@ impl<N: PeerDialer> FormationTask<N> {
 
     /// Decides on the next step while nothing is promised.
     async fn decide(&mut self, now: Instant) -> Result<(), FormationError> {
-        if self.announce_birth() {
+        // A founder may have lost its time since it voted. The authorities would be dated by it.
+        if self.planner.unset_clock().is_none() && self.announce_birth() {
             return Ok(());
         }
         let mut action = self.planner.decide(self.birth.record(), now);

@@ -1,13 +1,14 @@
 //! Formation end to end: machines find each other, then found a cluster or join it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_messages::hello::Refusal;
 use muster_messages::hello::refusal::Reason;
-use muster_types::Role;
+use muster_types::{Role, UnixMillis};
 use tokio::time::{sleep, timeout};
 
-use crate::lab::{Config, Lab, address, cluster, crashes_at, name, timed};
+use crate::lab::{Config, Lab, TODAY, address, cluster, crashes_at, name, timed};
 use muster_formation::FormationOutcome;
 use muster_formation::planner::search::SEARCH_TIMEOUT;
 
@@ -440,4 +441,25 @@ async fn partitions_during_a_birth_end_in_one_cluster() {
         lab.network.heal();
         lab.one_cluster(&[0, 1, 2, 3, 4], SOON).await;
     }
+}
+
+/// The bug: founders that lost power and their time after the vote dated the authorities in 1970.
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_restarts_with_an_unset_clock_waits_for_the_time() {
+    static IS_SET: AtomicBool = AtomicBool::new(true);
+    fn wall_clock() -> UnixMillis {
+        if IS_SET.load(Ordering::Relaxed) { TODAY } else { UnixMillis::from_millis(300_000) }
+    }
+    let mut lab = Lab::new(2);
+    let config = Config { wall_clock, ..Config::new(1, 0) };
+    lab.start(0, &config);
+    let born = lab.one_cluster(&[0], SOON).await;
+    lab.kill(0).await;
+    IS_SET.store(false, Ordering::Relaxed);
+    // A hint that it no longer dials must not wake it all the time.
+    lab.start(0, &Config { wall_clock, ..Config::new(1, 2) });
+    assert!(timeout(SECOND * 10, lab.formed(&[0], SOON)).await.is_err(), "born in 1970");
+    assert!(lab.waiting_for(0).starts_with("the right time"), "{}", lab.waiting_for(0));
+    IS_SET.store(true, Ordering::Relaxed);
+    assert_eq!(lab.one_cluster(&[0], SECOND * 2).await, born);
 }
