@@ -171,6 +171,17 @@ impl FormationPlanner {
             .filter(move |(_, peer)| now.saturating_duration_since(peer.last_seen) < PEER_TTL)
     }
 
+    /// Returns true if this founder is present, may found, and has reported its epoch or a later one.
+    pub(crate) fn has_met(&self, founder: &Founder, now: Instant) -> bool {
+        let wanted = founder.id();
+        self.present(now).any(|(id, peer)| {
+            *id == wanted
+                && founder.epoch <= peer.candidate.epoch
+                && peer.candidate.role == Role::ControlPlane
+                && self.own.may_found(&peer.candidate.name)
+        })
+    }
+
     /// Records an authenticated peer's description of itself. `via` is the address at which it
     /// answered this node's greeting, if it did.
     pub fn on_peer(

@@ -103,13 +103,12 @@ impl<N: PeerDialer> FormationTask<N> {
         }
     }
 
-    /// Describes a founder that this node has not met. A proposal that names machines that do not
-    /// exist would commit this node indefinitely.
+    /// Describes a founder that this node has not met as the proposal names it. A machine that does not
+    /// exist, or has not reached that epoch, answers no inquiry: this node would stay committed.
     fn unknown_founder(&self, proposal: &Proposal, now: Instant) -> Option<String> {
         let me = self.birth.config().me;
-        let is_known =
-            |id| id == me || self.planner.present(now).any(|(present, _)| *present == id);
-        let unknown = proposal.founders().iter().find(|founder| !is_known(founder.id()))?;
+        let mut others = proposal.founders().iter().filter(|founder| founder.id() != me);
+        let unknown = others.find(|founder| !self.planner.has_met(founder, now))?;
         Some(format!("{} to greet it", unknown.name))
     }
 }

@@ -23,6 +23,8 @@ enum Attack {
     Propose,
     /// Proposals with a machine that does not exist: no majority could ever settle them.
     ProposeWithGhost,
+    /// Proposals with a real machine at an epoch that it has not reached: it ignores inquiries.
+    ProposeWithFutureEpoch,
     Inquire,
 }
 
@@ -41,6 +43,7 @@ fn message(
     };
     let third = match attack {
         Attack::ProposeWithGhost => own(&IdentityKey::generate(), "ghost"),
+        Attack::ProposeWithFutureEpoch => Founder { epoch: 1_000_000, ..other },
         Attack::Propose | Attack::Inquire => other,
     };
     let mut founders = vec![victim, third, own(attacker, "attacker")];
@@ -55,7 +58,9 @@ fn message(
     };
     let proposal = Proposal::new(draft).unwrap().into();
     match attack {
-        Attack::Propose | Attack::ProposeWithGhost => FounderMessage::Propose(proposal),
+        Attack::Propose | Attack::ProposeWithGhost | Attack::ProposeWithFutureEpoch => {
+            FounderMessage::Propose(proposal)
+        }
         Attack::Inquire => FounderMessage::Inquire { proposal, ballot: Ballot { round: 1, by } },
     }
 }
@@ -103,7 +108,9 @@ async fn attack(kind: Attack, lab: &Lab, config: &Config) {
 /// every real proposal named an epoch that was over.
 #[tokio::test(start_paused = true)]
 async fn a_token_holder_that_is_no_founder_cannot_prevent_a_birth() {
-    for kind in [Attack::Inquire, Attack::Propose, Attack::ProposeWithGhost] {
+    for kind in
+        [Attack::Inquire, Attack::Propose, Attack::ProposeWithGhost, Attack::ProposeWithFutureEpoch]
+    {
         let mut lab = Lab::new(3);
         let config = Config::new(3, 3);
         lab.start(0, &config);
