@@ -63,15 +63,6 @@ impl FormationPlanner {
         for (address, entry) in &mut self.addresses {
             entry.is_hinted = hints.contains(address);
         }
-        for address in hints {
-            let is_full = self.addresses.len() >= MAX_DIALLED_ADDRESSES / 2;
-            if is_full && !self.addresses.contains_key(address) {
-                continue;
-            }
-            if let Some(entry) = self.entry(*address, now) {
-                entry.is_hinted = true;
-            }
-        }
         // Drop addresses that no source names and that do not answer.
         let peers = &self.peers;
         self.addresses.retain(|_, entry| {
@@ -80,6 +71,27 @@ impl FormationPlanner {
                 || entry.named_by_peer.is_some_and(|at| now < at + PEER_HINT_TTL)
                 || entry.node.is_some_and(|node| peers.contains_key(&node))
         });
+        self.add_hints(hints, now);
+    }
+
+    /// Adds new hints while there is room. The one that has waited longest goes first, so made-up
+    /// addresses cannot keep it out.
+    fn add_hints(&mut self, hints: &BTreeSet<SocketAddr>, now: Instant) {
+        let waiting = std::mem::take(&mut self.waiting_hints);
+        let mut queue: Vec<_> = hints
+            .iter()
+            .copied()
+            .filter(|address| !self.addresses.contains_key(address))
+            .map(|address| (waiting.get(&address).copied().unwrap_or(now), address))
+            .collect();
+        queue.sort_unstable();
+        for (since, address) in queue {
+            if self.addresses.len() >= MAX_DIALLED_ADDRESSES / 2 {
+                self.waiting_hints.insert(address, since);
+            } else if let Some(entry) = self.entry(address, now) {
+                entry.is_hinted = true;
+            }
+        }
     }
 
     /// Adds addresses that an authenticated peer announces for other nodes.

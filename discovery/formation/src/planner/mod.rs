@@ -116,6 +116,8 @@ pub struct FormationPlanner {
     clock: Option<UnixMillis>,
     started: Instant,
     addresses: BTreeMap<SocketAddr, addresses::AddressState>,
+    /// Current hints without room in `addresses`, each with the time since which it waits.
+    waiting_hints: BTreeMap<SocketAddr, Instant>,
     pace: pace::Pace,
     peers: BTreeMap<NodeId, KnownCandidate>,
     /// Addresses at which this node reached itself.
@@ -143,6 +145,7 @@ impl FormationPlanner {
             clock: None,
             started: now,
             addresses: BTreeMap::new(),
+            waiting_hints: BTreeMap::new(),
             pace: pace::Pace::new(now),
             peers: BTreeMap::new(),
             self_addresses: BTreeSet::new(),

@@ -15,6 +15,7 @@ use super::{
 use crate::birth::{BirthCommitment, BirthRecord};
 use crate::candidate::{CandidateCommitment, FormationCandidate};
 
+mod flood;
 mod wrong_machine;
 
 /// Time from the start until the other machines are reached.
