@@ -232,6 +232,7 @@ fn sources(
         mdns::MdnsSettings {
             me: identity.node_id(),
             token_id: token.id.to_string(),
+            founding_token_id: founding_token_id(prepared, status.reader()),
             main_address: Some(addresses.first.local),
             interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
         }
@@ -256,6 +257,18 @@ fn sources(
     };
     tasks.spawn("addresses", watcher.run(stop.clone()));
     sources
+}
+
+/// A founder knows the founding token from its start, another control-plane member once it has the state.
+fn founding_token_id(prepared: &PreparedNode, status: StatusReader) -> Arc<mdns::FoundingTokenId> {
+    let of_birth = prepared.promises.record.born().map(|born| born.token_id().to_owned());
+    Arc::new(move || {
+        of_birth.clone().or_else(|| {
+            let state = status.group()?.state();
+            let (id, _) = state.tokens().find(|(_, token)| token.founding)?;
+            Some(id.to_string())
+        })
+    })
 }
 
 /// Prepares formation. On a founder, it also answers late messages about the birth.

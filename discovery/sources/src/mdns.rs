@@ -3,7 +3,8 @@
 //! Announces and browses only on interfaces whose address the settings choose. The announcement
 //! carries the short node id, the port, a protocol version and a tag of the token's public id, so
 //! that two clusters on one link do not dial each other. It carries nothing derived from the
-//! secret.
+//! secret. A control-plane member with another token adds the founding token's tag, so that new
+//! machines with that token find it.
 //!
 //! The library may lose events (mdns-sd 0.21.7). The goodbye of an unknown instance enters its
 //! cache. If that instance announces itself within the same second, the library never reports it.
@@ -62,13 +63,18 @@ const INTERFACES_EVERY_SECONDS: u32 = 2;
 /// Returns true if an address is to be announced on its interface, given by name.
 pub type InterfaceFilter = dyn Fn(&str, IpAddr) -> bool + Send + Sync;
 
+/// Returns the public id of the founding token, if this node knows it by now.
+pub type FoundingTokenId = dyn Fn() -> Option<String> + Send + Sync;
+
 /// Settings of the announcement.
 #[derive(Clone)]
 pub struct MdnsSettings {
     /// This node.
     pub me: NodeId,
-    /// The public id of the token the cluster is founded with.
+    /// The public id of this node's token.
     pub token_id: String,
+    /// Called before each announcement.
+    pub founding_token_id: Arc<FoundingTokenId>,
     /// Selects the addresses to announce, by interface and address. mDNS uses only their interfaces.
     pub interface_filter: Arc<InterfaceFilter>,
     /// Address of the interface that matters most, if the kernel does not allow all of them.
@@ -204,10 +210,31 @@ impl BrowseBackoff {
     }
 }
 
+fn selected_interfaces(settings: &MdnsSettings) -> IfKind {
+    let filter = Arc::clone(&settings.interface_filter);
+    IfKind::Predicate(IfPredicate::new(move |interface| filter(&interface.name, interface.ip())))
+}
+
+/// Builds this node's announcement. Older versions ignore the key `f`.
+fn own_service(settings: &MdnsSettings, port: u16) -> Result<ServiceInfo, mdns_sd::Error> {
+    let short = settings.me.short();
+    let host = format!("muster-{short}.local.");
+    let mut txt = vec![("v", VERSION.to_owned()), ("t", token_tag(&settings.token_id))];
+    let founding = (settings.founding_token_id)().filter(|id| *id != settings.token_id);
+    txt.extend(founding.map(|id| ("f", token_tag(&id))));
+    let mut me = ServiceInfo::new(SERVICE, &short, &host, "", port, &txt[..])?.enable_addr_auto();
+    me.set_interfaces(vec![selected_interfaces(settings)]);
+    // The name holds 50 bits of a hash of this node's key, so it is unique. Probing for
+    // conflicts (RFC 6762 section 8.1) would cost the first 750 ms.
+    me.set_requires_probe(false);
+    Ok(me)
+}
+
 /// The library's thread with the announcement. Sends a goodbye and ends when dropped.
 struct Library {
     daemon: ServiceDaemon,
-    me: ServiceInfo,
+    settings: MdnsSettings,
+    port: u16,
 }
 
 impl Drop for Library {
@@ -219,25 +246,12 @@ impl Drop for Library {
 impl Library {
     /// Starts the library. Nothing is sent before the first [`Library::browse`].
     fn start(settings: &MdnsSettings, port: u16) -> Result<Self, mdns_sd::Error> {
-        let filter = Arc::clone(&settings.interface_filter);
-        let here = IfKind::Predicate(IfPredicate::new(move |interface| {
-            filter(&interface.name, interface.ip())
-        }));
-        let short = settings.me.short();
-        let host = format!("muster-{short}.local.");
-        let txt = [("v", VERSION.to_owned()), ("t", token_tag(&settings.token_id))];
-        let mut me =
-            ServiceInfo::new(SERVICE, &short, &host, "", port, &txt[..])?.enable_addr_auto();
-        me.set_interfaces(vec![here.clone()]);
-        // The name holds 50 bits of a hash of this node's key, so it is unique. Probing for
-        // conflicts (RFC 6762 section 8.1) would cost the first 750 ms.
-        me.set_requires_probe(false);
-        let library = Self { daemon: ServiceDaemon::new()?, me };
+        let library = Self { daemon: ServiceDaemon::new()?, settings: settings.clone(), port };
         library.daemon.disable_interface(IfKind::All)?;
         if let Some(address) = settings.main_address {
             library.daemon.enable_interface(address)?;
         }
-        library.daemon.enable_interface(here)?;
+        library.daemon.enable_interface(selected_interfaces(settings))?;
         library.daemon.set_ip_check_interval(INTERFACES_EVERY_SECONDS)?;
         Ok(library)
     }
@@ -246,7 +260,7 @@ impl Library {
     /// first gets all instances in the library's cache.
     fn browse(&self) -> Result<Receiver<ServiceEvent>, mdns_sd::Error> {
         let events = self.daemon.browse(SERVICE)?;
-        self.daemon.register(self.me.clone())?;
+        self.daemon.register(own_service(&self.settings, self.port)?)?;
         Ok(events)
     }
 }
@@ -302,8 +316,10 @@ impl LinkState {
         if name == self.me {
             return false;
         }
-        let ours = service.get_property_val_str("v") == Some(VERSION)
-            && service.get_property_val_str("t") == Some(self.token_tag.as_str());
+        let has_tag =
+            |key: &str| service.get_property_val_str(key) == Some(self.token_tag.as_str());
+        let ours =
+            service.get_property_val_str("v") == Some(VERSION) && (has_tag("t") || has_tag("f"));
         if !ours {
             debug!(name, "another cluster on this link");
             let is_new = self.foreign.len() < MAX_INSTANCES && self.foreign.insert(name.clone());

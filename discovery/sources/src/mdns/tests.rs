@@ -70,6 +70,7 @@ impl Node {
             mdns: Some(MdnsSettings {
                 me: NodeId::from_bytes([n; 32]),
                 token_id: token_id.to_owned(),
+                founding_token_id: Arc::new(|| None),
                 interface_filter: Arc::new(|_, address| on_first_link(address)),
                 main_address: None,
             }),
@@ -346,4 +347,22 @@ fn each_of_many_instances_gets_its_turn_as_a_hint() {
         seen.extend(link.hints());
     }
     assert_eq!(seen.len(), 200);
+}
+
+/// The bug: once no member had the founding token in its file, new machines with it founded another cluster.
+#[test]
+fn a_member_is_found_by_its_own_token_and_by_the_founding_token() {
+    let member = MdnsSettings {
+        me: NodeId::from_bytes([2; 32]),
+        token_id: "created".to_owned(),
+        founding_token_id: Arc::new(|| Some("founding".to_owned())),
+        interface_filter: Arc::new(|_, _| true),
+        main_address: None,
+    };
+    let service = own_service(&member, 4000).unwrap().as_resolved_service();
+    for (token, found) in [("created", 1), ("founding", 1), ("other", 0)] {
+        let mut link = LinkState::new(token, NodeId::from_bytes([1; 32]));
+        link.resolved(&service);
+        assert_eq!(link.instances.len(), found, "{token}");
+    }
 }
