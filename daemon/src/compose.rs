@@ -354,4 +354,12 @@ mod tests {
         );
         assert!(unit.lines().any(|line| line == "OOMPolicy=continue"));
     }
+
+    #[test]
+    fn systemd_gives_up_only_after_code_78() {
+        let unit = include_str!("../../deploy/musterd.service");
+        for wanted in ["Restart=always", "StartLimitIntervalSec=0", "RestartPreventExitStatus=78"] {
+            assert!(unit.lines().any(|line| line == wanted), "{wanted}");
+        }
+    }
 }

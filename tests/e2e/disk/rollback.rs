@@ -67,14 +67,21 @@ fn check(name: &str, writes_after: usize) {
         for _ in 0..writes_after {
             until_it_writes(&cluster, "cp-1", "after")?;
         }
-        cluster.start("cp-3")?;
-        let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
-        let status = process.wait_exit(HEALTHY)?;
-        let log = std::fs::read_to_string(process.log())?;
-        ensure!(status.code() == Some(78), "{status}: {log}");
-        // The comparison of states would find it too, but only after entries of both were mixed.
-        ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
-        ensure!(log.contains("musterctl node remove cp-3"), "it does not say what to do: {log}");
+        // It once hung at the second start.
+        for _ in 0..2 {
+            let before = std::fs::read(cluster.node("cp-3").host.dir().join("musterd.log"))?.len();
+            cluster.start("cp-3")?;
+            let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+            let status = process.wait_exit(HEALTHY)?;
+            let log = std::fs::read_to_string(process.log())?.split_off(before);
+            ensure!(status.code() == Some(78), "{status}: {log}");
+            // The comparison of states would find it too, but only after entries of both were mixed.
+            ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
+            ensure!(
+                log.contains("musterctl node remove cp-3"),
+                "it does not say what to do: {log}"
+            );
+        }
         until_it_writes(&cluster, "cp-2", "without cp-3")
     });
 }

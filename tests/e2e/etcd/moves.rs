@@ -10,6 +10,7 @@ use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario};
+use serde_json::json;
 
 const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
@@ -33,16 +34,21 @@ fn change_addresses(
 /// and the end of the third was the end of etcd.
 #[test]
 fn etcd_survives_a_swap_of_addresses_a_move_of_all_members_and_a_power_cut_in_its_middle() {
-    move_members("etcd-moves", &ClusterPlan::of(3));
+    move_members("etcd-moves", &ClusterPlan::of(3), DiscoveryMethod::Mdns);
 }
 
 /// Each version of etcd connects its members by itself.
 #[test]
 fn members_with_different_versions_of_etcd_survive_the_same() {
-    move_members("etcd-mixed-moves", &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-3"]));
+    move_members(
+        "etcd-mixed-moves",
+        &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-3"]),
+        DiscoveryMethod::Static,
+    );
 }
 
-fn move_members(name: &str, plan: &ClusterPlan) {
+/// `after_cut`: the only source of the addresses that all have after the power cut.
+fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
     scenario(name, |lab| {
         let mut cluster = LabCluster::plan(lab, &plan.clone().discovery(DiscoveryMethod::Mdns))?;
         cluster.start_all()?;
@@ -72,6 +78,11 @@ fn move_members(name: &str, plan: &ClusterPlan) {
         cluster.kill("cp-1")?;
         cluster.kill("cp-2")?;
         change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;
+        if after_cut == DiscoveryMethod::Static {
+            let mut document = cluster.document()?;
+            document["machine"]["discovery"] = json!({"mdns": false, "static": new});
+            cluster.write_config(&cluster.config, &document)?;
+        }
         cluster.start_all()?;
         for (member, address) in members.iter().zip(new) {
             member.assert_followed(&cluster, address, HEALTHY)?;

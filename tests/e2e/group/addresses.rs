@@ -225,6 +225,7 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         let waiting = PausedEtcd::on(&cluster, "cp-3", PausedStep::Start)?;
         cluster.start_with("cp-3", &waiting.config, &[])?;
         until_own_entry(&cluster, "cp-3", votes_in_raft)?;
+        cluster.until_shown("status -n cp-3 -o json", "after cp-2")?;
         cluster.kill("cp-3")?;
 
         let new = ["cp-4", "cp-5"];

@@ -240,8 +240,33 @@ fn a_node_whose_address_changes_is_the_same_member() {
         cluster.node_mut("cp-3").host.change_address(new)?;
         change.assert_followed(&cluster, new, HEALTHY)?;
         cluster.until_shown("events", &format!("to {new}:50000"))?;
-        cluster.until_healthy()
+        cluster.until_healthy()?;
+        a_worker_returns_without_its_token_and_with_another_host_name(&mut cluster)
     });
+}
+
+/// By that name, its file makes it a control-plane node.
+fn a_worker_returns_without_its_token_and_with_another_host_name(
+    cluster: &mut LabCluster,
+) -> Result<()> {
+    cluster.stop("worker-1")?;
+    let mut document = cluster.document()?;
+    document["machine"].as_object_mut().and_then(|all| all.remove("token")).context("no token")?;
+    cluster.write_config(&cluster.config, &document)?;
+    let musterd = cluster.node("worker-1").version.musterd()?;
+    let rename = r#"exec unshare --uts sh -c 'hostname box && exec "$0" "$@"'"#;
+    cluster.write_hook("boot", &format!(r#"{rename} {} "$@""#, musterd.display()))?;
+    cluster.node_mut("worker-1").installed = Some(cluster.config.with_file_name("boot"));
+    cluster.start("worker-1")?;
+    eventually("the worker to be ready", || {
+        let own = cluster.run("status -n worker-1 -o json")?.json()?["nodes"][0].take();
+        ensure!(own["ready"] == true && own["name"] == "worker-1", "{own}");
+        ensure!(own["units"].as_array().is_some_and(Vec::is_empty), "a worker has no etcd: {own}");
+        Ok(())
+    })?;
+    let log = std::fs::read_to_string(cluster.node("worker-1").host.dir().join("musterd.log"))?;
+    ensure!(log.contains("a member keeps its name") && log.contains("machine.token"), "{log}");
+    cluster.until_complete()
 }
 
 /// The worker was "not ready" while it changed to another control-plane node, so that `health` failed for a moment.
