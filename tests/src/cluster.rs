@@ -399,7 +399,7 @@ impl LabCluster {
     }
 
     fn ctl_bare(&self, args: &[&str]) -> Result<CommandOutput> {
-        let mut command = self.operator.command(binary("musterctl")?);
+        let mut command = self.operator.client(binary("musterctl")?);
         command.args(args).env("MUSTER_CONFIG", self.operator.dir().join("contexts"));
         command.env("HOME", self.operator.dir());
         output_of(&mut command)
@@ -481,7 +481,7 @@ impl LabCluster {
     /// Runs `etcdctl` on the operator's machine with the environment of `etcd client-config`.
     pub fn etcdctl(&self, args: &[&str]) -> Result<CommandOutput> {
         let out = self.etcd_credentials()?;
-        let mut command = self.operator.command("sh");
+        let mut command = self.operator.client("sh");
         command
             .args(["-c", "set -a; . \"$0/etcdctl.env\"; exec etcdctl \"$@\""])
             .arg(&out)

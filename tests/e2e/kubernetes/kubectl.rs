@@ -83,7 +83,7 @@ impl Kubectl {
 
     /// Runs it with the words of `line`, in the directory of the workload.
     pub(super) fn run(&self, line: &str) -> Result<CommandOutput> {
-        let mut command = self.host.command("timeout");
+        let mut command = self.host.client("timeout");
         command.arg("60").arg(prepared().join("kubectl")).args(&self.options).args(line.split(' '));
         output_of(
             command.env("HOME", self.host.dir()).current_dir(in_workspace("deploy/kubernetes")),

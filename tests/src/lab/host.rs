@@ -152,6 +152,16 @@ impl LabHost {
         command
     }
 
+    /// Like [`Self::command`], for a program that reads neither its host name nor /sys. Its start is cheaper.
+    pub fn client(&self, program: impl AsRef<Path>) -> Command {
+        if self.mounts.is_some() || self.clock().exists() {
+            return self.command(program);
+        }
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.namespace_path().display())).arg(program.as_ref());
+        command
+    }
+
     /// Sets this host's clock off by so many seconds. It affects every process that was started
     /// after the first call, within a second. Programs that do not ask the C library for the time
     /// (etcd, as Go does) keep the machine's clock.
