@@ -26,10 +26,14 @@ export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
 export PROPTEST_RNG_SEED=2026
 export MUSTER_BIN=$PWD/target/debug
 # The whole workspace at once: see check.sh.
-step 'build and clippy' cargo build --locked --workspace --all-targets
+first=(--bins --test security --test kubernetes)
+step 'build and clippy' cargo build --locked --workspace "${first[@]}"
 # With these two lists nextest needs no Cargo, and so does not wait for another build.
 cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
-cargo nextest list --locked --workspace --list-type binaries-only --message-format json >target/tests.json
+list_tests() {
+  cargo nextest list --locked --workspace --list-type binaries-only --message-format json "$@" >target/tests.json
+}
+list_tests "${first[@]:1}"
 # Each test in a process of its own, with a time limit. Every failure is shown, not only the first.
 run_tests() {
   in_memory cargo nextest run --cargo-metadata target/packages.json --binaries-metadata target/tests.json \
@@ -39,23 +43,26 @@ run_tests() {
 step 'floods' run_tests 'test(/^floods::/)'
 
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
-in_background target/background.log sh -ec \
-  'tests/other-versions.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal
-  tests/drivers.sh; tests/download.sh'
+in_background target/background.log sh -ec 'cargo build --locked --workspace --all-targets; tests/other-versions.sh'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
-step 'other versions, two defects of the past, drivers' finish_background target/background.log
+step 'demo' in_memory deploy/demo.sh --upgrade --check
+step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
+step 'build of the other tests and of other versions' finish_background target/background.log
+list_tests
 
 # These tests leave enough time for the build of the oldest Kubernetes.
 [[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
-step 'demo' in_memory deploy/demo.sh --upgrade --check
-step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
 # Not next to the lab: some have time limits of a second.
 step 'unit, model and store tests' run_tests 'not package(muster-tests)'
 step 'tests of the lab' run_tests 'package(muster-tests) & not (binary(kubernetes) | test(/^floods::/))'
+[[ ${MUSTER_KUBERNETES:-} ]] || step 'build of Kubernetes 1.20.2' finish_background target/background.log
+
+in_background target/background.log sh -ec \
+  'tests/drivers.sh; tests/download.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
 if [[ ${MUSTER_KUBERNETES:-} ]]; then
   step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 else
-  step 'build of Kubernetes 1.20.2' finish_background target/background.log
   step 'upgrade of Kubernetes 1.20.2' tests/kubernetes-versions.sh oldest upgrade::
 fi
+step 'drivers, two defects of the past' finish_background target/background.log
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
