@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::wait::always;
-use muster_tests::{ClusterPlan, LabCluster, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use serde_json::Value;
 
 const HOUR: i32 = 3_600;
@@ -134,6 +134,12 @@ fn a_node_whose_clock_is_ahead_takes_part_in_a_trial(
 ) -> Result<()> {
     let host = &cluster.node(node).host;
     host.set_clock(HOUR)?;
+    let ahead = musterd::clock::now_millis().saturating_add(Duration::from_mins(30)).as_millis();
+    eventually("the node to have the new time", || {
+        let status = cluster.ctl_at(node, &["status", "-n", node, "-o", "json"])?.json()?;
+        ensure!(status["nodes"][0]["clockMs"].as_i64() > Some(ahead), "{status}");
+        Ok(())
+    })?;
     let file = cluster.operator.dir().join("tried.yaml");
     fs::write(&file, "machine:\n  sysctls: {net.ipv4.ip_default_ttl: 80}\n")?;
     cluster.run(&format!("config apply -f {} --try 10m", file.display()))?.success()?;
