@@ -34,6 +34,9 @@ const LOCK: &str = "lock";
 /// Name of the file that keeps a node off once a recovery has removed it. Its text is for people.
 const FENCED: &str = "fenced";
 
+/// Name of the file that keeps a node off once its group has gone back. Its text is the reason.
+const NEWER_DATA: &str = "newer-data";
+
 /// Name of the file that orders the deletion of the others ([`crate::node_reset`]).
 pub(crate) const RESET: &str = "reset";
 
@@ -65,7 +68,17 @@ impl StateDir {
         if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
             return Err(FatalError::Removed(path.to_owned()));
         }
-        Self::check_layout(path)
+        Self::check_layout(path)?;
+        let marker = path.join(NEWER_DATA);
+        match fs::read(&marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(failed(path, "cannot read its file `newer-data`", &error)),
+            Ok(reason) => Err(FatalError::Machine(format!(
+                "this node has stopped before: {}\nif the others have their newer disks again, run `rm {}`",
+                String::from_utf8_lossy(&reason).trim(),
+                marker.display()
+            ))),
+        }
     }
 
     /// The same, also for the directory of a removed node.
@@ -191,6 +204,12 @@ impl StateDir {
     pub fn fence(path: &Path, timeline: Timeline) -> Result<(), muster_files::WriteError> {
         let text = format!("This node is not a member of the cluster's timeline {timeline}.\n");
         muster_files::replace(&path.join(FENCED), text.as_bytes(), muster_files::PRIVATE_MODE)
+    }
+
+    /// Keeps this node from starting again: until it met the others, it would serve data that they lack. Blocks.
+    pub fn record_newer_data(&self, reason: &str) -> Result<(), muster_files::WriteError> {
+        let (path, text) = (self.path.join(NEWER_DATA), format!("{reason}\n"));
+        muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
     }
 
     /// Returns true if a directory at this path is on a tmpfs, or would be.

@@ -2,13 +2,17 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_gossip::Gossip;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
 use muster_pki::identity::IdentityKey;
 use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::{JoinedAs, MemberRuntime, MemberTasks};
 use crate::api::node_calls::NodeCalls;
@@ -36,6 +40,9 @@ use muster_storage::{OpenError, StoreError};
 use muster_types::ClusterId;
 use muster_types::error::chain;
 
+/// Longest time by which a stalled disk delays the stop of a node whose group went back.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl MemberRuntime {
     /// Starts a control-plane member's tasks.
     pub(super) async fn control_plane(
@@ -46,7 +53,7 @@ impl MemberRuntime {
         gossip: &Gossip,
     ) -> Result<(), FatalError> {
         let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
-        let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+        let MemberTasks { tasks, stop, .. } = member_tasks;
         let (founding, founders) = match joined_as {
             JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
             JoinedAs::Joiner => (None, None),
@@ -62,7 +69,6 @@ impl MemberRuntime {
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
         tasks.spawn("raft-watch", running.run(stop.clone()));
-        tasks.spawn("raft-errors", watch_raft(group.clone(), fatal_sender.clone(), stop.clone()));
         self.node_calls.disruptions.set_first_index(group.state().index());
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, &state);
@@ -123,9 +129,11 @@ fn follow_config(member_tasks: &mut MemberTasks, group: &RaftGroup) {
     tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
 }
 
-/// Starts the tasks that compare this node's version, its clock and its replicated state with the others'.
+/// Starts the tasks that compare this node's log, its version, its clock and its replicated state with the others'.
 fn compare_with_others(member_tasks: &mut MemberTasks, group: &RaftGroup, state: &Arc<StateDir>) {
     let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+    let watch = watch_raft(group.clone(), Arc::clone(state), fatal_sender.clone(), stop.clone());
+    tasks.spawn("raft-errors", watch);
     let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
     tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
     tasks.spawn("cluster-time", cluster_time::run(group.clone(), stop.clone()));
@@ -226,19 +234,30 @@ pub(super) fn raft_start_error(error: &StartError) -> FatalError {
 /// support, the task `feature-level` does it.
 async fn watch_raft(
     group: RaftGroup,
+    state: Arc<StateDir>,
     fatal_sender: mpsc::Sender<FatalError>,
     stop: CancellationToken,
 ) {
     let mut metrics = group.metrics();
+    let mut rollback = None;
     let fatal = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        why = group.wait_for_rollback() => Some(FatalError::Machine(why)),
+        why = group.wait_for_rollback() => {
+            rollback = Some(why.clone());
+            Some(FatalError::Machine(why))
+        }
         failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
             why.map(|why| FatalError::Store(why.to_string()))
         }
     };
+    if let Some(why) = rollback {
+        let record = spawn_blocking(move || state.record_newer_data(&why));
+        if let Ok(Ok(Err(error))) = timeout(RECORD_TIMEOUT, record).await {
+            warn!(error = chain(&error), "cannot record that this node must stay off");
+        }
+    }
     let is_supported = group.state().feature_level() <= SUPPORTED;
     if let Some(fatal) = fatal.filter(|_| !stop.is_cancelled() && is_supported) {
         fatal_sender.send(fatal).await.ok();

@@ -7,6 +7,9 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
 use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 
+/// Part of the log of every member that starts.
+const STARTED: &str = "this node belongs to a cluster";
+
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::remove_dir_all(to).ok();
     run("cp", &["-a", &from.display().to_string(), &to.display().to_string()])?;
@@ -67,21 +70,30 @@ fn check(name: &str, writes_after: usize) {
         for _ in 0..writes_after {
             until_it_writes(&cluster, "cp-1", "after")?;
         }
-        // It once hung at the second start.
-        for _ in 0..2 {
-            let before = std::fs::read(cluster.node("cp-3").host.dir().join("musterd.log"))?.len();
-            cluster.start("cp-3")?;
-            let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
-            let status = process.wait_exit(HEALTHY)?;
-            let log = std::fs::read_to_string(process.log())?.split_off(before);
-            ensure!(status.code() == Some(78), "{status}: {log}");
-            // The comparison of states would find it too, but only after entries of both were mixed.
-            ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
-            ensure!(
-                log.contains("musterctl node remove cp-3"),
-                "it does not say what to do: {log}"
-            );
-        }
+        stops(&mut cluster)?;
+        // It forgot the reason, and served until it met the others again.
+        let log = stops(&mut cluster)?;
+        ensure!(!log.contains(STARTED), "it has started: {log}");
+        let marker = disks(&cluster, "cp-3").0.join("newer-data");
+        ensure!(log.contains("run `rm ") && log.contains("/newer-data`"), "no way back: {log}");
+        std::fs::remove_file(marker)?;
+        // It once hung when it met the others for the second time.
+        let log = stops(&mut cluster)?;
+        ensure!(log.contains(STARTED), "it has not started: {log}");
         until_it_writes(&cluster, "cp-2", "without cp-3")
     });
+}
+
+/// Starts the third node, which must stop with the reason. Returns the log of this start.
+fn stops(cluster: &mut LabCluster) -> Result<String> {
+    let before = std::fs::read(cluster.node("cp-3").host.dir().join("musterd.log"))?.len();
+    cluster.start("cp-3")?;
+    let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+    let status = process.wait_exit(HEALTHY)?;
+    let log = std::fs::read_to_string(process.log())?.split_off(before);
+    ensure!(status.code() == Some(78), "{status}: {log}");
+    // The comparison of states would find it too, but only after entries of both were mixed.
+    ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
+    ensure!(log.contains("musterctl node remove cp-3"), "it does not say what to do: {log}");
+    Ok(log)
 }
