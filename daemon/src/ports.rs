@@ -123,14 +123,14 @@ struct BusyPort {
 
 /// Intervals at which a condition that lasts is logged.
 #[derive(Debug, Default)]
-pub struct LogIntervals {
+struct LogIntervals {
     /// Time of the next line and the interval after it. `None` before the first line.
     next: Option<(Instant, Duration)>,
 }
 
 impl LogIntervals {
     /// Returns true if a line is due now. The next one is due after a longer interval.
-    pub fn is_due(&mut self, now: Instant) -> bool {
+    fn is_due(&mut self, now: Instant) -> bool {
         let (at, interval) = self.next.unwrap_or((now, LOG_INTERVAL.first));
         let is_due = now >= at;
         if is_due {

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::{CheckedStartup, check};
 use crate::args::Args;
 use crate::fatal::FatalError;
-use crate::ports::LogIntervals;
 
 /// Interval of the attempts. One runs `etcd --version` at most.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,20 +78,16 @@ pub async fn wait(
     }
 }
 
-/// Log of the awaited condition: at once, then at growing intervals.
+/// Log of the awaited condition: one line, until the condition changes.
 #[derive(Debug, Default)]
 struct WaitLog {
     condition: Option<String>,
-    intervals: LogIntervals,
 }
 
 impl WaitLog {
     fn on_awaited(&mut self, condition: &str) {
         if self.condition.as_deref() != Some(condition) {
             self.condition = Some(condition.to_owned());
-            self.intervals = LogIntervals::default();
-        }
-        if self.intervals.is_due(Instant::now()) {
             warn!(waiting_for = condition, "cannot start yet");
         }
     }

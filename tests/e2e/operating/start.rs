@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
@@ -12,6 +13,7 @@ use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::fake_clock;
 use muster_tests::loopback::within;
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
+use muster_tests::wait::always;
 use muster_tests::{eventually, until};
 use serde_json::{Value, json};
 
@@ -134,6 +136,13 @@ fn a_machine_without_an_address_waits_for_one() -> Result<()> {
         ensure!(membership.exists() == is_member, "expected a member: {is_member}");
         machine.assert_refused_with(offline()?.arg("--check"), &words)?;
         let node = RunningNode::start_with(&machine, offline()?, || has_logged(&machine, &waits))?;
+        if !is_member {
+            // The line was repeated after five seconds.
+            always("one report", Duration::from_secs(7), || {
+                let log = fs::read_to_string(machine.log()).map_err(|e| e.to_string())?;
+                if log.matches(waits[0]).count() == 1 { Ok(()) } else { Err(log) }
+            })?;
+        }
         let pid = node.pid().to_string();
         let veth = "link add eth0 type veth peer name eth1";
         for step in [veth, "addr add 192.0.2.1/24 dev eth0", "link set eth0 up", "link set eth1 up"]
