@@ -352,17 +352,36 @@ fn each_of_many_instances_gets_its_turn_as_a_hint() {
 /// The bug: once no member had the founding token in its file, new machines with it founded another cluster.
 #[test]
 fn a_member_is_found_by_its_own_token_and_by_the_founding_token() {
-    let member = MdnsSettings {
-        me: NodeId::from_bytes([2; 32]),
-        token_id: "created".to_owned(),
-        founding_token_id: Arc::new(|| Some("founding".to_owned())),
-        interface_filter: Arc::new(|_, _| true),
-        main_address: None,
-    };
+    let member = member_with_another_token();
     let service = own_service(&member, 4000).unwrap().as_resolved_service();
     for (token, found) in [("created", 1), ("founding", 1), ("other", 0)] {
         let mut link = LinkState::new(token, NodeId::from_bytes([1; 32]));
         link.resolved(&service);
         assert_eq!(link.instances.len(), found, "{token}");
+    }
+}
+
+#[test]
+fn the_announcement_is_that_of_its_sample_and_may_gain_keys() {
+    let own = own_service(&member_with_another_token(), 4000).unwrap();
+    let lines: Vec<_> = own.get_properties().iter().map(ToString::to_string).collect();
+    let written = format!("{}\n{}\n", own.get_type(), lines.join("\n"));
+    let sample = muster_compat::check("sources/mdns.txt", written.as_bytes());
+    let sample = String::from_utf8(sample).unwrap();
+    let known = sample.lines().filter_map(|line| line.split_once('='));
+    let txt: Vec<_> = [(muster_compat::NEW_FIELD, "1")].into_iter().chain(known).collect();
+    let newer = ServiceInfo::new(SERVICE, "newer", "newer.local.", "", 4000, &txt[..]).unwrap();
+    let mut link = LinkState::new("created", NodeId::from_bytes([1; 32]));
+    link.resolved(&newer.as_resolved_service());
+    assert_eq!(link.instances.len(), 1);
+}
+
+fn member_with_another_token() -> MdnsSettings {
+    MdnsSettings {
+        me: NodeId::from_bytes([2; 32]),
+        token_id: "created".to_owned(),
+        founding_token_id: Arc::new(|| Some("founding".to_owned())),
+        interface_filter: Arc::new(|_, _| true),
+        main_address: None,
     }
 }
