@@ -7,7 +7,7 @@
 #
 # --with-musterctl also builds the previous musterctl.
 #
-# Compiles only the crates of the workspace, if `cargo build --workspace --all-targets` has compiled the
+# Compiles only the crates of the workspace, if a build of the workspace with tests has compiled the
 # dependencies before. With CARGO_INCREMENTAL=0 before as well, the next version compiles only the crates that
 # its feature changes.
 set -euo pipefail

@@ -43,7 +43,8 @@ run_tests() {
 step 'floods' run_tests 'test(/^floods::/)'
 
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
-in_background target/background.log sh -ec 'cargo build --locked --workspace --all-targets; tests/other-versions.sh'
+# The other versions come first: their build often uses one processor only.
+in_background target/background.log sh -ec 'tests/other-versions.sh; cargo build --locked --workspace --all-targets'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
 step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
