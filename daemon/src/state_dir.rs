@@ -74,7 +74,8 @@ impl StateDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(failed(path, "cannot read its file `newer-data`", &error)),
             Ok(reason) => Err(FatalError::Machine(format!(
-                "this node has stopped before: {}\nif the others have their newer disks again, run `rm {}`",
+                "this node has stopped before: {}\nto continue with its data instead, power the others off or \
+                 give them their newer disks back, then run `rm {}`",
                 String::from_utf8_lossy(&reason).trim(),
                 marker.display()
             ))),
