@@ -25,6 +25,8 @@ const FIRST_CALL_TIME: Duration = Duration::from_secs(10);
 pub(super) struct Usage {
     counters: ConnectionCounters,
     changed: Instant,
+    /// Time at which `counters` were read.
+    sampled: Instant,
     is_between_workers: bool,
 }
 
@@ -34,14 +36,15 @@ impl Usage {
         is_between_workers: bool,
         now: Instant,
     ) -> Self {
-        Self { counters, changed: now, is_between_workers }
+        Self { counters, changed: now, sampled: now, is_between_workers }
     }
 
     pub(super) fn sample(&mut self, counters: ConnectionCounters, now: Instant) {
         if counters.datagrams != self.counters.datagrams {
-            self.changed = now;
+            // The earliest possible time. With `now`, all sessions that were used meanwhile would be equally old.
+            self.changed = self.changed.max(self.sampled);
         }
-        self.counters = counters;
+        (self.counters, self.sampled) = (counters, now);
     }
 
     /// Notes a datagram that is queued. The counters show it later, and closing would discard it.
@@ -86,6 +89,7 @@ mod tests {
         assert!(surplus(sessions.iter().copied(), now).is_empty());
         sessions.push(new(60));
         assert_eq!(surplus(sessions.iter().copied(), now), [0]);
+        sessions[0].1.sample(ConnectionCounters::default(), second(69));
         sessions[0].1.sample(
             ConnectionCounters { datagrams: 1, ..ConnectionCounters::default() },
             second(70),
@@ -100,6 +104,22 @@ mod tests {
             [2, 3],
             "session 1 had a call, and counts"
         );
+    }
+
+    /// The bug: after a check, the session that was used last could be closed as the oldest one.
+    #[test]
+    fn a_check_keeps_the_order_of_use() {
+        let start = Instant::now();
+        let at = |n: usize| start + Duration::from_millis(n as u64);
+        let new = |n| (n, Usage::new(ConnectionCounters::default(), true, at(n)));
+        let mut sessions: Vec<_> = (0..MAX_DATAGRAM_SESSIONS).map(new).collect();
+        sessions[0].1.on_send(at(100));
+        let used = ConnectionCounters { datagrams: 1, ..ConnectionCounters::default() };
+        for (_, usage) in &mut sessions {
+            usage.sample(used, at(101));
+        }
+        sessions.push(new(102));
+        assert_eq!(surplus(sessions.into_iter(), at(102)), [1]);
     }
 
     #[test]
