@@ -75,7 +75,8 @@ impl StateDir {
             Err(error) => Err(failed(path, "cannot read its file `newer-data`", &error)),
             Ok(reason) => Err(FatalError::Machine(format!(
                 "this node has stopped before: {}\nto continue with its data instead, power the others off or \
-                 give them their newer disks back, then run `rm {}`",
+                 give them their newer disks back, then run `rm {}` and start musterd\n\
+                 if the others stay off, it has no majority until `musterctl recover`",
                 String::from_utf8_lossy(&reason).trim(),
                 marker.display()
             ))),
