@@ -38,6 +38,8 @@ pub async fn run(group: RaftGroup, mut own: StatusReader, stop: CancellationToke
         let state = Arc::clone(&states.borrow_and_update());
         let (etcd, releases) =
             own.get_and_update(|node| (node.etcd_report.clone(), status::complete(&node.releases)));
+        // The last report stands until the unit has one. Without it, lost data would pass for a first start.
+        let etcd = etcd.or_else(|| state.member(&group.me())?.etcd.clone());
         let report = MemberReport {
             node: group.me(),
             addresses: addresses.borrow_and_update().clone(),
