@@ -63,6 +63,16 @@ fn is_empty_disk(entry: &fs::DirEntry) -> bool {
 }
 
 impl StateDir {
+    /// Returns the steps by which a cluster continues with the newer data in this directory.
+    pub(crate) fn newer_data_advice(path: &Path) -> String {
+        format!(
+            "to continue with its data instead, power the restored nodes off or give them their newer disks back\n\
+             then run `rm {}` and start musterd, on every node with that file\n\
+             if the restored nodes stay off, there is no majority until `musterctl recover`",
+            path.join(NEWER_DATA).display()
+        )
+    }
+
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), FatalError> {
         if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
@@ -74,11 +84,9 @@ impl StateDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(failed(path, "cannot read its file `newer-data`", &error)),
             Ok(reason) => Err(FatalError::Machine(format!(
-                "this node has stopped before: {}\nto continue with its data instead, power the others off or \
-                 give them their newer disks back, then run `rm {}` and start musterd\n\
-                 if the others stay off, it has no majority until `musterctl recover`",
+                "this node has stopped before: {}\n{}",
                 String::from_utf8_lossy(&reason).trim(),
-                marker.display()
+                Self::newer_data_advice(path)
             ))),
         }
     }

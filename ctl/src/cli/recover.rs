@@ -249,7 +249,7 @@ impl Render for Inventory {
         lines.push("\nNothing was changed.".to_owned());
         if !plan.lost.is_empty() {
             lines.push(String::from(
-                "If the lost nodes can be started again, do that instead: it loses nothing.\n\
+                "If the lost nodes can be started again with their latest data, do that instead: it loses nothing.\n\
                  Otherwise make sure that they are powered off. Nodes that are only cut off would go on \
                  serving.",
             ));

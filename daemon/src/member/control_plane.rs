@@ -245,7 +245,8 @@ async fn watch_raft(
         () = stop.cancelled() => None,
         why = group.wait_for_rollback() => {
             rollback = Some(why.clone());
-            Some(FatalError::Machine(why))
+            let advice = StateDir::newer_data_advice(state.path());
+            Some(FatalError::Machine(format!("{why}\n{advice}")))
         }
         failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
