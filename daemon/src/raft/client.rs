@@ -82,7 +82,7 @@ impl RaftGroup {
     }
 
     /// Waits until this node has applied the entry at `index`; `None` if its Raft has ended.
-    async fn wait_applied(&self, index: u64) -> Option<()> {
+    pub(super) async fn wait_applied(&self, index: u64) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let applied = metrics.wait_for(|m| m.last_applied.is_some_and(|id| id.index >= index));
         applied.await.ok().map(|_| ())

@@ -31,6 +31,8 @@ pub struct RaftGroup {
     pub(super) leaders_time: Arc<watch::Sender<Option<ClockReading>>>,
     /// The error of a node whose group went back; see [`super::rollback`].
     pub(super) rollback: Arc<watch::Sender<Option<String>>>,
+    /// True once the log of a leader has conflicted with this node's.
+    pub(super) has_rejected_leader: Arc<watch::Sender<bool>>,
     /// The last leader that a majority follows: it has committed an entry of its own.
     pub(super) proven_leader: Arc<watch::Sender<Option<Vote<NodeId>>>>,
     /// The highest feature level that a received message needed and this build does not support; else
@@ -71,6 +73,7 @@ impl RaftGroup {
             last_append: Arc::default(),
             leaders_time: Arc::default(),
             rollback: Arc::default(),
+            has_rejected_leader: Arc::default(),
             proven_leader: Arc::default(),
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),

@@ -5,15 +5,23 @@
 //! Either side may lead. A node rejects a leader of the other side, and the smaller side stops. So a node
 //! with newer data that is elected does not stop the majority.
 
+use std::time::Duration;
+
 use muster_messages::node::RaftMessage;
+use muster_state::Command;
 use muster_types::{NodeId, UnixMillis};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
+use tracing::warn;
 
 use super::acknowledgements::Acknowledgements;
 use super::group::RaftGroup;
 use super::types::TypeConfig;
+
+/// Pause after a barrier that was not committed.
+const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
 /// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any
@@ -161,16 +169,18 @@ impl RaftGroup {
 
     /// Rejects the leader, and reports it if a majority follows it. The code of the error informs the leader.
     fn reject_rollback(&self, vote: &Vote<NodeId>, own: &LogId<NodeId>) -> Status {
+        self.has_rejected_leader.send_replace(true);
         let leader = vote.leader_id().voted_for();
         let leader = leader.map(|leader| self.state().name_or_id(&leader)).unwrap_or_default();
-        let message = self.describe_rollback(&format!(
+        let found = format!(
             "cannot follow {leader}: its log lacks entry {}, which this node has",
             own.index
-        ));
+        );
         if *self.proven_leader.borrow() == Some(*vote) {
-            self.rollback.send_replace(Some(message.clone()));
+            self.rollback.send_replace(Some(self.describe_rollback(&found)));
         }
-        Status::data_loss(message)
+        // The leader logs this. It has no advice: the leader may be the one with the newer data.
+        Status::data_loss(format!("the logs conflict at entry {}", own.index))
     }
 
     fn describe_rollback(&self, found: &str) -> String {
@@ -180,6 +190,49 @@ impl RaftGroup {
              it join again",
             self.state().name_or_id(&self.me)
         )
+    }
+
+    /// Waits until the group has continued the log that this node had at its start. A conflict with that log
+    /// is found earlier. Needs a majority, unless the log was empty. Cancel-safe.
+    ///
+    /// Returns false after `limit`. There is no limit if this node knows a conflict by then: only a majority
+    /// decides which side stops.
+    pub async fn confirm_log(&self, limit: Duration) -> bool {
+        let mut continued = Box::pin(self.continue_log());
+        if timeout(limit, &mut continued).await.is_ok() {
+            return true;
+        }
+        let is_rejected = !self.channels.acknowledgements.borrow().conflicting().is_empty();
+        let has_conflict = is_rejected || *self.has_rejected_leader.borrow();
+        if has_conflict {
+            warn!(
+                "the Raft log conflicts with that of another node; start all control-plane nodes"
+            );
+            continued.await;
+        }
+        has_conflict
+    }
+
+    /// Proposes barriers until an entry after the log of the start is applied.
+    async fn continue_log(&self) {
+        let last = self.index_at_start().0;
+        if last == 0 {
+            return;
+        }
+        // A read is not enough: its heartbeats need not describe any entry.
+        let propose = async {
+            loop {
+                let outcome = self.propose(Command::Barrier).await;
+                if !outcome.is_ok_and(|outcome| outcome.into_result().is_ok()) {
+                    sleep(BARRIER_RETRY_INTERVAL).await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(()) = self.wait_applied(last + 1) => {}
+            () = propose => {}
+        }
     }
 
     /// Waits until this node is on the smaller side: a leader that a majority follows lacks an entry that it
@@ -208,7 +261,7 @@ impl RaftGroup {
 
 #[cfg(test)]
 mod tests {
-    use muster_state::{Command, TimestampedCommand};
+    use muster_state::TimestampedCommand;
     use muster_types::UnixMillis;
     use openraft::CommittedLeaderId;
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use muster_kit::{bounded, until};
@@ -102,6 +103,15 @@ async fn a_majority_with_restored_disks_outlives_a_leader_with_the_newer_data() 
     let (first, third) = (lab.group(0), lab.group(2));
     // The first node votes for it, and rejects its appends.
     until("the third node was elected", async || third.is_leader().then_some(())).await;
+    // Their etcds would be a majority with two histories.
+    for group in [&first, &third] {
+        until("the node waits beyond the limit", async || {
+            tokio::time::timeout(Duration::from_millis(100), group.confirm_log(Duration::ZERO))
+                .await
+                .err()
+        })
+        .await;
+    }
     lab.restart(1).await;
     bounded("the third node notices", third.wait_for_rollback()).await;
     let stopped = [first, lab.group(1)].map(|group| group.wait_for_rollback().now_or_never());

@@ -5,10 +5,14 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
-use muster_tests::{ClusterPlan, LabCluster, scenario, until};
+use muster_tests::recovery::{confirm, plan_at};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 
 /// Part of the log of every member that starts.
 const STARTED: &str = "this node belongs to a cluster";
+
+/// Part of the log just before etcd starts.
+const ETCD_PREPARED: &str = "issued etcd's certificates";
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::remove_dir_all(to).ok();
@@ -59,6 +63,18 @@ fn check(name: &str, writes_after: usize) {
             until_it_writes(&cluster, "cp-3", "forgotten")?;
         }
         cluster.until_healthy()?;
+        cluster.etcd_put("kept", "newer")?;
+        // cp-3 need not be of the majority that has stored it.
+        eventually("the value in the log of cp-3", || {
+            run(
+                "grep",
+                &[
+                    "-rq",
+                    "newer",
+                    &format!("{}/etcd/g0/member/wal", disks(&cluster, "cp-3").0.display()),
+                ],
+            )
+        })?;
         for name in cluster.names() {
             cluster.kill(&name)?;
         }
@@ -69,19 +85,44 @@ fn check(name: &str, writes_after: usize) {
         }
         for _ in 0..writes_after {
             until_it_writes(&cluster, "cp-1", "after")?;
+            eventually("a write to etcd", || cluster.etcd_put("kept", "restored"))?;
         }
         stops(&mut cluster)?;
         // It forgot the reason, and served until it met the others again.
         let log = stops(&mut cluster)?;
         ensure!(!log.contains(STARTED), "it has started: {log}");
         let marker = disks(&cluster, "cp-3").0.join("newer-data");
-        ensure!(log.contains("run `rm ") && log.contains("/newer-data`"), "no way back: {log}");
-        std::fs::remove_file(marker)?;
+        std::fs::remove_file(&marker)?;
         // It once hung when it met the others for the second time.
         let log = stops(&mut cluster)?;
         ensure!(log.contains(STARTED), "it has not started: {log}");
-        until_it_writes(&cluster, "cp-2", "without cp-3")
+        until_it_writes(&cluster, "cp-2", "without cp-3")?;
+        continues_alone(&mut cluster, &marker)
     });
+}
+
+/// Follows the advice to continue with the newer data. They must have nothing of the restored nodes.
+fn continues_alone(cluster: &mut LabCluster, marker: &Path) -> Result<()> {
+    ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.kill(name))?;
+    std::fs::remove_file(marker)?;
+    cluster.start("cp-3")?;
+    let log = cluster.node("cp-3").host.dir().join("musterd.log");
+    eventually("etcd to start without a leader", || {
+        let log = std::fs::read_to_string(&log)?;
+        let last_start = log.rsplit(STARTED).next().unwrap_or_default();
+        ensure!(
+            last_start.contains(ETCD_PREPARED) && last_start.contains("unit started"),
+            "{last_start}"
+        );
+        Ok(())
+    })?;
+    confirm(cluster, "cp-3", &plan_at(cluster, "cp-3")?)?;
+    let tokens =
+        eventually("the tokens", || cluster.ctl_at("cp-3", &["token", "list"])?.success())?;
+    ensure!(tokens.contains("forgotten") && !tokens.contains("without cp-3"), "{tokens}");
+    let value = eventually("a read of etcd", || cluster.etcd_get("kept"))?;
+    ensure!(value == "newer", "etcd has the value {value}");
+    Ok(())
 }
 
 /// Starts the third node, which must stop with the reason. Returns the log of this start.
@@ -95,5 +136,12 @@ fn stops(cluster: &mut LabCluster) -> Result<String> {
     // The comparison of states would find it too, but only after entries of both were mixed.
     ensure!(log.contains("this node has the newer data"), "it does not say why: {log}");
     ensure!(log.contains("musterctl node remove cp-3"), "it does not say what to do: {log}");
+    ensure!(log.contains("run `rm ") && log.contains("/newer-data`"), "no way back: {log}");
+    let names_other =
+        ["node remove cp-1", "node remove cp-2"].iter().any(|advice| log.contains(advice));
+    ensure!(!names_other, "it repeats the advice for a restored node: {log}");
+    // Within a second, etcd appended the others' entries to its own.
+    ensure!(!log.contains(ETCD_PREPARED), "it was about to start etcd: {log}");
+    ensure!(!log.contains("etcd=None"), "it has withdrawn the report of its etcd: {log}");
     Ok(log)
 }

@@ -34,6 +34,9 @@ use muster_types::error::chain;
 /// Time after which an unchanged spec is submitted again.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Wait for a leader before etcd starts. etcd may have a majority while the group has none.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
@@ -88,6 +91,9 @@ struct DesiredMember {
 impl EtcdUnitController {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
+        if stop.run_until_cancelled(self.wait_for_group()).await.is_none() {
+            return;
+        }
         let mut states = self.group.watch_state();
         let mut unit = self.handle.status();
         let (mut leaves, mut last_spec) = (None, None);
@@ -128,6 +134,16 @@ impl EtcdUnitController {
                 () = self.orders.changed() => {}
                 () = steps.next_check() => {}
             }
+        }
+    }
+
+    /// Lets the node find out first whether the others' disks were restored. etcd compares only terms and
+    /// indices, and would mix their history with its own.
+    async fn wait_for_group(&self) {
+        let condition = "a leader to confirm its Raft log, before etcd starts".to_owned();
+        self.publish(self.handle.status().borrow().clone(), Some(condition), None);
+        if !self.group.confirm_log(CONFIRMATION_TIMEOUT).await {
+            info!("no leader has confirmed the Raft log; etcd no longer waits for that");
         }
     }
 
