@@ -112,6 +112,12 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
 /// They have a majority among themselves, and at first they reach the worker only.
 fn the_lost_nodes_return(lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     let membership = cluster.node("worker-1").host.dir().join("state/membership.json");
+    // It may try both lost nodes first, and `health` does not wait for that.
+    eventually("the worker to see the recovery", || {
+        let known = fs::read_to_string(&membership)?;
+        ensure!(!known.contains("cp-2"), "{known}");
+        Ok(())
+    })?;
     cut(lab, cluster, &["cp-1"], &["cp-2", "cp-3", "worker-1"])?;
     cluster.stop("worker-1")?;
     ["cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
