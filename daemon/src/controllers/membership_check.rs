@@ -209,6 +209,10 @@ impl MembershipCheck {
                     }
                     // A directory that has arrived meanwhile is newer than the one that the answer builds on.
                     if silent >= DISCONNECT_TIMEOUT && !self.has_new_members(&before) {
+                        // A control-plane node takes the timeline from its state.
+                        if self.role == Role::Worker {
+                            self.trust_store.raise_timeline(membership.timeline).await;
+                        }
                         self.trust_store.set_directory(membership.directory()).await;
                     }
                 }
