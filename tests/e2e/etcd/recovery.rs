@@ -208,6 +208,12 @@ fn etcd_continues_from_the_only_node_that_has_its_data() {
             fs::remove_dir_all(cluster.node(name).host.dir().join("state/etcd/g0"))?;
         }
         ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.start(name))?;
+        // A report that arrives during the confirmation would make it fail.
+        eventually("the reports of both losses", || {
+            let listed = cluster.ctl_at("cp-1", &["members", "-o", "json"])?.json()?;
+            ensure!((0..2).all(|at| listed["members"][at]["etcd"] == "lost"), "{listed}");
+            Ok(())
+        })?;
         let plan = eventually("a plan with all nodes", || {
             let plan = plan_at(&cluster, "cp-1")?;
             ensure!(plan["lost"] == json!([]), "{plan}");
