@@ -170,7 +170,9 @@ fn address_to_keep(
 ) -> IpAddr {
     let is_stable = |ip: IpAddr| {
         found.iter().any(|own| {
-            own.address == ip && own.kind == AddressKind::Primary && own.interface != "lo"
+            own.address == ip
+                && matches!(own.kind, AddressKind::Primary | AddressKind::Additional)
+                && own.interface != "lo"
         })
     };
     if found.iter().any(|own| own.address == current && own.kind == AddressKind::NoCarrier) {
@@ -223,7 +225,7 @@ pub(super) fn choose(
             None => "",
         };
         StartupBlocker::Awaited(format!(
-            "an address that other nodes can reach{over}: this machine has only loopback and link-local \
+            "an address that other nodes can reach{over}: this machine has only local, floating and deprecated \
              ones and those of containers, or none in machine.network.subnets; configure one, or \
              give --address"
         ))
@@ -379,6 +381,9 @@ mod tests {
         let routes = RouteSourceAddresses::toward([socket("127.0.0.1:1")]);
         assert_eq!(address_to_keep(&found, other, &[former], &routes), former);
         assert_eq!(address_to_keep(&found, other, &[other, former], &routes), other);
+        // An IPv6 address that is back is newer than the floating one.
+        found[0].kind = AddressKind::Additional;
+        assert_eq!(address_to_keep(&found, other, &[former], &routes), former);
         found[1].kind = AddressKind::NoCarrier;
         assert_eq!(address_to_keep(&found, other, &[other, former], &routes), other);
         assert_eq!(addresses(&["10.0.0.5", "127.0.0.1"], &found).first.local, former);

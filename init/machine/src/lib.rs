@@ -23,7 +23,7 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
 use procfs::ProcError;
 
-pub use network::interfaces;
+pub use network::{AddressDetails, address_details, interfaces};
 pub use sockets::port_holder;
 
 /// Entries of a reply. It stays below the size limit of a message.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 
 use muster_messages::operator::{Interface, Route};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
@@ -17,14 +18,44 @@ const LOCAL_TABLE: u32 = 255;
 /// Lists the interfaces with their addresses.
 pub fn interfaces() -> io::Result<Vec<Interface>> {
     let mut found: Vec<(u32, Interface)> = links()?.iter().map(interface).collect();
-    for message in dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))? {
-        let RouteNetlinkMessage::NewAddress(address) = message else { continue };
+    for address in addresses()? {
         let owner = found.iter_mut().find(|(index, _)| *index == address.header.index);
-        if let (Some((_, owner)), Some(text)) = (owner, address_text(&address)) {
-            owner.addresses.push(text);
+        if let (Some((_, owner)), Some(ip)) = (owner, own_address(&address)) {
+            owner.addresses.push(format!("{ip}/{}", address.header.prefix_len));
         }
     }
     Ok(found.into_iter().map(|(_, interface)| interface).collect())
+}
+
+/// Facts about an address that getifaddrs(3) omits.
+#[derive(Debug, Clone, Copy)]
+pub struct AddressDetails {
+    /// `IFA_F_…` of `linux/if_addr.h`.
+    pub flags: u8,
+    /// Time of its assignment, in hundredths of a second since the boot. It wraps after 497 days.
+    pub created: u32,
+}
+
+/// Returns the details of all addresses.
+pub fn address_details() -> io::Result<HashMap<IpAddr, AddressDetails>> {
+    let details = |message: &AddressMessage| {
+        let created = message.attributes.iter().find_map(|attribute| match attribute {
+            AddressAttribute::CacheInfo(info) => Some(info.cstamp),
+            _ => None,
+        });
+        let flags = message.header.flags.bits();
+        Some((own_address(message)?, AddressDetails { flags, created: created.unwrap_or(0) }))
+    };
+    Ok(addresses()?.iter().filter_map(details).collect())
+}
+
+fn addresses() -> io::Result<Vec<AddressMessage>> {
+    let all = dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))?.into_iter();
+    let address = |message| match message {
+        RouteNetlinkMessage::NewAddress(address) => Some(address),
+        _ => None,
+    };
+    Ok(all.filter_map(address).collect())
 }
 
 fn links() -> io::Result<Vec<LinkMessage>> {
@@ -59,8 +90,8 @@ fn interface(link: &LinkMessage) -> (u32, Interface) {
     (link.header.index, interface)
 }
 
-/// Returns the address with its prefix length. On a link between two machines, `Address` is the other's.
-fn address_text(message: &AddressMessage) -> Option<String> {
+/// Returns this machine's address. On a link between two machines, `Address` is the other's.
+fn own_address(message: &AddressMessage) -> Option<IpAddr> {
     let own = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(ip),
         _ => None,
@@ -71,7 +102,7 @@ fn address_text(message: &AddressMessage) -> Option<String> {
             _ => None,
         })
     };
-    Some(format!("{}/{}", own.or_else(any)?, message.header.prefix_len))
+    own.or_else(any).copied()
 }
 
 /// Lists the routes of all tables but the local one, IPv4 first.

@@ -1,12 +1,12 @@
 //! The machine's addresses, with what their kind says about their use by other machines.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use if_addrs::IfAddr;
+use muster_machine::AddressDetails;
 use muster_types::Subnet;
 use muster_types::error::chain;
 use tokio::sync::watch as channel;
@@ -29,12 +29,15 @@ pub struct InterfaceAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressKind {
     Primary,
+    /// An IPv6 address that is newer than another of its subnet: a floating one, or the machine's own that was
+    /// assigned again. The kernel may prefer it as a source.
+    Additional,
     /// Loopback or link-local.
     Local,
     /// One other than the primary address of its subnet or interface. Floating addresses (VRRP) are such ones, but
     /// also those of `DHCPv6`.
     Secondary,
-    /// A temporary or deprecated IPv6 address.
+    /// A temporary or deprecated address.
     Expiring,
     /// Address of a network of containers or virtual machines, which is often equal on all machines.
     Container,
@@ -50,8 +53,11 @@ pub struct AddressesError(#[source] io::Error);
 /// All assigned addresses, sorted and without duplicates.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
     let listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
-    // The kernel has no such file without IPv6.
-    let flags = fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    // A member keeps its address without them.
+    let details = muster_machine::address_details().unwrap_or_else(|error| {
+        warn!(error = chain(&error), "flags of this machine's addresses cannot be read");
+        HashMap::new()
+    });
     let (up, down): (Vec<_>, Vec<_>) =
         listed.into_iter().partition(if_addrs::Interface::is_oper_up);
     let named = |interface: if_addrs::Interface| {
@@ -59,7 +65,7 @@ pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
         let name = interface.name.split(':').next().unwrap_or_default().to_owned();
         (name, AssignedAddress::of(&interface.addr))
     };
-    let flags = Ipv6Flags::parse(&flags);
+    let flags = AddressFlags(details);
     let mut found = classify(up.into_iter().map(named), &flags);
     let down = classify(down.into_iter().map(named), &flags);
     found.extend(
@@ -95,41 +101,42 @@ impl AssignedAddress {
     }
 }
 
-/// Flags of the machine's IPv6 addresses, from `/proc/net/if_inet6`: address, interface, prefix, scope,
-/// flags (`IFA_F_…` in `linux/if_addr.h`) in hexadecimal, and the interface's name.
-#[derive(Debug, Default)]
-struct Ipv6Flags(BTreeMap<Ipv6Addr, u8>);
+/// Flags (`IFA_F_…` in `linux/if_addr.h`) and ages of the machine's addresses.
+#[derive(Debug)]
+struct AddressFlags(HashMap<IpAddr, AddressDetails>);
 
-impl Ipv6Flags {
+impl AddressFlags {
+    /// For IPv4 this bit means "secondary".
     const TEMPORARY: u8 = 0x01;
     const DUPLICATE: u8 = 0x08;
     const DEPRECATED: u8 = 0x20;
     const TENTATIVE: u8 = 0x40;
 
-    fn parse(listed: &str) -> Self {
-        let line = |line: &str| {
-            let mut fields = line.split_ascii_whitespace();
-            let address = u128::from_str_radix(fields.next()?, 16).ok()?;
-            let flags = u8::from_str_radix(fields.nth(3)?, 16).ok()?;
-            Some((Ipv6Addr::from_bits(address), flags))
-        };
-        Self(listed.lines().filter_map(line).collect())
+    fn any(&self, address: IpAddr, flags: u8) -> bool {
+        self.0.get(&address).is_some_and(|known| known.flags & flags != 0)
     }
 
-    fn any(&self, address: IpAddr, flags: u8) -> bool {
-        let IpAddr::V6(address) = address else { return false };
-        self.0.get(&address).is_some_and(|known| known & flags != 0)
+    fn is_expiring(&self, address: IpAddr) -> bool {
+        self.any(address, Self::DEPRECATED)
+            || address.is_ipv6() && self.any(address, Self::TEMPORARY)
+    }
+
+    fn is_older(&self, address: IpAddr, than: IpAddr) -> bool {
+        let both = self.0.get(&address).zip(self.0.get(&than));
+        both.is_some_and(|(one, other)| one.created < other.created)
     }
 }
 
 /// Determines the kind of each address. Omits those that cannot be used yet, or never. The kernel lists
-/// the primary address of a subnet before the others.
+/// the primary address of an IPv4 subnet before the others.
 fn classify(
     listed: impl Iterator<Item = (String, AssignedAddress)>,
-    flags: &Ipv6Flags,
+    flags: &AddressFlags,
 ) -> Vec<InterfaceAddress> {
     let listed: Vec<_> = listed
-        .filter(|(_, own)| !flags.any(own.address, Ipv6Flags::TENTATIVE | Ipv6Flags::DUPLICATE))
+        .filter(|(_, own)| {
+            !flags.any(own.address, AddressFlags::TENTATIVE | AddressFlags::DUPLICATE)
+        })
         .collect();
     let kind = |at: usize| {
         let (interface, own) = &listed[at];
@@ -138,22 +145,29 @@ fn classify(
         };
         let mut before = listed[..at].iter().filter(is_neighbour);
         let mut all = listed.iter().filter(is_neighbour);
-        // Addresses of one IPv6 subnet are equal, except for their flags.
         let is_beside_primary =
             own.address.is_ipv4() && before.any(|(_, other)| other.network() == own.network());
+        let is_additional = own.address.is_ipv6()
+            && all.clone().any(|(_, other)| {
+                other.network() == own.network()
+                    && !flags.is_expiring(other.address)
+                    && flags.is_older(other.address, own.address)
+            });
         let is_floating =
             own.is_host() && all.any(|(_, other)| !other.is_host() && !is_local(other.address));
         // IPv6 has no scope "host". Such an address is deprecated instead, as that of DNS for pods is.
         let is_for_this_machine =
-            interface == "lo" && flags.any(own.address, Ipv6Flags::DEPRECATED);
+            interface == "lo" && flags.any(own.address, AddressFlags::DEPRECATED);
         if is_local(own.address) || is_for_this_machine {
             AddressKind::Local
         } else if is_container_interface(interface) {
             AddressKind::Container
-        } else if flags.any(own.address, Ipv6Flags::TEMPORARY | Ipv6Flags::DEPRECATED) {
+        } else if flags.is_expiring(own.address) {
             AddressKind::Expiring
         } else if is_beside_primary || is_floating {
             AddressKind::Secondary
+        } else if is_additional {
+            AddressKind::Additional
         } else {
             AddressKind::Primary
         }
@@ -226,7 +240,8 @@ pub fn watch(
 mod tests {
     use super::*;
 
-    fn kinds(listed: &[(&str, &str)], flags: &str) -> Vec<(String, AddressKind)> {
+    /// `flags` has the oldest address first.
+    fn kinds(listed: &[(&str, &str)], flags: &[(&str, u8)]) -> Vec<(String, AddressKind)> {
         let parse = |(name, subnet): &(&str, &str)| {
             let (address, prefix) = subnet.split_once('/').unwrap();
             let subnet = AssignedAddress {
@@ -235,7 +250,10 @@ mod tests {
             };
             ((*name).to_owned(), subnet)
         };
-        let found = classify(listed.iter().map(parse), &Ipv6Flags::parse(flags));
+        let details = flags.iter().zip(0..).map(|(&(address, flags), created)| {
+            (address.parse().unwrap(), AddressDetails { flags, created })
+        });
+        let found = classify(listed.iter().map(parse), &AddressFlags(details.collect()));
         found.into_iter().map(|own| (own.address.to_string(), own.kind)).collect()
     }
 
@@ -258,25 +276,31 @@ mod tests {
             Local, Primary, Secondary, Secondary, Primary, Local, Primary, Container, Container,
             Primary,
         ];
-        let found = kinds(&listed, "");
+        let found = kinds(&listed, &[("192.0.2.5", 0x81)]);
         assert_eq!(found.iter().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected, "{found:?}");
+        let found = kinds(&listed[1..3], &[("192.0.2.20", 0xa0)]);
+        assert_eq!([found[0].1, found[1].1], [AddressKind::Expiring, Secondary]);
     }
 
     #[test]
     fn ipv6_addresses_are_told_apart_by_their_flags() {
-        let flags = "\
-            fd000000000000000000000000000001 02 40 00 80     eth0\n\
-            fd000000000000000000000000000002 02 40 00 01     eth0\n\
-            fd000000000000000000000000000003 02 40 00 a0     eth0\n\
-            fd000000000000000000000000000004 02 40 00 c0     eth0\n\
-            fd000000000000000000000000000005 02 40 00 88     eth0\n";
-        let listed = (1..=5).map(|n| ("eth0", format!("fd00::{n}/64"))).collect::<Vec<_>>();
+        // The oldest ones cannot replace the first.
+        let flags = [
+            ("fd00::2", 0x01),
+            ("fd00::3", 0xa0),
+            ("fd00::4", 0xc0),
+            ("fd00::5", 0x88),
+            ("fd00::1", 0x80),
+            ("fd00::6", 0x82),
+        ];
+        let listed = (1..=6).map(|n| ("eth0", format!("fd00::{n}/64"))).collect::<Vec<_>>();
         let listed: Vec<_> = listed.iter().map(|(name, own)| (*name, own.as_str())).collect();
-        let found = kinds(&listed, flags);
+        let found = kinds(&listed, &flags);
         let expected = [
             ("fd00::1".to_owned(), AddressKind::Primary),
             ("fd00::2".to_owned(), AddressKind::Expiring),
             ("fd00::3".to_owned(), AddressKind::Expiring),
+            ("fd00::6".to_owned(), AddressKind::Additional),
         ];
         assert_eq!(found, expected);
     }

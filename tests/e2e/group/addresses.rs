@@ -1,9 +1,11 @@
 //! The address of a machine that the others use, and nodes that look for members they do not know.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::lab::{LabHost, run};
+use muster_tests::ctl::output_of;
+use muster_tests::lab::{AddressFamilies, LabHost, run};
 use muster_tests::{
     ClusterPlan, DiscoveryMethod, LabCluster, PausedEtcd, PausedStep, eventually, scenario,
 };
@@ -39,7 +41,7 @@ fn registered(cluster: &LabCluster) -> Result<Vec<(String, String)>> {
 
 fn assert_addresses(cluster: &LabCluster) -> Result<()> {
     for (name, address) in registered(cluster)? {
-        let expected = format!("{}:50000", cluster.node(&name).host.address());
+        let expected = SocketAddr::new(cluster.node(&name).host.ip(), 50000).to_string();
         ensure!(address == expected, "{name} is at {address}, not at {expected}");
     }
     Ok(())
@@ -83,6 +85,47 @@ fn neither_bridges_nor_floating_addresses_are_announced() {
             cluster.start(&name)?;
             cluster.until_healthy()?;
         }
+        assert_addresses(&cluster)
+    });
+}
+
+/// The bug: the kernel takes the newest address of a subnet as its source, and the node announced that.
+#[test]
+fn a_floating_ipv6_address_with_the_prefix_of_its_subnet_is_not_announced() {
+    scenario("floating-ipv6", |lab| {
+        let plan = ClusterPlan { families: AddressFamilies::Ipv6, ..ClusterPlan::of(3) };
+        let mut cluster = LabCluster::plan(lab, &plan)?;
+        // The kernel counts the age of an address in steps of 10 ms.
+        std::thread::sleep(Duration::from_millis(30));
+        for (node, number) in cluster.nodes.values().zip(0xf1..) {
+            ip_on(
+                &node.host,
+                &["addr", "add", &format!("fd77::{number:x}/64"), "dev", "eth0", "nodad"],
+            )?;
+        }
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        assert_addresses(&cluster)
+    });
+}
+
+/// The bug: only the flags of IPv6 addresses were read.
+#[test]
+fn a_deprecated_ipv4_address_is_not_announced() {
+    scenario("deprecated-ipv4", |lab| {
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(1).discovery(DiscoveryMethod::Mdns))?;
+        let host = &cluster.node("cp-1").host;
+        add_interface(host, "eth1", "10.6.0.1/24")?;
+        ip_on(host, &["addr", "change", "10.6.0.1/24", "dev", "eth1", "preferred_lft", "0"])?;
+        ip_on(host, &["route", "replace", "default", "dev", "eth1"])?;
+        eventually("the carrier", || {
+            let link = output_of(host.command("ip").args(["link", "show", "eth1"]))?.success()?;
+            ensure!(link.contains("state UP"), "{link}");
+            Ok(())
+        })?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
         assert_addresses(&cluster)
     });
 }
