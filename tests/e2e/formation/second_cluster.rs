@@ -65,6 +65,21 @@ fn machines_that_start_next_to_a_living_cluster_join_it_and_found_none() {
     });
 }
 
+#[test]
+fn eight_machines_that_start_right_after_a_birth_found_no_second_cluster() {
+    scenario("eight-after-birth", |lab| {
+        let plan = ClusterPlan::of(11).expect(3).discovery(DiscoveryMethod::Mdns);
+        let mut cluster = LabCluster::plan(lab, &plan)?;
+        (1..=3).try_for_each(|number| cluster.start(&format!("cp-{number}")))?;
+        cluster.until_healthy()?;
+        (4..=11).try_for_each(|number| cluster.start(&format!("cp-{number}")))?;
+        let all = cluster.names();
+        let found = clusters(&cluster, &all.iter().map(String::as_str).collect::<Vec<_>>())?;
+        ensure!(found.len() == 1, "two clusters for one token: {found:?}");
+        Ok(())
+    });
+}
+
 /// Six machines with one file, in halves that meet later. The bug: two healthy clusters, and no line in any
 /// log.
 #[test]

@@ -27,6 +27,10 @@ const MEMBER: usize = 3;
 const RETRANSMISSIONS: [u64; 4] = [0, 300, 900, 2100];
 const DIAL_TIMEOUT: u64 = 5000;
 
+/// Longest wait for the next packet of a dial that began just before the member came within reach. A search does not
+/// repeat such a dial.
+const EARLY_DIAL_DELAY: u64 = RETRANSMISSIONS[2] - RETRANSMISSIONS[1];
+
 /// Times in milliseconds.
 #[derive(Debug, Clone, Copy)]
 struct Timing {
@@ -127,18 +131,18 @@ fn run(timing: Timing) -> Outcome {
 
 #[test]
 fn new_machines_join_a_living_cluster_however_late_its_members_are_heard() {
-    let times = [0, 50, 300, 1300, 4000, 40_000];
-    let delays = [0, 50, 1300, 2300];
+    let times = [0, 50, 300, 350, 1300, 4000, 40_000];
+    let delays = [0, 50, 1300, 2300, 2900];
     let timeout = u64::try_from(SEARCH_TIMEOUT.as_millis()).unwrap();
     let mut cases = 0;
     for (first, last) in times.iter().flat_map(|a| times.map(|b| (*a, b))) {
         for reachable in times.into_iter().filter(|at| *at <= first.max(last)) {
             for (source, member) in delays.iter().flat_map(|a| delays.map(|b| (*a, b))) {
-                // The first packets of a dial may have been sent too early.
-                if source + member + RETRANSMISSIONS[2] > timeout {
-                    continue;
-                }
                 for is_static in [false, true] {
+                    let lost = if is_static && reachable > 0 { EARLY_DIAL_DELAY } else { 0 };
+                    if source + member + lost >= timeout {
+                        continue;
+                    }
                     let founders = [first, last];
                     let timing = Timing { founders, reachable, source, is_static, member };
                     assert_eq!(run(timing), Outcome::Joins, "{timing:?}");
@@ -172,6 +176,7 @@ fn a_member_that_is_out_of_reach_or_too_slow_does_not_prevent_a_birth() {
         Timing { source: 4000, ..fine },
         Timing { source: 25_000, is_static: true, ..fine },
         Timing { member: 4000, ..fine },
+        Timing { founders: [0, 350], reachable: 350, source: 0, is_static: true, member: 2500 },
     ] {
         let outcome = run(timing);
         assert!(matches!(outcome, Outcome::Founds(_)), "{timing:?}: {outcome:?}");
