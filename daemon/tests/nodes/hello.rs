@@ -1,6 +1,7 @@
 //! The hello service of a formed cluster: join and renew.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::attacks::{certify, chain, machine_authority};
 use crate::support::{Lab, LabOptions, new_token};
@@ -18,6 +19,9 @@ use muster_transport::hello::{HelloHandler as _, HelloSession, ProveError};
 use muster_types::{FeatureLevel, Role};
 
 type Test = anyhow::Result<()>;
+
+/// Age at which a state must no longer count. A slow machine only makes the state older.
+const OUTDATED: Duration = Duration::from_secs(5);
 
 /// Three founders, one more control-plane machine (3) and two workers (4, 5), unknown to the
 /// cluster.
@@ -183,8 +187,10 @@ async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -
             renew_reply::Outcome::Renewed(_) => Reason::Unspecified,
         })
     };
+    tokio::time::sleep(OUTDATED).await;
     until("the isolated node does not decide about the token", async || {
         let proved = dial(&lab, 5, cut).await.ok()?.prove(&lab.token).await;
+        assert!(proved.is_err(), "accepted by an outdated state");
         matches!(proved, Err(ProveError::Undecided { .. })).then_some(())
     })
     .await;
@@ -324,7 +330,9 @@ async fn a_worker_with_an_old_view_honours_no_revoked_token() -> Test {
     lab.isolate(0);
     until_answer("a majority confirms the token", |proved| proved.is_ok()).await;
     lab.isolate(1);
+    tokio::time::sleep(OUTDATED).await;
     until_answer("a minority does not", |proved| {
+        assert!(proved.is_err(), "accepted by an outdated state");
         matches!(proved, Err(ProveError::Undecided { .. }))
     })
     .await;
