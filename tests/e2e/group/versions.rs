@@ -170,6 +170,25 @@ fn upgrade_and_return(order: [usize; 3]) {
 }
 
 #[test]
+fn a_cluster_of_the_previous_version_is_raised_to_the_present_level_under_load() {
+    scenario("raise", |lab| {
+        let mut upgrade = Upgrade::founded(lab, DaemonVersion::Previous)?;
+        for name in upgrade.names()? {
+            upgrade.install(&name, DaemonVersion::Current)?;
+        }
+        eventually("the raise", || {
+            let finished = upgrade.cluster.run("upgrade finish --yes -o json")?.json()?;
+            ensure!(finished["featureLevel"] == 4, "{finished}");
+            Ok(())
+        })?;
+        upgrade.configure_through("cp-1")?;
+        // It applies the entries of both levels again, and compares its state.
+        upgrade.install("cp-2", DaemonVersion::Current)?;
+        upgrade.finish()
+    });
+}
+
+#[test]
 fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_returns() {
     scenario("upgrade-by-rollout", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
