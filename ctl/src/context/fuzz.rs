@@ -53,36 +53,44 @@ fn context_secrets() {
                AQEBAQEB\n-----END PRIVATE KEY-----\n";
     let seeds = [format!("t{token}"), format!("k{key}")].map(Vec::from);
     target("context_secrets").seeds(seeds).tries(2000).run(move |bytes| {
-        let Some((which, text)) = bytes.split_first() else { return refused("nothing at all") };
-        let context =
-            ClusterContext::load(directory.path(), "demo").expect("the context was written above");
-        let file = |name| private(&directory.path().join(name), text);
-        let read = match which {
-            b't' => {
-                file("token");
-                context.token().map(|token| {
-                    let token = token.expect("the file is there");
-                    let again: Token = token.expose().parse().expect("a token that was accepted");
-                    assert_eq!(again.id(), token.id());
-                })
-            }
-            b'k' => {
-                file("operator.key");
-                context.identity().map(drop)
-            }
-            _ => {
-                file("authorities.pem");
-                context.anchor().map(drop)
-            }
-        };
-        match read {
-            Ok(()) => FuzzVerdict::Accepted,
-            Err(error) => {
-                let told = chain(&error);
-                let mut parts = text.windows(16).filter_map(|part| std::str::from_utf8(part).ok());
-                assert!(!parts.any(|part| told.contains(part)), "{told}");
-                refused(told)
-            }
+        let Some((&which, text)) = bytes.split_first() else { return refused("nothing at all") };
+        let read = |text: &[u8]| read_secret(directory.path(), which, text);
+        let Err(told) = read(text) else { return FuzzVerdict::Accepted };
+        let quotes = |told: &str, part: &[u8]| str::from_utf8(part).is_ok_and(|p| told.contains(p));
+        for (at, _) in text.windows(16).enumerate().filter(|(_, part)| quotes(&told, part)) {
+            // libFuzzer copies the error's own words into the input. Only a quotation changes with it.
+            let mut changed = text.to_vec();
+            changed[at + 8] ^= 1;
+            assert!(
+                !read(&changed).is_err_and(|told| quotes(&told, &changed[at..][..16])),
+                "{told}"
+            );
         }
+        refused(told)
     });
+}
+
+/// Writes one file of the context and reads it. An error is the text that the user would see.
+fn read_secret(directory: &Path, which: u8, text: &[u8]) -> Result<(), String> {
+    let context = ClusterContext::load(directory, "demo").expect("the context was written");
+    let file = |name| private(&directory.join(name), text);
+    let read = match which {
+        b't' => {
+            file("token");
+            context.token().map(|token| {
+                let token = token.expect("the file is there");
+                let again: Token = token.expose().parse().expect("a token that was accepted");
+                assert_eq!(again.id(), token.id());
+            })
+        }
+        b'k' => {
+            file("operator.key");
+            context.identity().map(drop)
+        }
+        _ => {
+            file("authorities.pem");
+            context.anchor().map(drop)
+        }
+    };
+    read.map_err(|error| chain(&error))
 }
