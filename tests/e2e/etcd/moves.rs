@@ -9,6 +9,7 @@ use muster_tests::checker::access::{ClusterAccess, NodeAddresses};
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
+use muster_tests::dns::TestDnsServer;
 use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario};
 use serde_json::json;
 
@@ -47,6 +48,11 @@ fn members_with_different_versions_of_etcd_survive_the_same() {
     );
 }
 
+#[test]
+fn members_that_have_all_moved_find_each_other_by_dns_alone() {
+    move_members("etcd-dns-moves", &ClusterPlan::of(3), DiscoveryMethod::Dns);
+}
+
 /// `after_cut`: the only source of the addresses that all have after the power cut.
 fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
     scenario(name, |lab| {
@@ -78,11 +84,18 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         cluster.kill("cp-1")?;
         cluster.kill("cp-2")?;
         change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;
-        if after_cut == DiscoveryMethod::Static {
-            let mut document = cluster.document()?;
-            document["machine"]["discovery"] = json!({"mdns": false, "static": new});
-            cluster.write_config(&cluster.config, &document)?;
-        }
+        let records = NAMES.map(str::to_owned).into_iter().zip(new).collect();
+        let dns = TestDnsServer::serve(&lab.host("dns")?, "lab.example", &records)?;
+        let mut document = cluster.document()?;
+        document["machine"]["discovery"] = match after_cut {
+            DiscoveryMethod::Mdns => json!({"mdns": true}),
+            DiscoveryMethod::Off => json!({"mdns": false}),
+            DiscoveryMethod::Static => json!({"mdns": false, "static": new}),
+            DiscoveryMethod::Dns => {
+                json!({"mdns": false, "dns": {"domain": "lab.example", "servers": [dns.address()]}})
+            }
+        };
+        cluster.write_config(&cluster.config, &document)?;
         cluster.start_all()?;
         for (member, address) in members.iter().zip(new) {
             member.assert_followed(&cluster, address, HEALTHY)?;
