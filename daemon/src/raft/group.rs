@@ -33,6 +33,8 @@ pub struct RaftGroup {
     pub(super) rollback: Arc<watch::Sender<Option<String>>>,
     /// True once the log of a leader has conflicted with this node's.
     pub(super) has_rejected_leader: Arc<watch::Sender<bool>>,
+    /// True once this node's etcd may start.
+    pub(super) may_run_etcd: Arc<watch::Sender<bool>>,
     /// The last leader that a majority follows: it has committed an entry of its own.
     pub(super) proven_leader: Arc<watch::Sender<Option<Vote<NodeId>>>>,
     /// The highest feature level that a received message needed and this build does not support; else
@@ -74,6 +76,7 @@ impl RaftGroup {
             leaders_time: Arc::default(),
             rollback: Arc::default(),
             has_rejected_leader: Arc::default(),
+            may_run_etcd: Arc::default(),
             proven_leader: Arc::default(),
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),

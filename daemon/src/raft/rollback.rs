@@ -23,6 +23,10 @@ use super::types::TypeConfig;
 /// Pause after a barrier that was not committed.
 const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// etcd compares only terms and indices, so it takes entries of either history.
+const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running, so etcd on any node may have a mix of both histories\n\
+    whichever nodes continue, only an earlier snapshot of etcd is free of that: see `--restore-etcd` in `musterd --help`";
+
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
 /// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any
 /// other entry in its place, if the leader is not older.
@@ -184,10 +188,11 @@ impl RaftGroup {
     }
 
     fn describe_rollback(&self, found: &str) -> String {
+        let mixed = if *self.may_run_etcd.borrow() { ETCD_MAY_BE_MIXED } else { "" };
         format!(
             "{found}; the disks of a majority were restored to an earlier state, or have lost writes; this \
              node has the newer data: copy its state directory, then run `musterctl node remove {}` and let \
-             it join again",
+             it join again{mixed}",
             self.state().name_or_id(&self.me)
         )
     }
@@ -211,6 +216,11 @@ impl RaftGroup {
             continued.await;
         }
         has_conflict
+    }
+
+    /// Records that etcd no longer waits for [`Self::confirm_log`]. The report of a later conflict warns of its data.
+    pub fn note_etcd_start(&self) {
+        self.may_run_etcd.send_replace(true);
     }
 
     /// Proposes barriers until an entry after the log of the start is applied.

@@ -1,10 +1,10 @@
 //! Disks of a majority that are restored to an earlier image, which README.md forbids.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::lab::run;
+use muster_tests::lab::{Lab, run};
 use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 
@@ -13,6 +13,9 @@ const STARTED: &str = "this node belongs to a cluster";
 
 /// Part of the log just before etcd starts.
 const ETCD_PREPARED: &str = "issued etcd's certificates";
+
+/// Part of the warning of etcd's data.
+const MIXED: &str = "a mix of both histories";
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::remove_dir_all(to).ok();
@@ -42,51 +45,81 @@ fn the_same_holds_if_the_others_have_written_more_since() {
     check("restored-and-ahead", 12);
 }
 
+/// Its etcd meets the restored ones before the node can stop it. The bug: nothing warned of that.
+#[test]
+fn a_node_that_has_kept_running_stops_and_warns_of_the_data_of_etcd() {
+    scenario("restored-while-running", |lab| {
+        let mut cluster = with_older_images(lab)?;
+        let [first, second, third] = ["cp-1", "cp-2", "cp-3"].map(|name| &cluster.node(name).host);
+        lab.partition(&[first, second, &cluster.operator], &[third])?;
+        restore_majority(&mut cluster, 1)?;
+        lab.heal()?;
+        let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+        let status = process.wait_exit(HEALTHY)?;
+        let log = std::fs::read_to_string(process.log())?;
+        ensure!(status.code() == Some(78), "{status}: {log}");
+        ensure!(log.contains("this node has the newer data") && log.contains(MIXED), "{log}");
+        until_it_writes(&cluster, "cp-2", "without cp-3")
+    });
+}
+
+/// Returns the state directory of a node, and the place of its image.
+fn disks(cluster: &LabCluster, name: &str) -> (PathBuf, PathBuf) {
+    let dir = cluster.node(name).host.dir();
+    (dir.join("state"), dir.join("image"))
+}
+
+/// Returns a running cluster that has written more since the images of cp-1 and cp-2 were made.
+fn with_older_images(lab: &Lab) -> Result<LabCluster> {
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+    cluster.start_all()?;
+    cluster.until_healthy()?;
+    for name in cluster.names() {
+        cluster.kill(&name)?;
+    }
+    for name in ["cp-1", "cp-2"] {
+        let (state, image) = disks(&cluster, name);
+        copy(&state, &image)?;
+    }
+    cluster.start_all()?;
+    for _ in 0..3 {
+        until_it_writes(&cluster, "cp-3", "forgotten")?;
+    }
+    cluster.until_healthy()?;
+    cluster.etcd_put("kept", "newer")?;
+    // cp-3 need not be of the majority that has stored it.
+    eventually("the value in the log of cp-3", || {
+        run(
+            "grep",
+            &[
+                "-rq",
+                "newer",
+                &format!("{}/etcd/g0/member/wal", disks(&cluster, "cp-3").0.display()),
+            ],
+        )
+    })?;
+    Ok(cluster)
+}
+
+fn restore_majority(cluster: &mut LabCluster, writes_after: usize) -> Result<()> {
+    ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.kill(name))?;
+    for name in ["cp-1", "cp-2"] {
+        let (state, image) = disks(cluster, name);
+        copy(&image, &state)?;
+        cluster.start(name)?;
+    }
+    for _ in 0..writes_after {
+        until_it_writes(cluster, "cp-1", "after")?;
+        eventually("a write to etcd", || cluster.etcd_put("kept", "restored"))?;
+    }
+    Ok(())
+}
+
 fn check(name: &str, writes_after: usize) {
     scenario(name, |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
-        cluster.start_all()?;
-        cluster.until_healthy()?;
-        let disks = |cluster: &LabCluster, name: &str| {
-            let dir = cluster.node(name).host.dir().to_owned();
-            (dir.join("state"), dir.join("image"))
-        };
-        for name in cluster.names() {
-            cluster.kill(&name)?;
-        }
-        for name in ["cp-1", "cp-2"] {
-            let (state, image) = disks(&cluster, name);
-            copy(&state, &image)?;
-        }
-        cluster.start_all()?;
-        for _ in 0..3 {
-            until_it_writes(&cluster, "cp-3", "forgotten")?;
-        }
-        cluster.until_healthy()?;
-        cluster.etcd_put("kept", "newer")?;
-        // cp-3 need not be of the majority that has stored it.
-        eventually("the value in the log of cp-3", || {
-            run(
-                "grep",
-                &[
-                    "-rq",
-                    "newer",
-                    &format!("{}/etcd/g0/member/wal", disks(&cluster, "cp-3").0.display()),
-                ],
-            )
-        })?;
-        for name in cluster.names() {
-            cluster.kill(&name)?;
-        }
-        for name in ["cp-1", "cp-2"] {
-            let (state, image) = disks(&cluster, name);
-            copy(&image, &state)?;
-            cluster.start(name)?;
-        }
-        for _ in 0..writes_after {
-            until_it_writes(&cluster, "cp-1", "after")?;
-            eventually("a write to etcd", || cluster.etcd_put("kept", "restored"))?;
-        }
+        let mut cluster = with_older_images(lab)?;
+        cluster.kill("cp-3")?;
+        restore_majority(&mut cluster, writes_after)?;
         stops(&mut cluster)?;
         // It forgot the reason, and served until it met the others again.
         let log = stops(&mut cluster)?;
@@ -142,6 +175,7 @@ fn stops(cluster: &mut LabCluster) -> Result<String> {
     ensure!(!names_other, "it repeats the advice for a restored node: {log}");
     // Within a second, etcd appended the others' entries to its own.
     ensure!(!log.contains(ETCD_PREPARED), "it was about to start etcd: {log}");
+    ensure!(!log.contains(MIXED), "it warns without a cause: {log}");
     ensure!(!log.contains("etcd=None"), "it has withdrawn the report of its etcd: {log}");
     Ok(log)
 }

@@ -145,6 +145,7 @@ impl EtcdUnitController {
         if !self.group.confirm_log(CONFIRMATION_TIMEOUT).await {
             info!("no leader has confirmed the Raft log; etcd no longer waits for that");
         }
+        self.group.note_etcd_start();
     }
 
     /// Restarts etcd if an operator has ordered it since the last time.
