@@ -1,6 +1,6 @@
 //! Throttles work that grows with the number of members.
 //!
-//! When n members join at once, each join notifies all others, and each notification lists all
+//! When n members join at once, each join notifies all others, and each of them lists all
 //! members. Without a delay, that costs O(n³). With a delay proportional to the list, producing and
 //! reading lists costs the same per second for any n. Sending them to w readers costs w times that.
 
@@ -24,8 +24,8 @@ pub fn delay(members: usize) -> Duration {
     u32::try_from(members).map_or(MAX_DELAY, |members| (DELAY_PER_MEMBER * members).min(MAX_DELAY))
 }
 
-/// Returns the delay between two views for one watcher. Almost every member is a watcher, so the cost of a
-/// view to all grows with the square of the members.
+/// Returns the delay between two views for one watcher. Almost every member is a watcher, and rebuilds its list
+/// for each view. So the cost of a view to all grows with the square of the members.
 pub fn view_delay(members: usize) -> Duration {
     let pairs = u32::try_from(members.saturating_mul(members)).unwrap_or(u32::MAX);
     (VIEW_DELAY_PER_PAIR * pairs).clamp(delay(members), MAX_DELAY)

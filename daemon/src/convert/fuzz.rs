@@ -36,6 +36,8 @@ fn view() {
         token_ids: vec!["abcdefghij".to_owned()],
         releases: vec![vec![4; 32]],
         image_archives: Vec::new(),
+        is_delta: true,
+        departed: vec![vec![3; 32]],
     };
     target("view").seed(view.encode_to_vec()).memory(256 << 10, 128).run(|bytes| {
         let received = decode_view(&mut &bytes[..], &MemberDirectory::new());
@@ -56,6 +58,11 @@ fn view() {
         let received = received.expect("the generated decoder accepts it");
         assert_eq!(received.registry, known);
         assert_eq!(received.view, ClusterView { members: Vec::new(), ..view });
+        let stays = received.view.is_delta && !received.view.departed.contains(&peer(3).public_key);
+        let expected: Vec<_> = stays.then(|| peer(3)).into_iter().chain(view.members).collect();
+        let whole =
+            received.complete(Some(&directory(&[peer(3)]))).expect("there is a previous view");
+        assert_eq!(whole.registry, directory(&expected));
         FuzzVerdict::Accepted
     });
 }

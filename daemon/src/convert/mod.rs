@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod fuzz;
 
+use std::collections::BTreeSet;
+use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Buf;
@@ -23,6 +25,23 @@ pub struct ReceivedView {
     pub view: ClusterView,
     /// The members.
     pub registry: MemberDirectory,
+}
+
+impl ReceivedView {
+    /// Adds to a delta the unchanged members of the previous view. `None` for a delta without one.
+    pub fn complete(mut self, previous: Option<&MemberDirectory>) -> Option<Self> {
+        let departed: BTreeSet<_> = take(&mut self.view.departed).into_iter().collect();
+        if take(&mut self.view.is_delta) {
+            let previous = previous?;
+            let stayed = previous
+                .iter()
+                .filter(|(_, peer)| !departed.contains(&peer.public_key.as_bytes()[..]));
+            self.registry =
+                stayed.chain(&self.registry).map(|(id, peer)| (*id, Arc::clone(peer))).collect();
+            self.registry.share_with(previous);
+        }
+        Some(self)
+    }
 }
 
 /// Decodes a cluster view. Converts one member at a time, because all of them as messages take five times

@@ -48,6 +48,8 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .iter()
             .map(|a| a.digest.as_bytes().to_vec())
             .collect(),
+        is_delta: false,
+        departed: Vec::new(),
     }
 }
 

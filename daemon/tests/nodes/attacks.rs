@@ -109,7 +109,7 @@ macro_rules! call_node {
                 client.check_quorum(within(LIMIT, CheckQuorumRequest {})).await.map(drop)
             }
             "Report" => client.report(within(LIMIT, ReportRequest::default())).await.map(drop),
-            "Watch" => client.watch(within(LIMIT, WatchRequest {})).await.map(drop),
+            "Watch" => client.watch(within(LIMIT, WatchRequest::default())).await.map(drop),
             "Forward" => client.forward(within(LIMIT, forward)).await.map(drop),
             "FetchAudit" => {
                 client.fetch_audit(within(LIMIT, FetchAuditRequest::default())).await.map(drop)
@@ -468,7 +468,7 @@ async fn a_worker_may_watch_a_few_times_and_again_when_it_has_let_go() -> Test {
     let mut client = lab.nodes[4].client(&lab.nodes[0]);
     let mut held = Vec::new();
     let refused = loop {
-        match client.watch(WatchRequest {}).await {
+        match client.watch(WatchRequest::default()).await {
             Ok(views) => held.push(views.into_inner()),
             Err(status) => break status,
         }
@@ -476,9 +476,9 @@ async fn a_worker_may_watch_a_few_times_and_again_when_it_has_let_go() -> Test {
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let mut other = lab.nodes[5].client(&lab.nodes[0]);
-    let view = other.watch(WatchRequest {}).await?.into_inner().message().await?;
+    let view = other.watch(WatchRequest::default()).await?.into_inner().message().await?;
     assert!(view.is_some(), "another worker sees the cluster");
     drop(held);
-    until("a free stream", async || client.watch(WatchRequest {}).await.ok()).await;
+    until("a free stream", async || client.watch(WatchRequest::default()).await.ok()).await;
     Ok(())
 }

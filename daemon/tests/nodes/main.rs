@@ -8,6 +8,7 @@ mod attacks;
 mod damaged_snapshots;
 mod group;
 mod hello;
+mod largest_cluster;
 mod membership_check;
 mod neighbours;
 mod node_api;

@@ -67,7 +67,7 @@ async fn a_worker_may_report_and_watch_and_nothing_else() -> Test {
     }
     client.report(report("0.1.0")).await?;
     // A member's view may be stale, but not on this one: the report went through it.
-    let view = client.watch(WatchRequest {}).await?.into_inner().message().await?.unwrap();
+    let view = client.watch(WatchRequest::default()).await?.into_inner().message().await?.unwrap();
     assert_eq!(view.members.len(), 4);
     Ok(())
 }
@@ -166,7 +166,7 @@ async fn a_forwarded_call_is_refused_until_the_operator_s_role_can_be_checked() 
 async fn a_member_that_leaves_the_directory_is_cut_off_at_once() -> Test {
     let lab = lab_with_worker().await;
     let mut client = lab.nodes[3].client(&lab.nodes[0]);
-    let mut views = client.watch(WatchRequest {}).await?.into_inner();
+    let mut views = client.watch(WatchRequest::default()).await?.into_inner();
     views.message().await?.unwrap();
     lab.nodes[0].remove_peer(lab.id(3));
     let ended = bounded("the stream of views ends", async {
@@ -297,7 +297,8 @@ async fn one_snapshot_is_received_at_a_time_and_none_of_a_deposed_leader() -> Te
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_lost_its_group_ends_the_views_of_its_workers() -> Test {
     let lab = lab_with_worker().await;
-    let mut views = lab.nodes[3].client(&lab.nodes[0]).watch(WatchRequest {}).await?.into_inner();
+    let mut views =
+        lab.nodes[3].client(&lab.nodes[0]).watch(WatchRequest::default()).await?.into_inner();
     lab.set_cut(0, 1, true);
     lab.set_cut(0, 2, true);
     let end = async {

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
+use musterd::membership::NodeMembership;
 use serde_json::{Value, json};
 
 fn voters(members: &Value) -> usize {
@@ -50,15 +51,26 @@ fn two_control_plane_nodes_and_five_workers_join_at_once() {
 #[test]
 fn a_removed_node_is_out_at_once_and_cannot_return_with_its_old_identity() {
     scenario("removed", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3).workers(1))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3).workers(2))?;
         cluster.start_all()?;
         cluster.until_members("four voters and a worker", |m| {
             voters(m) == 4 && find(m, "worker-1").is_some()
         })?;
         cluster.until_healthy()?;
-        for name in ["worker-1", "cp-4"] {
+        // A worker learns of each removal by a delta.
+        let file = cluster.node("worker-2").host.dir().join("state/membership.json");
+        let until_worker_knows = |members: usize| {
+            eventually("the members on the disk of worker-2", || {
+                let stored = NodeMembership::load(&file)?.context("a membership")?.member_count();
+                ensure!(stored == members, "{stored} instead of {members}");
+                Ok(())
+            })
+        };
+        until_worker_knows(6)?;
+        for (name, left) in [("worker-1", 5), ("cp-4", 4)] {
             cluster.ctl(&["node", "remove", name, "--yes"])?.success()?;
             until_log(&cluster, name, "was removed from the cluster")?;
+            until_worker_knows(left)?;
         }
         cluster.until_members("three voters", |m| voters(m) == 3 && find(m, "cp-4").is_none())?;
         cluster.until_healthy()?;
@@ -74,7 +86,7 @@ fn a_removed_node_is_out_at_once_and_cannot_return_with_its_old_identity() {
             until_log(&cluster, name, "was removed from the cluster")?;
         }
         let members = cluster.members()?;
-        ensure!(members["members"].as_array().is_some_and(|l| l.len() == 3), "{members}");
+        ensure!(members["members"].as_array().is_some_and(|l| l.len() == 4), "{members}");
         Ok(())
     });
 }

@@ -158,7 +158,8 @@ async fn make_every_call(endpoint: &Endpoint, id: muster_types::NodeId) -> Resul
         ..ReportRequest::default()
     });
     print_outcome("Report", client.report(report).await.map(|_| "answered".to_owned()))?;
-    let watched = client.watch(with_timeout(WatchRequest {})).await.map(|_| "answered".to_owned());
+    let watched =
+        client.watch(with_timeout(WatchRequest::default())).await.map(|_| "answered".to_owned());
     print_outcome("Watch", watched)?;
     let forward = ForwardRequest { method: "NodeStatus".to_owned(), ..Default::default() };
     print_outcome(

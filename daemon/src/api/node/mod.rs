@@ -6,6 +6,7 @@
 mod fuzz;
 mod kubernetes;
 mod releases;
+mod view_history;
 mod view_stream;
 
 use std::pin::Pin;
@@ -311,7 +312,8 @@ impl Node for NodeService {
             .try_acquire(node)
             .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
         let group = self.group().await?;
-        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache));
+        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache))
+            .with_deltas(request.get_ref().accepts_deltas);
         let views = stream::unfold((watcher, permit), async |(mut watcher, permit)| {
             let view = watcher.next().await?;
             Some((Ok(view), (watcher, permit)))

@@ -1,6 +1,6 @@
 //! View streams of members. A view grows with the number of members, and each join changes the view
 //! of every watcher. Therefore one cached view serves all watchers of this node, and it is not
-//! updated too often.
+//! updated too often. After its first view, a watcher gets only the members that have changed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
+use super::view_history::ViewHistory;
 use crate::raft::RaftGroup;
 use crate::throttle;
 use muster_state::{ClusterState, view};
@@ -46,6 +47,7 @@ pub(super) struct ViewCache(Mutex<CacheEntry>);
 struct CacheEntry {
     /// View with index 0, so that only a change of content replaces it.
     view: Arc<ClusterView>,
+    history: Arc<ViewHistory>,
     /// Index of the state that the view was last built from.
     index: LogIndex,
     /// Number of removed nodes in that state.
@@ -57,6 +59,7 @@ struct CacheEntry {
 /// The cached view, and the time of its next update.
 struct CachedView {
     view: Arc<ClusterView>,
+    history: Arc<ViewHistory>,
     /// Index of the newest state that is known to have this view.
     index: LogIndex,
     /// Time of the next update. `None` if the view is up to date.
@@ -80,10 +83,13 @@ impl ViewCache {
             entry.next_update = Some(now + throttle::delay(view.members.len()));
             (entry.index, entry.removed) = (state.index(), removed);
             if view != *entry.view {
+                let before = Arc::clone(&entry.view);
+                Arc::make_mut(&mut entry.history).record(state.index(), &before, &view);
                 entry.view = Arc::new(view);
             }
         }
-        CachedView { view: Arc::clone(&entry.view), index: entry.index, next_update }
+        let (view, history) = (Arc::clone(&entry.view), Arc::clone(&entry.history));
+        CachedView { view, history, index: entry.index, next_update }
     }
 }
 
@@ -92,7 +98,9 @@ impl ViewCache {
 pub(super) struct Watcher {
     states: watch::Receiver<Arc<ClusterState>>,
     cache: Arc<ViewCache>,
-    last: Option<Arc<ClusterView>>,
+    accepts_deltas: bool,
+    /// The last view that was returned, and its index.
+    last: Option<(Arc<ClusterView>, LogIndex)>,
     /// Number of removed nodes when the last view was returned.
     removed: usize,
     /// Earliest time of the next view, unless a node is removed. The cache's own delay is not enough:
@@ -102,7 +110,19 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn new(states: watch::Receiver<Arc<ClusterState>>, cache: Arc<ViewCache>) -> Self {
-        Self { states, cache, last: None, removed: 0, not_before: Instant::now() }
+        Self {
+            states,
+            cache,
+            accepts_deltas: false,
+            last: None,
+            removed: 0,
+            not_before: Instant::now(),
+        }
+    }
+
+    /// An older worker would take a delta for the whole list, so a worker must ask for deltas.
+    pub(super) fn with_deltas(self, accepts_deltas: bool) -> Self {
+        Self { accepts_deltas, ..self }
     }
 
     /// Returns the first view of a founded cluster, then each view that differs from the last. A
@@ -115,14 +135,18 @@ impl Watcher {
             let next_update = if now < self.not_before && removed == self.removed {
                 Some(self.not_before)
             } else {
-                let CachedView { view, index, next_update } =
+                let CachedView { view, history, index, next_update } =
                     self.cache.get(&state, self.last.is_none());
-                let is_known = self.last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &view));
+                let is_known = self.last.as_ref().is_some_and(|(last, _)| Arc::ptr_eq(last, &view));
                 if !is_known && !view.cluster_id.is_empty() {
-                    self.last = Some(Arc::clone(&view));
+                    let last = self.last.replace((Arc::clone(&view), index));
                     self.removed = removed;
                     self.not_before = now + throttle::view_delay(view.members.len());
-                    return Some(ClusterView { index: index.0, ..ClusterView::clone(&view) });
+                    let delta = last
+                        .filter(|_| self.accepts_deltas)
+                        .and_then(|(_, index)| history.delta_after(index));
+                    let view = delta.unwrap_or_else(|| ClusterView::clone(&view));
+                    return Some(ClusterView { index: index.0, ..view });
                 }
                 next_update
             };
@@ -146,7 +170,7 @@ mod tests {
     use super::*;
     use muster_state::Command;
     use muster_state::command::{RecordAudit, RemoveMember};
-    use muster_state::fixtures::{ADMIN, TestReplica, admit, by, id};
+    use muster_state::fixtures::{ADMIN, TestReplica, admit, by, id, remove};
 
     fn audit() -> Command {
         Command::RecordAudit(RecordAudit {
@@ -197,6 +221,27 @@ mod tests {
         states.send_replace(Arc::new(replica.state.clone()));
         let view = watcher.next().now_or_never().flatten().unwrap();
         assert_eq!((view.members.len(), view.removed.len()), (104, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_watcher_gets_the_changes_since_its_own_last_view() {
+        let mut replica = TestReplica::founded(3);
+        let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
+        let cache = Arc::new(ViewCache::default());
+        let [mut fast, mut slow] =
+            [(); 2].map(|()| Watcher::new(seen.clone(), Arc::clone(&cache)).with_deltas(true));
+        let next = async |watcher: &mut Watcher| {
+            let view = watcher.next().await.unwrap();
+            (view.is_delta, view.members.len(), view.departed.len())
+        };
+        assert_eq!([next(&mut fast).await, next(&mut slow).await], [(false, 3, 0); 2]);
+        let join = |number| (Command::Admit(admit(number, Role::Worker)), (true, 1, 0));
+        for (command, expected) in [join(4), join(5), (remove(4), (true, 0, 1)), join(6)] {
+            replica.done(command);
+            states.send_replace(Arc::new(replica.state.clone()));
+            assert_eq!(next(&mut fast).await, expected);
+        }
+        assert_eq!(next(&mut slow).await, (true, 2, 1));
     }
 
     /// The bug: the first view of each new worker was sent to all others too, without a delay.

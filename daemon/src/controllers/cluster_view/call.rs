@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, TE};
 use hyper::{Request, Version};
-use muster_transport::endpoint::{ClusterTrust, NodeChannel};
+use muster_transport::endpoint::{ClusterTrust, MemberDirectory, NodeChannel};
 use muster_types::limits::MAX_VIEW;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -23,8 +23,8 @@ const PATH: &str = "/muster.node.v1.Node/Watch";
 /// Bytes before each message of gRPC: a flag for compression, and the length.
 const PREFIX: usize = 5;
 
-/// A `WatchRequest` with its prefix. It has no fields.
-const REQUEST: &[u8] = &[0; PREFIX];
+/// A `WatchRequest` with its prefix. It accepts deltas.
+const REQUEST: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 
 /// A stream of views.
 #[derive(Debug)]
@@ -34,6 +34,8 @@ pub(super) struct Views {
     partial: Vec<u8>,
     /// The rest of the last frame.
     unread: Bytes,
+    /// The members of the last view.
+    previous: Option<MemberDirectory>,
     trust: watch::Receiver<Arc<ClusterTrust>>,
 }
 
@@ -53,7 +55,13 @@ pub(super) async fn open(
     if let Some(status) = Status::from_header_map(response.headers()) {
         return Err(status);
     }
-    Ok(Views { body: response.into_body(), partial: Vec::new(), unread: Bytes::new(), trust })
+    Ok(Views {
+        body: response.into_body(),
+        partial: Vec::new(),
+        unread: Bytes::new(),
+        previous: None,
+        trust,
+    })
 }
 
 impl Views {
@@ -62,8 +70,12 @@ impl Views {
         loop {
             if let Some(message) = assemble(&mut self.partial, &mut self.unread)? {
                 let known = Arc::clone(&self.trust.borrow());
-                let view = decode_view(&mut &message[PREFIX..], &known.directory);
-                return view.map(Some).map_err(|error| Status::internal(error.to_string()));
+                let view = decode_view(&mut &message[PREFIX..], &known.directory)
+                    .map_err(|error| Status::internal(error.to_string()))?
+                    .complete(self.previous.as_ref())
+                    .ok_or_else(|| Status::internal("cannot read a delta as the first view"))?;
+                self.previous = Some(view.registry.clone());
+                return Ok(Some(view));
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame.map_err(|error| Status::from_error(Box::new(error)))?.into_data() {
@@ -105,11 +117,20 @@ fn assemble(partial: &mut Vec<u8>, unread: &mut Bytes) -> Result<Option<Vec<u8>>
 
 #[cfg(test)]
 mod tests {
+    use muster_messages::node::WatchRequest;
+    use prost::Message as _;
+
     use super::*;
 
     #[test]
+    fn the_request_accepts_deltas() {
+        let message = assemble(&mut Vec::new(), &mut Bytes::from_static(REQUEST)).unwrap().unwrap();
+        assert_eq!(message[PREFIX..], WatchRequest { accepts_deltas: true }.encode_to_vec());
+    }
+
+    #[test]
     fn messages_are_assembled_from_frames_of_any_size_and_leave_no_buffer() {
-        let sent = [vec![0, 0, 0, 0, 3, 7, 8, 9], REQUEST.to_vec(), vec![0, 0, 0, 0, 1, 6]];
+        let sent = [vec![0, 0, 0, 0, 3, 7, 8, 9], vec![0; PREFIX], vec![0, 0, 0, 0, 1, 6]];
         let stream = sent.concat();
         for size in 1..=stream.len() {
             let (mut partial, mut received) = (Vec::new(), Vec::new());

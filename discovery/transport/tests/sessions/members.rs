@@ -154,7 +154,7 @@ async fn the_sessions_of_a_removed_member_end_at_once() {
     let (a, b) = (TestNode::start(ANY), TestNode::start(ANY));
     form_cluster(&[&a, &b]);
     let hello = a.endpoint.dial_hello(b.address).await.unwrap();
-    let mut views = a.client(&b).watch(WatchRequest {}).await.unwrap().into_inner();
+    let mut views = a.client(&b).watch(WatchRequest::default()).await.unwrap().into_inner();
     views.message().await.unwrap().expect("the first view");
 
     b.forget(&a);
@@ -307,7 +307,7 @@ fn authority() -> Authority {
 async fn new_credentials_leave_a_running_stream_alone() {
     let (a, b, c) = (TestNode::start(ANY), TestNode::start(ANY), TestNode::start(ANY));
     form_cluster(&[&a, &b, &c]);
-    let mut views = a.client(&b).watch(WatchRequest {}).await.unwrap().into_inner();
+    let mut views = a.client(&b).watch(WatchRequest::default()).await.unwrap().into_inner();
     let mut last = views.message().await.unwrap().expect("the first view").index;
     let authority = authority();
     for _ in 0..3 {

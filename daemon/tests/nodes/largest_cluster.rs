@@ -1,0 +1,54 @@
+//! The calls of a worker in a cluster with the most members. The other workers are admitted and do not run.
+
+use futures::{StreamExt as _, stream};
+use muster_messages::hello::{RenewRequest, renew_reply};
+use muster_messages::node::WatchRequest;
+use muster_state::Command;
+use muster_state::command::AdmitMember;
+use muster_types::limits::MAX_MEMBERS;
+use muster_types::{FeatureLevel, PublicKey, Role};
+use prost::Message as _;
+
+use crate::support::{Lab, LabOptions};
+
+async fn admit(lab: &Lab, number: usize) {
+    let admit = AdmitMember {
+        public_key: PublicKey::try_from(format!("{number:032}").as_bytes()).unwrap(),
+        name: format!("worker-{number}").parse().unwrap(),
+        role: Role::Worker,
+        addresses: vec![
+            format!("127.99.{}.{}:50000", number / 250, 1 + number % 250).parse().unwrap(),
+        ],
+        version: "0.1.0".into(),
+        feature_level: FeatureLevel::FIRST,
+        token: lab.token.id().clone(),
+        verified_by: lab.id(0),
+    };
+    lab.group(0).propose(Command::Admit(admit)).await.unwrap().into_result().unwrap();
+}
+
+/// The bugs: the reply to a renewal exceeded its limit, and each join sent all members to every worker.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn among_ten_thousand_a_worker_renews_and_receives_only_the_changes() -> anyhow::Result<()> {
+    let lab = Lab::founded(LabOptions { founders: 1, workers: 1, ..LabOptions::default() }).await;
+    let (founder, worker) = (&lab.nodes[0], &lab.nodes[1]);
+    lab.admit(1).await;
+    stream::iter(3..MAX_MEMBERS).for_each_concurrent(64, |number| admit(&lab, number)).await;
+
+    let mut client = worker.client(founder);
+    let mut deltas = client.watch(WatchRequest { accepts_deltas: true }).await?.into_inner();
+    assert_eq!(deltas.message().await?.unwrap().members.len(), MAX_MEMBERS - 1);
+    let mut of_older_worker = client.watch(WatchRequest::default()).await?.into_inner();
+    of_older_worker.message().await?.unwrap();
+    admit(&lab, MAX_MEMBERS).await;
+    let whole = of_older_worker.message().await?.unwrap();
+    assert_eq!((whole.is_delta, whole.members.len()), (false, MAX_MEMBERS));
+    let delta = deltas.message().await?.unwrap();
+    assert_eq!((delta.is_delta, delta.members.len()), (true, 1));
+    println!("a join: {} bytes instead of {}", delta.encoded_len(), whole.encoded_len());
+
+    let session = worker.endpoint().dial_hello(founder.plan.address).await?;
+    let outcome = session.client().renew(RenewRequest {}).await?.into_inner().outcome;
+    assert!(matches!(outcome, Some(renew_reply::Outcome::Renewed(_))), "{outcome:?}");
+    Ok(())
+}
