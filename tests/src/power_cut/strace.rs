@@ -144,7 +144,7 @@ impl Reader<'_> {
         if result.starts_with('-') || result.starts_with('?') {
             return Ok(()); // it failed and changed nothing, or the process ended in it
         }
-        let arguments: Vec<&str> = inside.split(", ").collect();
+        let arguments: Vec<&str> = inside.split(',').map(str::trim_start).collect();
         self.succeeded(&Call { name, arguments, result, begun })
     }
 
