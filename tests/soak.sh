@@ -121,6 +121,7 @@ check() {
   if grep -q '^running 0 tests' "$log" && ! grep -q '^running [1-9]' "$log"; then
     result='RAN NO TEST' status=1
   fi
+  ! grep -q '^ADVISORIES NOT CHECKED' "$log" || result='NOT CHECKED'
   results+=("$result in $((SECONDS - from)) s: $1")
   echo "== ${results[-1]}"
 }
