@@ -256,7 +256,9 @@ impl Run {
     /// Records a node that starts on `dir`, continues after `contents` operations, and dies.
     fn record_successor(&self, dir: &Path, contents: usize) -> Result<SyscallTrace> {
         let mut trace = SyscallTrace::default();
-        let end = (contents + OPS_PER_PROCESS / 4).min(self.ops.len());
+        // The script assumes that the process ends there, and with it a leadership.
+        let last = (contents + 1).next_multiple_of(OPS_PER_PROCESS).min(self.ops.len());
+        let end = (contents + OPS_PER_PROCESS / 4).min(last);
         trace.record(dir, &mut victim(dir, self.engine, self.seed, (contents, end)))?;
         Ok(trace)
     }
