@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::join_all;
 use muster_messages::operator::{Check, HealthReply};
 use muster_types::limits::MAX_MEMBERS;
 use serde::Serialize;
@@ -22,8 +23,15 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 /// Interval between two checks while waiting.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time after the deadline in which a slow check is told from a node that cannot be reached.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Name of the row of the failure tolerance.
 const TOLERANCE: &str = "failure tolerance";
+
+/// Outcome of `--wait` if a node can be reached, but has completed no check.
+const NO_VERDICT: &str = "not healthy in time: a node answers, but the check has not finished\n\
+    try: a longer --timeout; `musterctl members` shows who is down";
 
 /// Check the cluster; exit code 3 if a check fails
 #[derive(Debug, Args)]
@@ -85,7 +93,7 @@ impl Health {
     ) -> Result<(), CommandFailure> {
         let deadline =
             Instant::now() + timeout.unwrap_or(if self.wait { WAIT_TIMEOUT } else { CALL_TIMEOUT });
-        // No call outlasts the deadline by more than one interval.
+        // No check outlasts the deadline by more than one interval.
         let left = || {
             deadline.saturating_duration_since(Instant::now()).clamp(CHECK_INTERVAL, CALL_TIMEOUT)
         };
@@ -135,8 +143,26 @@ impl Health {
             verdict.record(outcome);
         };
         progress.finish();
+        // A check waits some seconds for a member that is down, so a short wait may have no verdict.
+        if self.wait
+            && let Err(CallError::Unreachable { attempts, .. }) = &outcome
+            && any_answers(api, attempts.iter().map(|attempt| attempt.endpoint.clone())).await
+        {
+            return Err(NotHealthy(NO_VERDICT.to_owned()).into());
+        }
         report(&outcome?, out)
     }
+}
+
+/// Returns true if a node at one of these endpoints answers within [`PROBE_TIMEOUT`].
+async fn any_answers(api: &ApiClient, endpoints: impl Iterator<Item = String>) -> bool {
+    let probe = async |endpoint| {
+        let mut api = api.clone();
+        api.use_endpoint(endpoint);
+        api.set_timeout(PROBE_TIMEOUT);
+        api.fetch_version("reach a node").await.is_ok()
+    };
+    join_all(endpoints.map(probe)).await.contains(&true)
 }
 
 /// Applies `--strict`.
@@ -193,7 +219,7 @@ fn is_unanswered(outcome: &Result<HealthView, CallError>) -> bool {
     matches!(outcome, Err(CallError::Unreachable { .. } | CallError::OutcomeUnknown { .. }))
 }
 
-/// Outcome of a completed check: the cluster is not healthy.
+/// A node answers, and has not found the cluster healthy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct NotHealthy(String);

@@ -90,10 +90,10 @@ fn a_deadline_within_a_check_leaves_the_last_verdict() {
     let output = user.run_at(&[node.address], &wait);
     assert!(output.failure(3).contains("hears no majority"), "{output:?}");
 
-    // Without any verdict, there is none to report.
+    // The first check outlasts the deadline.
     cluster.script(|script| (script.unavailable_calls, script.health_left) = (0, Some(0)));
     let output = user.run_at(&[node.address], &wait);
-    assert!(output.failure(4).contains("no node answered"), "{output:?}");
+    assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
 }
 
 #[test]
