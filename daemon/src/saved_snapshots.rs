@@ -56,6 +56,8 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
         }
         entries => entries?,
     };
+    // A killed `musterd` may have left the newest name unsynced.
+    muster_files::sync_directory(directory)?;
     let (mut saved, mut markers) = (Vec::new(), Vec::new());
     for entry in entries {
         let entry = entry?;

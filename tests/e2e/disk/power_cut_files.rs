@@ -252,6 +252,32 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
 }
 
 #[test]
+fn a_snapshot_of_etcd_remains_after_a_kill_and_a_cut() -> Result<()> {
+    let _shared = MachineLock::shared()?;
+    let (dir, next, snapshots) = (scratch()?, scratch()?, Path::new("var/state/snapshots"));
+    drop(StateDir::open(&dir.path().join("var/state"))?);
+    fs::create_dir(dir.path().join(snapshots))?;
+    fs::write(dir.path().join(snapshots).join("000001-20260101T000000Z.db"), "")?;
+    let mut disk = SimulatedDisk::load(dir.path())?.with_names_in_any_order();
+    // The node was killed before it synced this name. Its successor keeps one snapshot.
+    let newest = snapshots.join("000002-20260102T000000Z.db");
+    disk.play(&SyscallEvent::MakeFile(newest.clone()))?;
+    disk.write_live(next.path())?;
+    for event in &recorded(next.path())?.events {
+        disk.play(event)?;
+        if matches!(event, SyscallEvent::Remove(path) if path.starts_with(snapshots)) {
+            break;
+        }
+    }
+    for seed in 0..32 {
+        let left = scratch()?;
+        disk.cut(left.path(), &mut StdRng::seed_from_u64(seed))?;
+        ensure!(left.path().join(&newest).exists(), "seed {seed}: the newest snapshot is lost");
+    }
+    Ok(())
+}
+
+#[test]
 fn every_part_of_the_discipline_that_is_left_out_is_caught() -> Result<()> {
     let _shared = MachineLock::shared()?;
     let dir = scratch()?;

@@ -16,7 +16,7 @@ use muster_storage::{self, SLED, StoreIdentity};
 use muster_tests::first_seconds::{CLUSTER, member, membership, peers, record, snapshot};
 use muster_types::ClusterId;
 use musterd::state_dir::StateDir;
-use musterd::{prepare, restore};
+use musterd::{prepare, restore, saved_snapshots};
 
 /// Number of epochs. Each of them writes everything again.
 const EPOCHS: u64 = 9;
@@ -27,6 +27,7 @@ fn main() -> Result<()> {
     let state = StateDir::open(&dir.join("var/state"))?;
     let (identity, promises) = prepare::identity::open(&state, false)?;
     say(&format!("is {}", identity.node_id()))?;
+    saved_snapshots::prune(&state.path().join("snapshots"), 1)?;
     // A node acts on the promises that it finds, so they count as made.
     let found = promises.record.epoch;
     announce("bind", found, || Ok(()))?;
