@@ -1,6 +1,7 @@
 //! The agreed networks on this node's disk. With them DNS starts before the control plane answers. Those in the
-//! node's own file may differ.
+//! node's own file may differ. With dual stack, also the node's address of the second family.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::{fs, io};
 
@@ -8,6 +9,7 @@ use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_types::kubernetes::ClusterNetwork;
 
 const FILE: &str = "network.json";
+const SECONDARY_ADDRESS_FILE: &str = "secondary-address";
 
 /// Returns `None` on a node that has not run Kubernetes, and for a damaged file. The next write replaces that.
 pub fn read(state_dir: &Path) -> Option<ClusterNetwork> {
@@ -18,6 +20,18 @@ pub fn read(state_dir: &Path) -> Option<ClusterNetwork> {
 pub fn write(state_dir: &Path, network: &ClusterNetwork) -> io::Result<()> {
     create_private_directory(state_dir)?;
     Ok(replace_if_changed(&state_dir.join(FILE), &serde_json::to_vec(network)?, PRIVATE_MODE)?)
+}
+
+/// Returns `None` if none was chosen, and for a damaged file. Ignores all lines but the first.
+pub fn read_secondary_address(state_dir: &Path) -> Option<IpAddr> {
+    fs::read_to_string(state_dir.join(SECONDARY_ADDRESS_FILE)).ok()?.lines().next()?.parse().ok()
+}
+
+/// Records the address of the second family. Blocks.
+pub fn write_secondary_address(state_dir: &Path, address: IpAddr) -> io::Result<()> {
+    create_private_directory(state_dir)?;
+    let path = state_dir.join(SECONDARY_ADDRESS_FILE);
+    Ok(replace_if_changed(&path, format!("{address}\n").as_bytes(), PRIVATE_MODE)?)
 }
 
 #[cfg(test)]

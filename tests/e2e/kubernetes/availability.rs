@@ -60,6 +60,10 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         status::shows_a_lost_node(&cluster)?;
         images::a_lost_node_does_not_stop_an_import(&cluster)?;
 
+        // The kernel lists the newest address first.
+        let worker = cluster.node("worker-1").host.clone();
+        let addresses = kubelet_addresses(&worker)?;
+        shell(&worker, "ip address add fd78::1/64 dev eth0 nodad")?.success()?;
         for name in ["cp-1", "cp-2", "worker-1"] {
             cluster.kill(name)?;
         }
@@ -68,6 +72,8 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
         cluster.until_healthy()?;
         kubectl.until_served()?;
+        let restarted = eventually("the worker's kubelet", || kubelet_addresses(&worker))?;
+        ensure!(restarted == addresses, "a restart has changed {addresses} to {restarted}");
         // Any later leader knows the objects that the first one has created.
         set_manifests(&cluster, "", &[])?;
         kubectl.until("get configmap first --ignore-not-found -o name", "")?;
@@ -76,6 +82,13 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         images::a_node_fetches_the_archive_that_it_missed(&cluster)?;
         one_control_plane_node_continues(&mut cluster, &embedded)
     });
+}
+
+/// Returns the option with the node's addresses, from the running kubelet.
+fn kubelet_addresses(host: &LabHost) -> Result<String> {
+    let line = std::fs::read_to_string(format!("/proc/{}/cmdline", pid(host, "kubelet")?))?;
+    let option = line.split('\0').find(|word| word.starts_with("--node-ip="));
+    option.map(str::to_owned).ok_or_else(|| anyhow!("no --node-ip in {line:?}"))
 }
 
 /// Repeats `check` from the start of `work` until its end. No check may fail.

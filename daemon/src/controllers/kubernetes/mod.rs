@@ -87,7 +87,8 @@ impl KubernetesController {
     /// Runs until `stop`. Returns when the units have ended. Pods keep running, unless the node was removed.
     pub async fn run(self, stop: CancellationToken) {
         let node = Arc::clone(&self.node_calls.status);
-        let mut source = SpecSource::new(self.me, node, self.file.clone(), self.config.clone());
+        let (file, config) = (self.file.clone(), self.config.clone());
+        let mut source = SpecSource::new(self.me, node, file, config, self.state_dir.clone());
         // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
         let (mut supervisors, mut controllers) =
             (CriticalTasks::default(), CriticalTasks::default());

@@ -2,11 +2,13 @@
 //! asks a control-plane node.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use muster_config::{KubernetesConfig, KubernetesSettings};
+use muster_kubernetes::last_network;
 use muster_kubernetes::preflight::{address_problem, secondary_address};
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
@@ -20,6 +22,7 @@ use muster_types::text::sanitize;
 use muster_types::{NodeId, Role};
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -45,6 +48,7 @@ pub(super) struct SpecSource {
     settings: Option<KubernetesSettings>,
     issued_for: Names,
     secondary_address: Option<IpAddr>,
+    state_dir: PathBuf,
     pub(super) keys: watch::Sender<Option<NodeKeys>>,
 }
 
@@ -54,6 +58,7 @@ impl SpecSource {
         node: Arc<NodeStatusProvider>,
         file: KubernetesConfig,
         config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+        state_dir: PathBuf,
     ) -> Self {
         Self {
             me,
@@ -62,7 +67,8 @@ impl SpecSource {
             config,
             settings: None,
             issued_for: Names::default(),
-            secondary_address: None,
+            secondary_address: last_network::read_secondary_address(&state_dir),
+            state_dir,
             keys: watch::Sender::default(),
         }
     }
@@ -106,6 +112,10 @@ impl SpecSource {
         // Without it the first family still works. The pod network reports that.
         let last = self.secondary_address;
         self.secondary_address = secondary_address(&network, address, last).unwrap_or(last);
+        if let Some(now) = self.secondary_address.filter(|now| Some(*now) != last) {
+            info!(before = ?last, %now, "this node has a new address of the second family");
+            self.record_secondary_address(now).await;
+        }
         Ok(NodeSpec {
             name: self.node.name.clone(),
             role: self.node.role,
@@ -116,6 +126,14 @@ impl SpecSource {
             flags,
             keys,
         })
+    }
+
+    async fn record_secondary_address(&self, address: IpAddr) {
+        let dir = self.state_dir.clone();
+        let write = move || last_network::write_secondary_address(&dir, address);
+        if let Ok(Err(error)) = spawn_blocking(write).await {
+            warn!(error = chain(&error), %address, "cannot record the address; a restart may choose another");
+        }
     }
 
     /// Waits for this time, or for another configuration: an operator may restart a unit right after it.
