@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
 use muster_messages::operator::{Check, HealthReply};
 use muster_types::limits::MAX_MEMBERS;
 use serde::Serialize;
@@ -29,7 +28,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Name of the row of the failure tolerance.
 const TOLERANCE: &str = "failure tolerance";
 
-/// Outcome of `--wait` if a node can be reached, but has completed no check.
+/// Outcome if a node can be reached, but has completed no check.
 const NO_VERDICT: &str = "not healthy in time: a node answers, but the check has not finished\n\
     try: a longer --timeout; `musterctl members` shows who is down";
 
@@ -143,26 +142,12 @@ impl Health {
             verdict.record(outcome);
         };
         progress.finish();
-        // A check waits some seconds for a member that is down, so a short wait may have no verdict.
-        if self.wait
-            && let Err(CallError::Unreachable { attempts, .. }) = &outcome
-            && any_answers(api, attempts.iter().map(|attempt| attempt.endpoint.clone())).await
-        {
+        // A check waits some seconds for a member that is down, so a short timeout may leave no verdict.
+        if is_unanswered(&outcome) && api.any_node_answers(PROBE_TIMEOUT).await {
             return Err(NotHealthy(NO_VERDICT.to_owned()).into());
         }
         report(&outcome?, out)
     }
-}
-
-/// Returns true if a node at one of these endpoints answers within [`PROBE_TIMEOUT`].
-async fn any_answers(api: &ApiClient, endpoints: impl Iterator<Item = String>) -> bool {
-    let probe = async |endpoint| {
-        let mut api = api.clone();
-        api.use_endpoint(endpoint);
-        api.set_timeout(PROBE_TIMEOUT);
-        api.fetch_version("reach a node").await.is_ok()
-    };
-    join_all(endpoints.map(probe)).await.contains(&true)
 }
 
 /// Applies `--strict`.

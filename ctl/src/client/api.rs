@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use muster_types::wire::NODE_METADATA;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -78,6 +80,17 @@ impl ApiClient {
     pub(super) async fn reconnect(&mut self, what: &'static str) -> Result<(), CallError> {
         self.session = None;
         self.fetch_version(what).await.map(drop)
+    }
+
+    /// Asks all endpoints at once. Returns true as soon as one answers within `timeout`.
+    pub(crate) async fn any_node_answers(&self, timeout: Duration) -> bool {
+        let probe = async |endpoint| {
+            let mut api = Self { timeout, ..self.clone() };
+            api.use_endpoint(endpoint);
+            api.fetch_version("reach a node").await.is_ok()
+        };
+        let probes: FuturesUnordered<_> = self.endpoints_to_try().into_iter().map(probe).collect();
+        probes.any(std::future::ready).await
     }
 
     /// Timeout of one call.

@@ -91,8 +91,16 @@ fn a_deadline_within_a_check_leaves_the_last_verdict() {
     assert!(output.failure(3).contains("hears no majority"), "{output:?}");
 
     // The first check outlasts the deadline.
-    cluster.script(|script| (script.unavailable_calls, script.health_left) = (0, Some(0)));
-    let output = user.run_at(&[node.address], &wait);
+    for arguments in [&wait[..], &["health", "--timeout", "1s"]] {
+        cluster.script(|script| (script.unavailable_calls, script.health_left) = (0, Some(0)));
+        let output = user.run_at(&[node.address], arguments);
+        assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
+    }
+
+    // A silent endpoint takes all the time, so the check never reaches the node.
+    cluster.script(|script| script.health_left = Some(0));
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let output = user.run_at(&[silent.local_addr().unwrap(), node.address], &wait);
     assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
 }
 
