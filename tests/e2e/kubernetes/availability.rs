@@ -60,10 +60,10 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         status::shows_a_lost_node(&cluster)?;
         images::a_lost_node_does_not_stop_an_import(&cluster)?;
 
-        // The kernel lists the newest address first.
+        // A new choice would take the lowest address.
         let worker = cluster.node("worker-1").host.clone();
         let addresses = kubelet_addresses(&worker)?;
-        shell(&worker, "ip address add fd78::1/64 dev eth0 nodad")?.success()?;
+        shell(&worker, "ip address add fd76::1/64 dev eth0 nodad")?.success()?;
         for name in ["cp-1", "cp-2", "worker-1"] {
             cluster.kill(name)?;
         }

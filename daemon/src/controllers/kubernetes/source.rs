@@ -48,6 +48,8 @@ pub(super) struct SpecSource {
     settings: Option<KubernetesSettings>,
     issued_for: Names,
     secondary_address: Option<IpAddr>,
+    /// The choice on the disk. It is only a preference: the machine may have started without it.
+    recorded_address: Option<IpAddr>,
     state_dir: PathBuf,
     pub(super) keys: watch::Sender<Option<NodeKeys>>,
 }
@@ -67,7 +69,8 @@ impl SpecSource {
             config,
             settings: None,
             issued_for: Names::default(),
-            secondary_address: last_network::read_secondary_address(&state_dir),
+            secondary_address: None,
+            recorded_address: last_network::read_secondary_address(&state_dir),
             state_dir,
             keys: watch::Sender::default(),
         }
@@ -110,8 +113,9 @@ impl SpecSource {
         };
         address_problem(&network, address).map_or(Ok(()), Err)?;
         // Without it the first family still works. The pod network reports that.
-        let last = self.secondary_address;
-        self.secondary_address = secondary_address(&network, address, last).unwrap_or(last);
+        let last = self.recorded_address;
+        self.secondary_address =
+            secondary_address(&network, address, last).unwrap_or(self.secondary_address);
         if let Some(now) = self.secondary_address.filter(|now| Some(*now) != last) {
             info!(before = ?last, %now, "this node has a new address of the second family");
             self.record_secondary_address(now).await;
@@ -128,7 +132,8 @@ impl SpecSource {
         })
     }
 
-    async fn record_secondary_address(&self, address: IpAddr) {
+    async fn record_secondary_address(&mut self, address: IpAddr) {
+        self.recorded_address = Some(address);
         let dir = self.state_dir.clone();
         let write = move || last_network::write_secondary_address(&dir, address);
         if let Ok(Err(error)) = spawn_blocking(write).await {
