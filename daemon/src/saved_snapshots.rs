@@ -56,8 +56,6 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
         }
         entries => entries?,
     };
-    // A killed `musterd` may have left the newest name unsynced.
-    muster_files::sync_directory(directory)?;
     let (mut saved, mut markers) = (Vec::new(), Vec::new());
     for entry in entries {
         let entry = entry?;
@@ -74,6 +72,11 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
     }
     saved.sort();
     markers.sort();
+    // A killed `musterd` may have left the newest name unsynced. A failing disk still lists its snapshots.
+    let synced = muster_files::sync_directory(directory);
+    if saved.len() > keep {
+        synced?;
+    }
     for old in saved.drain(..saved.len().saturating_sub(keep)) {
         fs::remove_file(old.path)?;
     }

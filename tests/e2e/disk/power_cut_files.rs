@@ -269,6 +269,7 @@ fn a_snapshot_of_etcd_remains_after_a_kill_and_a_cut() -> Result<()> {
             break;
         }
     }
+    ensure!(fs::read_dir(next.path().join(snapshots))?.count() == 1, "none was deleted");
     for seed in 0..32 {
         let left = scratch()?;
         disk.cut(left.path(), &mut StdRng::seed_from_u64(seed))?;
