@@ -99,8 +99,9 @@ expect() {
 apply() { (cd "$copy" && GIT_CEILING_DIRECTORIES=${copy%/*} git apply -C1 "$@"); }
 
 # Builds what a patch changes for its test. Of the lab, only the power cuts do not test the programs.
+# Sets `program`: other features of a dependency give it another path.
 rebuild() {
-  if [[ $1 == muster-tests && $3 != power_cut* ]]; then build_programs; else build_tests "$1" "$2" >/dev/null; fi
+  if [[ $1 == muster-tests && $3 != power_cut* ]]; then build_programs; else program=$(build_tests "$1" "$2"); fi
 }
 
 # Checks the defects of one package and target.
