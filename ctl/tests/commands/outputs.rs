@@ -72,6 +72,15 @@ fn a_token_whose_secret_cannot_be_written_is_a_failure_that_names_it() {
     }
 }
 
+#[test]
+fn etcd_status_lists_the_nodes_by_name() {
+    let user = TestUser::new();
+    let node = MockNode::start(&user.init());
+    let output = user.run_at(&[node.address], &["etcd", "status"]);
+    let names: Vec<_> = output.out.lines().filter_map(|row| row.split(' ').next()).collect();
+    assert_eq!(names, ["NODE", "cp-1", "cp-2"], "{output:?}");
+}
+
 /// Regression: it ended with 4 if the deadline cut off a check.
 #[test]
 fn a_deadline_within_a_check_leaves_the_last_verdict() {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use muster_messages::operator::NodeStatusRequest;
 use muster_tests::address_change::AddressChange;
 use muster_tests::cluster::HEALTHY;
-use muster_tests::lab::inside;
+use muster_tests::lab::{LabProcess, inside};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario, until};
 use muster_types::wire::NODE_METADATA;
@@ -272,7 +272,18 @@ fn a_worker_returns_without_its_token_and_with_another_host_name(
 /// The worker was "not ready" while it changed to another control-plane node, so that `health` failed for a moment.
 #[test]
 fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
-    scenario("worker-stays-ready", |lab| {
+    worker_stays_ready("worker-stays-ready", |process| process.stop(HEALTHY).map(drop));
+}
+
+/// A node that stops says that it has no leader. One that is killed says nothing.
+#[test]
+fn a_worker_stays_ready_when_its_control_plane_node_is_killed() {
+    worker_stays_ready("worker-outlives-kill", LabProcess::kill);
+}
+
+/// Ends the node that a worker watches, and checks the worker until it watches another one.
+fn worker_stays_ready(label: &str, end: fn(&mut LabProcess) -> Result<()>) {
+    scenario(label, |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
@@ -293,7 +304,7 @@ fn a_worker_stays_ready_while_it_changes_its_control_plane_node() {
         let mut process = cluster.node_mut(name).process.take().context("it was started")?;
         std::thread::scope(|scope| {
             let (answered, first_answer) = std::sync::mpsc::channel();
-            scope.spawn(move || first_answer.recv().map(|()| process.stop(HEALTHY)));
+            scope.spawn(move || first_answer.recv().map(|()| end(&mut process)));
             inside(&cluster.operator, async move || {
                 let (mut client, start) = (operator.connect(witness).await?, Instant::now());
                 let mut answers = 0;

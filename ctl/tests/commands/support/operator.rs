@@ -286,7 +286,9 @@ impl Operator for ScriptedOperator {
             self.0.script.lock().unwrap().etcd_unreachable.clone().unwrap_or_default();
         let node = "cp-1".to_owned();
         let member = wire::EtcdMemberStatus { node, unreachable, ..Default::default() };
-        Ok(Response::new(wire::EtcdStatusReply { members: vec![member] }))
+        // A node orders them by id.
+        let other = wire::EtcdMemberStatus { node: "cp-2".to_owned(), ..Default::default() };
+        Ok(Response::new(wire::EtcdStatusReply { members: vec![other, member] }))
     }
 
     async fn etcd_snapshot(
