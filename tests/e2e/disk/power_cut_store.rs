@@ -78,6 +78,14 @@ struct Run {
 
 impl Run {
     fn record(engine: StorageEngine, seed: u64, length: usize) -> Result<Self> {
+        let mut attempts = (0..5).map(|_| Self::try_record(engine, seed, length));
+        attempts
+            .find_map(Result::transpose)
+            .context("each time a victim has exited within a call")?
+    }
+
+    /// Returns `None` if the trace is incomplete, as it is for about one of a thousand victims on a busy machine.
+    fn try_record(engine: StorageEngine, seed: u64, length: usize) -> Result<Option<Self>> {
         let shared = MachineLock::shared()?;
         let dir = scratch()?;
         let mut trace = SyscallTrace::default();
@@ -86,6 +94,9 @@ impl Run {
                 dir.path(),
                 &mut victim(dir.path(), engine, seed, (from, from + OPS_PER_PROCESS)),
             )?;
+        }
+        if trace.is_interrupted {
+            return Ok(None);
         }
         let ops = script(seed, length);
         let mut contents = vec![StoreContents::default()];
@@ -99,7 +110,7 @@ impl Run {
             disk.play(event)?;
         }
         disk.compare(dir.path()).context("the fault model misread the victim")?;
-        Ok(Self { engine, seed, ops, trace, contents, _shared: shared })
+        Ok(Some(Self { engine, seed, ops, trace, contents, _shared: shared }))
     }
 
     /// Cuts the power `cuts` times, at any event. After some of the cuts the node continues and is

@@ -42,8 +42,7 @@ async fn main() -> Result<()> {
     std::process::exit(0); // without closing the node otherwise
 }
 
-/// Waits until all other threads sleep. The trace of a call that the exit interrupts has no result or a wrong
-/// one, so the call's effect would be unknown.
+/// Waits until all other threads seem to sleep. A recording must be repeated if the exit interrupts a call.
 fn wait_for_idle_threads() -> Result<()> {
     let own = std::process::id().to_string();
     let mut before = None;

@@ -8,12 +8,12 @@ use std::sync::LazyLock;
 use anyhow::{Context, Result, bail, ensure};
 use data_encoding::{Encoding, Specification};
 
-/// Calls to trace: those that reach the disk or print a line, and those that the model does not
+/// Calls to trace: those that reach the disk, print a line or exit, and those that the model does not
 /// know. The latter fail a test instead of being overlooked.
 const CALLS: &str = "openat,open,creat,pwrite64,write,pwritev,pwritev2,writev,lseek,ftruncate,\
     truncate,fallocate,fsync,fdatasync,sync_file_range,rename,renameat,renameat2,unlink,unlinkat,\
     mkdir,mkdirat,rmdir,link,linkat,symlink,symlinkat,copy_file_range,sendfile,splice,mmap,\
-    io_uring_setup,dup,dup2,dup3";
+    io_uring_setup,dup,dup2,dup3,exit_group";
 
 /// Hexadecimal escapes such as `\x2f\x74`; the prefixes are skipped. Traces are large, and this library is
 /// optimised in a debug build too.
@@ -63,6 +63,8 @@ pub enum SyscallEvent {
 #[derive(Debug, Clone, Default)]
 pub struct SyscallTrace {
     pub events: Vec<SyscallEvent>,
+    /// True if a process has exited within a call of another thread. The directory may have its effect or not.
+    pub is_interrupted: bool,
 }
 
 impl SyscallTrace {
@@ -88,24 +90,22 @@ impl SyscallTrace {
             String::from_utf8_lossy(&output.stderr)
         );
         let text = std::fs::read_to_string(log.path()).context("read what strace wrote")?;
+        self.read(root, &text)
+    }
+
+    /// Adds the events up to the exit. After it, strace reports no results or wrong ones.
+    fn read(&mut self, root: PathBuf, text: &str) -> Result<()> {
         let mut reader =
             Reader { root, trace: self, begun: HashMap::new(), positions: HashMap::new() };
-        for line in before_exit(&text) {
+        let mut lines = text.lines();
+        let is_other_call = |line: &str| !line.contains(" exit_group");
+        for line in lines.by_ref().take_while(|line| is_other_call(line)) {
             reader.line(line).with_context(|| excerpt(line))?;
         }
+        let has_unfinished_call = !reader.begun.is_empty();
+        self.is_interrupted |= has_unfinished_call || lines.any(is_other_call);
         Ok(())
     }
-}
-
-/// Returns the lines without the last calls, in which the process has ended. An earlier call without an end stays an
-/// error: its thread may have gone on untraced.
-fn before_exit(text: &str) -> Vec<&str> {
-    let ends = [" <detached ...>", " <unfinished ...>", "= ?", "= ? <unavailable>"];
-    let mut lines: Vec<_> = text.lines().collect();
-    while lines.last().is_some_and(|line| ends.iter().any(|end| line.ends_with(end))) {
-        lines.pop();
-    }
-    lines
 }
 
 struct Reader<'a> {
@@ -329,13 +329,10 @@ fn excerpt(line: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(lines: &[&str]) -> Result<Vec<SyscallEvent>> {
+    fn read(lines: &[&str]) -> Result<SyscallTrace> {
         let mut trace = SyscallTrace::default();
-        let root = PathBuf::from("/r");
-        let mut reader =
-            Reader { root, trace: &mut trace, begun: HashMap::new(), positions: HashMap::new() };
-        lines.iter().try_for_each(|line| reader.line(line))?;
-        Ok(trace.events)
+        trace.read(PathBuf::from("/r"), &lines.join("\n"))?;
+        Ok(trace)
     }
 
     /// One of some hundred victims ended like this, and its whole recording was rejected.
@@ -343,15 +340,27 @@ mod tests {
     fn a_thread_that_was_never_seen_is_passed_over_and_a_call_without_an_end_is_not() {
         let sync = r"7 fsync(3<\x2f\x72\x2f\x61>) = 0";
         let synced = [SyscallEvent::Sync { path: PathBuf::from("a"), begun: 0 }];
-        assert_eq!(read(&["21420 ???( <detached ...>", sync]).unwrap(), synced);
+        assert_eq!(read(&["21420 ???( <detached ...>", sync]).unwrap().events, synced);
         assert!(read(&[r"7 fsync(3<\x2f\x72\x2f\x61> <detached ...>"]).is_err());
     }
 
     #[test]
-    fn only_the_last_calls_may_end_with_the_process() {
-        let (done, cut) =
-            (r"7 fsync(3<\x2f\x72\x2f\x61>) = 0", r"8 fsync(3<\x2f\x72\x2f\x61> <detached ...>");
-        assert_eq!(before_exit(&[done, cut].join("\n")), [done]);
-        assert!(read(&before_exit(&[cut, done].join("\n"))).is_err());
+    fn a_call_that_overlaps_the_exit_is_left_out_and_reported() {
+        let call = |end| format!(r"8 fsync(3<\x2f\x72\x2f\x61>{end}");
+        let (done, exit) = (call(") = 0"), "7 exit_group(0) = ?");
+        for (lines, is_interrupted) in [
+            ([&done, "7 exit_group(0 <unfinished ...>", "7 <... exit_group resumed>) = ?"], false),
+            ([&done, &call(" <unfinished ...>"), exit], true),
+            ([&done, exit, &call(" <detached ...>")], true),
+            ([&done, exit, &call(") = ?")], true),
+            ([&done, exit, &call(") = 231")], true),
+        ] {
+            let trace = read(&lines).unwrap();
+            assert_eq!(
+                (trace.events.len(), trace.is_interrupted),
+                (1, is_interrupted),
+                "{lines:?}"
+            );
+        }
     }
 }
