@@ -28,10 +28,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Name of the row of the failure tolerance.
 const TOLERANCE: &str = "failure tolerance";
 
-/// Outcome if a node can be reached, but has completed no check.
-const NO_VERDICT: &str = "not healthy in time: a node answers, but the check has not finished\n\
-    try: a longer --timeout; `musterctl members` shows who is down";
-
 /// Check the cluster; exit code 3 if a check fails
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -144,10 +140,24 @@ impl Health {
         progress.finish();
         // A check waits some seconds for a member that is down, so a short timeout may leave no verdict.
         if is_unanswered(&outcome) && api.any_node_answers(PROBE_TIMEOUT).await {
-            return Err(NotHealthy(NO_VERDICT.to_owned()).into());
+            return Err(no_verdict(&outcome).into());
         }
         report(&outcome?, out)
     }
+}
+
+/// Returns the error for a check that has not finished although a node can be reached.
+fn no_verdict(outcome: &Result<HealthView, CallError>) -> NotHealthy {
+    let mut lines =
+        vec!["not healthy in time: a node answers, but the check has not finished".to_owned()];
+    if let Err(CallError::Unreachable { attempts, .. }) = outcome {
+        lines.extend(attempts.iter().map(|asked| format!("{}: {}", asked.endpoint, asked.why)));
+    }
+    lines.push(
+        "try: a longer --timeout, or another node with `-e ADDRESS`; `musterctl members` shows who is down"
+            .to_owned(),
+    );
+    NotHealthy(lines.join("\n"))
 }
 
 /// Applies `--strict`.

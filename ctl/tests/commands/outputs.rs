@@ -109,7 +109,9 @@ fn a_deadline_within_a_check_leaves_the_last_verdict() {
     // A silent endpoint takes all the time, so the check never reaches the node.
     cluster.script(|script| script.health_left = Some(0));
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let output = user.run_at(&[silent.local_addr().unwrap(), node.address], &wait);
+    let address = silent.local_addr().unwrap();
+    let output = user.run_at(&[address, node.address], &wait);
+    assert!(output.err.contains(&format!("{address}: ")), "{output:?}");
     assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
 }
 
