@@ -51,4 +51,16 @@ mod tests {
         fs::write(&path, newer).unwrap();
         assert_eq!(read(dir.path()), Some(network));
     }
+
+    #[test]
+    fn the_second_address_is_the_first_line_of_its_file() {
+        let (dir, address) = (tempfile::tempdir().unwrap(), "fd00::7".parse().unwrap());
+        write_secondary_address(dir.path(), address).unwrap();
+        let path = dir.path().join(SECONDARY_ADDRESS_FILE);
+        let sample = muster_compat::check("node/secondary-address.txt", &fs::read(&path).unwrap());
+        fs::write(&path, [&sample[..], b"new\n"].concat()).unwrap();
+        assert_eq!(read_secondary_address(dir.path()), Some(address));
+        fs::write(&path, &sample[..5]).unwrap();
+        assert_eq!(read_secondary_address(dir.path()), None);
+    }
 }
