@@ -88,7 +88,8 @@ impl RaftGroup {
         applied.await.ok().map(|_| ())
     }
 
-    async fn propose_to(
+    /// Proposes a command to `leader` only, without a deadline.
+    pub(super) async fn propose_to(
         &self,
         leader: NodeId,
         command: &Command,

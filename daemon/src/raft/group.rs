@@ -17,6 +17,14 @@ use super::quorum_watch::WatchChannels;
 use super::read_batch::ReadBatch;
 use super::types::{LocalRaftMetrics, Raft};
 
+/// An entry of this node that the log of a leader excludes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogConflict {
+    /// The vote of that leader.
+    pub(super) vote: Vote<NodeId>,
+    pub(super) index: u64,
+}
+
 /// Handle to the Raft group. Cheap to clone.
 #[derive(Clone)]
 pub struct RaftGroup {
@@ -29,14 +37,10 @@ pub struct RaftGroup {
     pub(super) last_append: Arc<watch::Sender<Option<Instant>>>,
     /// The voters' agreed time, as a leader last told it.
     pub(super) leaders_time: Arc<watch::Sender<Option<ClockReading>>>,
-    /// The error of a node whose group went back; see [`super::rollback`].
-    pub(super) rollback: Arc<watch::Sender<Option<String>>>,
-    /// True once the log of a leader has conflicted with this node's.
-    pub(super) has_rejected_leader: Arc<watch::Sender<bool>>,
+    /// The last conflict with a leader. Sent at each rejection; see [`super::rollback`].
+    pub(super) conflict: Arc<watch::Sender<Option<LogConflict>>>,
     /// True once this node's etcd may start.
     pub(super) may_run_etcd: Arc<watch::Sender<bool>>,
-    /// The last leader that a majority follows: it has committed an entry of its own.
-    pub(super) proven_leader: Arc<watch::Sender<Option<Vote<NodeId>>>>,
     /// The highest feature level that a received message needed and this build does not support; else
     /// the first level.
     pub(super) received_level: Arc<watch::Sender<FeatureLevel>>,
@@ -74,10 +78,8 @@ impl RaftGroup {
             channels,
             last_append: Arc::default(),
             leaders_time: Arc::default(),
-            rollback: Arc::default(),
-            has_rejected_leader: Arc::default(),
+            conflict: Arc::default(),
             may_run_etcd: Arc::default(),
-            proven_leader: Arc::default(),
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),
             membership_lock: Arc::default(),

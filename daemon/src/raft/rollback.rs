@@ -3,7 +3,7 @@
 //! openraft would mix the two histories.
 //!
 //! Either side may lead. A node rejects a leader of the other side, and the smaller side stops. So a node
-//! with newer data that is elected does not stop the majority.
+//! with newer data that leads does not stop the majority.
 
 use std::time::Duration;
 
@@ -17,11 +17,15 @@ use tonic::Status;
 use tracing::warn;
 
 use super::acknowledgements::Acknowledgements;
-use super::group::RaftGroup;
+use super::codec::encode;
+use super::group::{LogConflict, RaftGroup};
 use super::types::TypeConfig;
 
 /// Pause after a barrier that was not committed.
 const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time limit of a barrier at a rejected leader: several appends. Another node may lead by then.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// etcd compares only terms and indices, so it takes entries of either history.
 const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running, so etcd on any node may have a mix of both histories\n\
@@ -129,9 +133,6 @@ impl RaftGroup {
         if append.vote < vote {
             return Ok(()); // Raft itself rejects a deposed leader.
         }
-        if append.leader_commit.is_some_and(|id| id.leader_id == *leader) {
-            self.proven_leader.send_replace(Some(append.vote));
-        }
         let of_leader = described(append, previous);
         let (Some(first), Some(last)) = (of_leader.first(), of_leader.last()) else {
             return Ok(());
@@ -171,18 +172,9 @@ impl RaftGroup {
         }
     }
 
-    /// Rejects the leader, and reports it if a majority follows it. The code of the error informs the leader.
+    /// Rejects the leader, and records the conflict. The code of the error informs the leader.
     fn reject_rollback(&self, vote: &Vote<NodeId>, own: &LogId<NodeId>) -> Status {
-        self.has_rejected_leader.send_replace(true);
-        let leader = vote.leader_id().voted_for();
-        let leader = leader.map(|leader| self.state().name_or_id(&leader)).unwrap_or_default();
-        let found = format!(
-            "cannot follow {leader}: its log lacks entry {}, which this node has",
-            own.index
-        );
-        if *self.proven_leader.borrow() == Some(*vote) {
-            self.rollback.send_replace(Some(self.describe_rollback(&found)));
-        }
+        self.conflict.send_replace(Some(LogConflict { vote: *vote, index: own.index }));
         // The leader logs this. It has no advice: the leader may be the one with the newer data.
         Status::data_loss(format!("the logs conflict at entry {}", own.index))
     }
@@ -208,7 +200,7 @@ impl RaftGroup {
             return true;
         }
         let is_rejected = !self.channels.acknowledgements.borrow().conflicting().is_empty();
-        let has_conflict = is_rejected || *self.has_rejected_leader.borrow();
+        let has_conflict = is_rejected || self.conflict.borrow().is_some();
         if has_conflict {
             warn!(
                 "the Raft log conflicts with that of another node; start all control-plane nodes"
@@ -245,22 +237,50 @@ impl RaftGroup {
         }
     }
 
+    /// Waits until a leader commits a barrier between two rejections by this node. Returns the conflict as text.
+    ///
+    /// Only a new entry proves that a majority has the leader's log. Its earlier commits may precede the restore,
+    /// and both sides acknowledge heartbeats that describe no conflicting entry.
+    async fn wait_for_confirmed_conflict(&self) -> Option<String> {
+        let mut conflicts = self.conflict.subscribe();
+        let mut confirmed = None;
+        loop {
+            let LogConflict { vote, index } = (*conflicts.wait_for(Option::is_some).await.ok()?)?;
+            let leader = vote.leader_id().node_id;
+            if confirmed == Some(vote) {
+                let leader = self.state().name_or_id(&leader);
+                return Some(format!(
+                    "cannot follow {leader}: its log lacks entry {index}, which this node has"
+                ));
+            }
+            confirmed = self.commits_barrier(leader).await.then_some(vote);
+            conflicts.mark_unchanged();
+            conflicts.changed().await.ok()?;
+        }
+    }
+
+    /// Proposes a barrier to `leader`. Returns whether it was committed in time.
+    async fn commits_barrier(&self, leader: NodeId) -> bool {
+        let encoded = encode(&Command::Barrier);
+        let proposal = Box::pin(self.propose_to(leader, &Command::Barrier, &encoded));
+        let answer = timeout(BARRIER_TIMEOUT, proposal).await;
+        matches!(answer, Ok(Ok(applied)) if applied.index > 0)
+    }
+
     /// Waits until this node is on the smaller side: a leader that a majority follows lacks an entry that it
     /// has applied, or a majority rejects it as the leader. Returns the error: this node must stop.
+    /// Proposes barriers while this node rejects a leader.
     pub async fn wait_for_rollback(&self) -> String {
-        let (mut rollback, mut acknowledgements) =
-            (self.rollback.subscribe(), self.channels.acknowledgements.subscribe());
+        let mut acknowledgements = self.channels.acknowledgements.subscribe();
         let is_rejected = |known: &Acknowledgements| {
             let metrics = self.raft.metrics();
             let voters = metrics.borrow().membership_config.membership().voter_ids().collect();
             known.conflicting().intersection(&voters).count() > voters.len() / 2
         };
-        let reported =
-            async { rollback.wait_for(Option::is_some).await.ok().and_then(|found| found.clone()) };
         let rejected = async { acknowledgements.wait_for(is_rejected).await.ok().map(drop) };
         tokio::select! {
             biased;
-            Some(found) = reported => found,
+            Some(found) = self.wait_for_confirmed_conflict() => self.describe_rollback(&found),
             Some(()) = rejected => self.describe_rollback(
                 "a majority lacks entries that this node, its leader, has applied",
             ),

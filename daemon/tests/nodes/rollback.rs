@@ -1,13 +1,13 @@
 //! Disks that are restored to an earlier image: of a majority, or of one follower.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use muster_kit::{bounded, until};
 use muster_state::ClusterState;
 use muster_storage::{SLED, StoreIdentity, TypeConfig};
+use tokio::time::timeout;
 
 use crate::support::{Lab, LabOptions};
 
@@ -36,12 +36,15 @@ async fn kill_all(lab: &mut Lab) {
     }
 }
 
-/// Restores the disks of the first two nodes. They have written once since, the third nine times before.
-/// `elections`: how often a leader was elected between the image and these writes.
-async fn restore_majority(lab: &mut Lab, elections: usize) -> Test {
-    let image = |lab: &Lab, at: usize| lab.nodes[at].plan.dir.join("image");
+fn image(lab: &Lab, at: usize) -> PathBuf {
+    lab.nodes[at].plan.dir.join("image")
+}
+
+/// Makes an image of every disk, then writes nine times.
+/// `elections`: how often a leader is elected between the images and these writes.
+async fn write_after_images(lab: &mut Lab, elections: usize) -> Test {
     kill_all(lab).await;
-    for at in [0, 1] {
+    for at in 0..3 {
         copy(&lab.nodes[at].raft_dir(), &image(lab, at));
     }
     for election in 0..elections {
@@ -57,16 +60,55 @@ async fn restore_majority(lab: &mut Lab, elections: usize) -> Test {
         lab.group(2).propose(lab.numbered_write(number)).await?.into_result()?;
     }
     lab.group(2).catch_up().await?;
-    kill_all(lab).await;
-    for at in [0, 1] {
+    Ok(())
+}
+
+/// Starts killed nodes from their images. They write once.
+async fn restore(lab: &mut Lab, nodes: &[usize]) -> Test {
+    for &at in nodes {
         copy(&image(lab, at), &lab.nodes[at].raft_dir());
         lab.restart(at).await;
     }
-    let leader = lab.leader_among(&[0, 1]).await;
+    let leader = lab.leader_among(nodes).await;
     lab.group(leader).propose(lab.numbered_write(100)).await?.into_result()?;
-    for at in [0, 1] {
+    for &at in nodes {
         lab.group(at).catch_up().await?;
     }
+    Ok(())
+}
+
+/// Restores the disks of the first two nodes. The third has the newer data, and is off.
+async fn restore_majority(lab: &mut Lab, elections: usize) -> Test {
+    write_after_images(lab, elections).await?;
+    kill_all(lab).await;
+    restore(lab, &[0, 1]).await
+}
+
+/// Waits until a node that has not confirmed its log knows a conflict.
+async fn until_conflict(lab: &Lab, at: usize) {
+    until("the node waits beyond the limit", async || {
+        timeout(Duration::from_millis(100), lab.group(at).confirm_log(Duration::ZERO)).await.err()
+    })
+    .await;
+}
+
+/// `first` has rejected the leader `newer`. Starts `second`, which decides: only the leader stops.
+async fn only_leader_stops(lab: &mut Lab, newer: usize, [first, second]: [usize; 2]) -> Test {
+    // The leader repeats its append several times meanwhile.
+    let stopped = timeout(Duration::from_secs(2), lab.group(first).wait_for_rollback()).await;
+    assert_eq!(stopped.ok(), None, "no majority has decided");
+    lab.restart(second).await;
+    let [leader, first, second] = [newer, first, second].map(|at| lab.group(at));
+    tokio::select! {
+        biased;
+        error = first.wait_for_rollback() => panic!("{error}"),
+        error = second.wait_for_rollback() => panic!("{error}"),
+        _ = bounded("the node with the newer data notices", leader.wait_for_rollback()) => {}
+    }
+    lab.kill(newer);
+    let state = until("the others have a leader", async || first.catch_up().await.ok()).await;
+    assert_eq!(lab.number(&state), Some(100));
+    first.propose(lab.numbered_write(101)).await?.into_result()?;
     Ok(())
 }
 
@@ -100,24 +142,35 @@ async fn a_majority_with_restored_disks_outlives_a_leader_with_the_newer_data() 
     for at in [2, 0] {
         lab.restart(at).await;
     }
-    let (first, third) = (lab.group(0), lab.group(2));
     // The first node votes for it, and rejects its appends.
-    until("the third node was elected", async || third.is_leader().then_some(())).await;
+    until("the third node was elected", async || lab.group(2).is_leader().then_some(())).await;
     // Their etcds would be a majority with two histories.
-    for group in [&first, &third] {
-        until("the node waits beyond the limit", async || {
-            tokio::time::timeout(Duration::from_millis(100), group.confirm_log(Duration::ZERO))
-                .await
-                .err()
-        })
-        .await;
+    for at in [0, 2] {
+        until_conflict(&lab, at).await;
     }
-    lab.restart(1).await;
-    bounded("the third node notices", third.wait_for_rollback()).await;
-    let stopped = [first, lab.group(1)].map(|group| group.wait_for_rollback().now_or_never());
-    assert_eq!(stopped, [None, None]);
-    assert_eq!(lab.number(&lab.group(0).state()), Some(100));
-    Ok(())
+    only_leader_stops(&mut lab, 2, [0, 1]).await
+}
+
+/// The bug: its commits from before the restore counted as proof of a majority, and all three nodes stopped.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_with_restored_disks_outlives_its_former_leader() -> Test {
+    let mut lab = Lab::founded(LabOptions::default()).await;
+    // The others do not reach its term, so they cannot depose it.
+    write_after_images(&mut lab, 5).await?;
+    let leader = lab.leader().await;
+    let others = lab.others(leader);
+    for &at in &others {
+        kill(&mut lab, at).await;
+    }
+    lab.isolate(leader);
+    restore(&mut lab, &others).await?;
+    for &at in &others {
+        kill(&mut lab, at).await;
+    }
+    lab.heal(leader);
+    lab.restart(others[0]).await;
+    until_conflict(&lab, others[0]).await;
+    only_leader_stops(&mut lab, leader, [others[0], others[1]]).await
 }
 
 /// The copy of a voter's state directory lacks entries that the voter has acknowledged. When it
@@ -126,7 +179,7 @@ async fn a_majority_with_restored_disks_outlives_a_leader_with_the_newer_data() 
 async fn a_leader_outlives_a_follower_that_returns_with_an_older_log() -> Test {
     let mut lab = Lab::founded(LabOptions::default()).await;
     let follower = lab.others(lab.leader().await)[0];
-    let (dir, image) = (lab.nodes[follower].raft_dir(), lab.nodes[follower].plan.dir.join("image"));
+    let (dir, image) = (lab.nodes[follower].raft_dir(), image(&lab, follower));
     kill(&mut lab, follower).await;
     copy(&dir, &image);
     lab.restart(follower).await;
