@@ -49,7 +49,7 @@ impl RaftGroup {
     ) -> Result<Option<Vec<u8>>, Status> {
         let known = self.raft.metrics().borrow().vote;
         if header.vote >= known {
-            self.check_log_ids(&header.vote, header.meta.last_log_id)?;
+            self.check_snapshot(&header.vote, header.meta.last_log_id)?;
             return Ok(None);
         }
         Ok(Some(encode(&Ok::<_, Fatal<NodeId>>(SnapshotResponse::new(known)))))

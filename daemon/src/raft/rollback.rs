@@ -151,13 +151,27 @@ impl RaftGroup {
             entry.is_some_and(|entry| entry.excludes(own, applied.as_ref()))
         });
         match excluded {
-            Some(own) => Err(self.reject_rollback(&append.vote, &own.log_id)),
+            Some(own) => Err(self.reject_rollback(&append.vote, own.log_id.index)),
             None => Ok(()),
         }
     }
 
+    /// Like [`Self::check_append`], for a snapshot up to `last`. One beyond this node's log shows no conflict, so
+    /// a known conflict with the same leader counts too.
+    pub(super) fn check_snapshot(
+        &self,
+        vote: &Vote<NodeId>,
+        last: Option<LogId<NodeId>>,
+    ) -> Result<(), Status> {
+        let known = self.conflict.borrow().filter(|known| known.vote == *vote);
+        match known {
+            Some(known) => Err(self.reject_rollback(vote, known.index)),
+            None => self.check_log_ids(vote, last),
+        }
+    }
+
     /// Like [`Self::check_append`], for the ids of entries alone.
-    pub(super) fn check_log_ids(
+    fn check_log_ids(
         &self,
         vote: &Vote<NodeId>,
         of_leader: impl IntoIterator<Item = LogId<NodeId>>,
@@ -167,16 +181,20 @@ impl RaftGroup {
             of_leader.into_iter().any(|of_leader| is_conflict(vote, applied, &of_leader))
         };
         match applied.filter(is_excluded) {
-            Some(applied) => Err(self.reject_rollback(vote, &applied)),
+            Some(applied) => Err(self.reject_rollback(vote, applied.index)),
             None => Ok(()),
         }
     }
 
     /// Rejects the leader, and records the conflict. The code of the error informs the leader.
-    fn reject_rollback(&self, vote: &Vote<NodeId>, own: &LogId<NodeId>) -> Status {
-        self.conflict.send_replace(Some(LogConflict { vote: *vote, index: own.index }));
+    fn reject_rollback(&self, vote: &Vote<NodeId>, index: u64) -> Status {
+        let before = self.conflict.send_replace(Some(LogConflict { vote: *vote, index }));
+        if before.is_none_or(|before| before.vote != *vote) {
+            let leader = self.state().name_or_id(&vote.leader_id().node_id);
+            warn!(leader, index, "rejected a leader whose Raft log conflicts with this node's");
+        }
         // The leader logs this. It has no advice: the leader may be the one with the newer data.
-        Status::data_loss(format!("the logs conflict at entry {}", own.index))
+        Status::data_loss(format!("the logs conflict at entry {index}"))
     }
 
     fn describe_rollback(&self, found: &str) -> String {
@@ -240,7 +258,8 @@ impl RaftGroup {
     /// Waits until a leader commits a barrier between two rejections by this node. Returns the conflict as text.
     ///
     /// Only a new entry proves that a majority has the leader's log. Its earlier commits may precede the restore,
-    /// and both sides acknowledge heartbeats that describe no conflicting entry.
+    /// and both sides acknowledge heartbeats that describe no conflicting entry. The second rejection shows that
+    /// the leader still had that log: the reply to the barrier has no vote.
     async fn wait_for_confirmed_conflict(&self) -> Option<String> {
         let mut conflicts = self.conflict.subscribe();
         let mut confirmed = None;

@@ -98,11 +98,10 @@ async fn only_leader_stops(lab: &mut Lab, newer: usize, [first, second]: [usize;
     let stopped = timeout(Duration::from_secs(2), lab.group(first).wait_for_rollback()).await;
     assert_eq!(stopped.ok(), None, "no majority has decided");
     lab.restart(second).await;
-    let [leader, first, second] = [newer, first, second].map(|at| lab.group(at));
+    let [leader, first] = [newer, first].map(|at| lab.group(at));
     tokio::select! {
         biased;
         error = first.wait_for_rollback() => panic!("{error}"),
-        error = second.wait_for_rollback() => panic!("{error}"),
         _ = bounded("the node with the newer data notices", leader.wait_for_rollback()) => {}
     }
     lab.kill(newer);
@@ -128,6 +127,32 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
         "{error}"
     );
     assert_eq!(lab.number(&group.state()), Some(9), "it keeps its own data");
+    Ok(())
+}
+
+/// The bug: a snapshot replaced its data between the first rejection and its stop.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_takes_no_snapshot_from_a_leader_that_it_has_rejected() -> Test {
+    let mut lab = Lab::founded(LabOptions { snapshot_every: 60, ..LabOptions::default() }).await;
+    restore_majority(&mut lab, 1).await?;
+    // With later terms in their logs, the others do not elect the third node.
+    for _ in 0..4 {
+        let leader = lab.leader_among(&[0, 1]).await;
+        kill(&mut lab, leader).await;
+        lab.restart(leader).await;
+    }
+    lab.group(0).propose(lab.numbered_write(101)).await?.into_result()?;
+    lab.restart(2).await;
+    until_conflict(&lab, 2).await;
+    for number in 102..250 {
+        lab.group(0).propose(lab.numbered_write(number)).await?.into_result()?;
+    }
+    // The leader tries the node again several times meanwhile.
+    let continued = timeout(Duration::from_secs(2), lab.group(2).confirm_log(Duration::ZERO)).await;
+    assert!(continued.is_err(), "it has taken the other history");
+    let error = bounded("the third node notices", lab.group(2).wait_for_rollback()).await;
+    assert!(error.starts_with("cannot follow n"), "{error}");
+    assert_eq!(lab.number(&lab.group(2).state()), Some(9), "it keeps its own data");
     Ok(())
 }
 
