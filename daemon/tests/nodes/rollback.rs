@@ -98,10 +98,11 @@ async fn only_leader_stops(lab: &mut Lab, newer: usize, [first, second]: [usize;
     let stopped = timeout(Duration::from_secs(2), lab.group(first).wait_for_rollback()).await;
     assert_eq!(stopped.ok(), None, "no majority has decided");
     lab.restart(second).await;
-    let [leader, first] = [newer, first].map(|at| lab.group(at));
+    let [leader, first, second] = [newer, first, second].map(|at| lab.group(at));
     tokio::select! {
         biased;
         error = first.wait_for_rollback() => panic!("{error}"),
+        error = second.wait_for_rollback() => panic!("{error}"),
         _ = bounded("the node with the newer data notices", leader.wait_for_rollback()) => {}
     }
     lab.kill(newer);
