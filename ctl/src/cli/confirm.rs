@@ -17,13 +17,19 @@ pub(crate) enum ConfirmError {
     NoTerminal { reason: String },
     #[error("not confirmed; nothing was changed")]
     Declined,
+    #[error(
+        "the cluster has changed since the question: {loss}\n\
+         nothing was done\n\
+         try: the same again"
+    )]
+    Outdated { loss: String },
 }
 
 impl CommandError for ConfirmError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::NoTerminal { .. } => ExitCode::Usage,
-            Self::Declined => ExitCode::Failed,
+            Self::Declined | Self::Outdated { .. } => ExitCode::Failed,
         }
     }
 }

@@ -9,7 +9,7 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use super::confirm::confirm;
+use super::confirm::{ConfirmError, confirm};
 use super::describe::Describe;
 use super::failure::CommandFailure;
 use super::failure_tolerance::ToleranceChange;
@@ -17,7 +17,7 @@ use super::members::Members;
 use super::rollout::CanGo;
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
-use crate::output::{Printer, Render, non_empty, table};
+use crate::output::{Printer, Render, non_empty, print_notice, table};
 
 /// List, show and remove members
 #[derive(Debug, Subcommand)]
@@ -71,13 +71,8 @@ impl NodeCommand {
 impl Remove {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { name, force, dry_run, yes } = self;
-        let (what, message) = ("remove the node", PlanRemovalRequest { node: name, force });
-        let reply = api
-            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                client.plan_removal(request).await
-            })
-            .await?;
-        let plan = Plan::from(reply);
+        let what = "remove the node";
+        let mut plan = Plan::ask(api, what, PlanRemovalRequest { node: name, force }).await?;
         if let Some(advice) = advice_to_drain(api, &plan).await {
             out.note(&advice);
         }
@@ -87,6 +82,17 @@ impl Remove {
         if let Some(reason) = plan.reason_to_confirm() {
             confirm(yes, &reason, &plan.question())?;
         }
+        if force && !yes {
+            let now = Plan::ask(api, what, PlanRemovalRequest { node: plan.id, force }).await?;
+            if let Some(loss) = now.loss.clone().filter(|_| now.loss != plan.loss) {
+                return Err(ConfirmError::Outdated { loss }.into());
+            }
+            plan = now;
+        } else if let Some(loss) = &plan.loss {
+            print_notice(&format!("With --force: {loss}."));
+        }
+        // Without a stated loss, the cluster must refuse one that arises from now on.
+        let force = plan.loss.is_some();
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
         let message = RemoveNodeRequest { node: plan.id, force };
         let RemoveNodeReply { name, id } = api
@@ -152,6 +158,18 @@ impl From<PlanRemovalReply> for Plan {
 }
 
 impl Plan {
+    async fn ask(
+        api: &mut ApiClient,
+        what: &'static str,
+        message: PlanRemovalRequest,
+    ) -> Result<Self, CommandFailure> {
+        let reply =
+            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
+                client.plan_removal(request).await
+            });
+        Ok(reply.await?.into())
+    }
+
     /// Returns the reason for a question before the removal. `None` if there is nothing to lose: the
     /// node is down or was removed before, and no force is needed.
     fn reason_to_confirm(&self) -> Option<String> {

@@ -139,6 +139,18 @@ fn a_healthy_member_is_removed_only_with_a_confirmation() {
     let error = output.failure(2);
     assert!(error.contains("etcd will have no majority, so this needs a confirm"), "{error}");
     assert_eq!(removals(), 1, "what force would lose is stated first");
+    let output = user
+        .run_at(&[node.address], &["node", "remove", "worker-1", "--force", "--yes", "-o", "json"]);
+    assert!(output.code == 0 && output.err.contains("will have no majority"), "{output:?}");
+}
+
+/// The bug: a member that failed after the plan made a harmless removal cost etcd its majority.
+#[test]
+fn a_removal_without_a_stated_loss_is_not_forced() {
+    let user = TestUser::new();
+    let node = MockNode::start(&user.init());
+    let output = user.run_at(&[node.address], &["node", "remove", "cp-1", "--force", "--yes"]);
+    assert!(output.failure(1).contains("cp-1 is needed for a majority"), "{output:?}");
 }
 
 /// A control-plane node cannot return to an older version afterwards.

@@ -2,6 +2,7 @@
 //! versions of etcd.
 
 mod audited;
+mod confirmations;
 mod moved_founder;
 mod moves;
 mod operators;

@@ -8,7 +8,7 @@ use super::etcd_loss::EtcdLoss;
 use super::view::UnitsView;
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
-use crate::cli::confirm::confirm;
+use crate::cli::confirm::{ConfirmError, confirm};
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
 use crate::output::Printer;
@@ -72,6 +72,10 @@ impl Stop {
             let loss = EtcdLoss::ask(api, what).await?;
             let question = format!("{loss}\nStop etcd on {}?", loss.nodes());
             confirm(false, &loss.to_string(), &question)?;
+            let now = EtcdLoss::ask(api, what).await?;
+            if now.margin() < loss.margin() {
+                return Err(ConfirmError::Outdated { loss: now.to_string() }.into());
+            }
         }
         control(api, out, what, (self.unit, Action::Stop)).await
     }

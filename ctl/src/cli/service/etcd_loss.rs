@@ -45,8 +45,13 @@ impl EtcdLoss {
         self.stopping.join(", ")
     }
 
+    /// Returns the number of further failures that end the majority.
+    pub(super) fn margin(&self) -> usize {
+        self.remaining.saturating_sub(self.voters / 2)
+    }
+
     pub(super) fn leaves_majority(&self) -> bool {
-        self.remaining > self.voters / 2
+        self.margin() > 0
     }
 }
 
@@ -60,7 +65,7 @@ impl fmt::Display for EtcdLoss {
                  writes until enough members run again"
             );
         }
-        match remaining - voters / 2 - 1 {
+        match self.margin() - 1 {
             0 => write!(
                 f,
                 "{remaining} of {voters} members of etcd remain: if one more fails, etcd serves nothing"

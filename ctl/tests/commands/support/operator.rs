@@ -174,8 +174,9 @@ impl Operator for ScriptedOperator {
         request: Request<wire::RemoveNodeRequest>,
     ) -> Reply<RemoveNodeReply> {
         self.record_call("remove_node", &request).await?;
-        let id = request.into_inner().node;
+        let wire::RemoveNodeRequest { node: id, force } = request.into_inner();
         if id == id_of("cp-1") {
+            assert!(!force, "its plan has no loss");
             return Err(Status::failed_precondition("cp-1 is needed for a majority; start cp-3"));
         }
         assert_eq!(id, id_of("worker-1"), "a removal uses the id");
@@ -211,7 +212,7 @@ impl Operator for ScriptedOperator {
             after,
             answering: vec!["cp-2".to_owned()],
             silent: vec!["cp-3".to_owned()],
-            loss: if request_force {
+            loss: if request_force && is_worker {
                 "etcd will have no majority".to_owned()
             } else {
                 String::new()

@@ -1,0 +1,86 @@
+//! Commands that can cost etcd its majority, answered on a terminal.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use muster_tests::ctl::binary;
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+
+/// A `musterctl` that waits for an answer.
+struct Question {
+    terminal: Child,
+    output: PathBuf,
+}
+
+impl Question {
+    /// Returns a question that states the end of the majority, or does not. Declines others: a slow member counts as silent.
+    fn with(cluster: &LabCluster, line: &str, ends_majority: bool) -> Result<Self> {
+        eventually(&format!("the expected question of `{line}`"), || {
+            let question = Self::of(cluster, line)?;
+            let shown = fs::read_to_string(&question.output)?;
+            if shown.contains("[y/N]") && shown.contains("will have no majority") == ends_majority {
+                return Ok(question);
+            }
+            bail!(question.answer("n", 1)?)
+        })
+    }
+
+    fn of(cluster: &LabCluster, line: &str) -> Result<Self> {
+        let (home, endpoint) = (cluster.operator.dir(), cluster.node("cp-1").host.ip());
+        let output = home.join(format!("{}.log", line.replace(' ', "_")));
+        let mut command = cluster.operator.command("script");
+        command.args(["-qec", &format!("\"$CTL\" {line} --endpoint {endpoint}"), "/dev/null"]);
+        command.env("CTL", binary("musterctl")?).env("SHELL", "/bin/sh");
+        command.env("MUSTER_CONFIG", home.join("contexts"));
+        let mut terminal = command.stdin(Stdio::piped()).stdout(File::create(&output)?).spawn()?;
+        eventually(&format!("the question of `{line}`"), || {
+            let shown = fs::read_to_string(&output)?;
+            ensure!(shown.contains("[y/N]") || terminal.try_wait()?.is_some(), "{shown}");
+            Ok(())
+        })?;
+        Ok(Self { terminal, output })
+    }
+
+    /// Types a line, and checks the exit code. Returns all that was shown.
+    fn answer(mut self, line: &str, code: i32) -> Result<String> {
+        let mut keyboard = self.terminal.stdin.take().context("no input")?;
+        writeln!(keyboard, "{line}")?;
+        let status = self.terminal.wait()?;
+        let shown = fs::read_to_string(self.output)?;
+        ensure!(status.code() == Some(code), "{status}: {shown}");
+        Ok(shown)
+    }
+}
+
+/// The bug: a member that failed while the question was open made a harmless command end the majority.
+#[test]
+fn etcd_loses_its_majority_only_if_that_was_stated() {
+    scenario("confirmations", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        cluster.etcd_put("kept", "yes")?;
+        let removal = Question::with(&cluster, "node remove cp-3 --force", false)?;
+        let stop = Question::with(&cluster, "service stop etcd -n cp-3", false)?;
+        eventually("the stop", || {
+            Question::of(&cluster, "service stop etcd -n cp-2")?.answer("y", 0)
+        })?;
+        let loss = "etcd will have no majority until the return of cp-2;";
+        cluster.until_shown("node remove cp-3 --force --dry-run -o json", loss)?;
+        for question in [removal, stop] {
+            let shown = question.answer("y", 1)?;
+            ensure!(shown.contains("the cluster has changed since the question"), "{shown}");
+        }
+
+        Question::with(&cluster, "node remove cp-3 --force", true)?.answer("y", 0)?;
+        eventually("the start", || cluster.run("service start etcd -n cp-2")?.success())?;
+        cluster.until_healthy()?;
+        let members = cluster.run("etcd members")?.success()?;
+        ensure!(!members.contains("cp-3"), "{members}");
+        ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
+        Ok(())
+    });
+}
