@@ -22,7 +22,7 @@ const LIMIT: Duration = Duration::from_mins(15);
 /// Rest before memory is read.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// Target for the anonymous memory of a worker, in MiB. The rest of its resident memory is its program.
+/// Target for the resident memory of a worker, in MiB.
 const TARGET: f64 = 24.0;
 
 pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
@@ -76,8 +76,8 @@ fn measure(bench: &mut BenchRun, cluster: &LabCluster, size: &str) -> Result<()>
     let measurement = |kind: &str, value: f64| {
         Measurement::one((format!("{size}: {kind} memory"), "musterd, worker"), "MiB", value, 1)
     };
-    bench.report.add(measurement("resident", memory.resident));
-    let anonymous = measurement("anonymous", memory.anonymous);
-    bench.report.add(anonymous.at_most(TARGET, format!("at most {TARGET} MiB")));
+    let resident = measurement("resident", memory.resident);
+    bench.report.add(resident.at_most(TARGET, format!("at most {TARGET} MiB")));
+    bench.report.add(measurement("anonymous", memory.anonymous));
     Ok(())
 }
