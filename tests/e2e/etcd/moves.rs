@@ -10,7 +10,7 @@ use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::dns::TestDnsServer;
-use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, report, scenario};
 use serde_json::json;
 
 const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
@@ -73,13 +73,15 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         clients.until_more_writes(SOME)?;
 
         change_addresses(&mut cluster, &known, &[("cp-1", second), ("cp-2", first)])?;
+        let swapped = Instant::now();
         members[0].assert_followed(&cluster, second, HEALTHY)?;
         members[1].assert_followed(&cluster, first, HEALTHY)?;
         cluster.until_healthy()?;
+        report(format_args!("healthy {:.1?} after a swap of addresses", swapped.elapsed()));
         cluster.kill("cp-3")?;
         clients.until_more_writes(SOME)?;
 
-        let new = [201, 202, 203].map(|last| Ipv4Addr::new(10, 77, 0, last));
+        let new = [201, 202, 203].map(|last| Ipv4Addr::new(10, 78, 0, last));
         change_addresses(&mut cluster, &known, &[("cp-1", new[0]), ("cp-3", new[2])])?;
         cluster.kill("cp-1")?;
         cluster.kill("cp-2")?;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::wait::always;
-use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, eventually, report, scenario, until};
 use serde_json::Value;
 
 const HOUR: i32 = 3_600;
@@ -58,10 +58,11 @@ fn a_cluster_born_while_all_clocks_were_ahead_recovers() {
             create_token(&cluster, "cp-1").map_err(|e| e.to_string())
         })?;
         set_clocks(&cluster, 0)?;
+        let corrected = Instant::now();
         cluster.until_healthy()?;
-        until("the token to expire within the hour", HEALTHY, || {
-            expire_soon(&cluster, &[&token]).map_err(|e| format!("{e:#}"))
-        })
+        eventually("the token to expire within the hour", || expire_soon(&cluster, &[&token]))?;
+        report(format_args!("healthy {:.1?} after the clocks were corrected", corrected.elapsed()));
+        Ok(())
     });
 }
 

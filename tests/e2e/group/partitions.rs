@@ -271,9 +271,15 @@ fn a_port_that_is_blocked_in_one_direction_is_named_with_both_nodes() {
 fn a_path_that_loses_large_packets_is_named_with_its_direction_and_size() {
     scenario("mtu-hole", |lab| {
         let cluster = healthy(lab, &ClusterPlan::of(3))?;
-        lab.lose_above(&cluster.node("cp-1").host, &cluster.node("cp-2").host, 1400)?;
-        let expected = "large packets from cp-1 to cp-2 are lost; those of 1400 bytes arrive";
-        for asked in ["cp-1", "cp-3"] {
+        let status = cluster.run("etcd status -o json")?.json()?;
+        let mut members = status["members"].as_array().context("no members")?.clone();
+        members.sort_by_key(|member| member["leader"] == true);
+        let names: Vec<_> = members.iter().filter_map(|member| member["node"].as_str()).collect();
+        let [from, witness, leader]: [&str; 3] = names.as_slice().try_into()?;
+        lab.lose_above(&cluster.node(from).host, &cluster.node(leader).host, 1400)?;
+        let expected =
+            &format!("large packets from {from} to {leader} are lost; those of 1400 bytes arrive");
+        for asked in [from, witness] {
             until(&format!("{asked} to report: {expected}"), HEALTHY, || {
                 let found = findings(&cluster, asked)?;
                 let name = "large packets reach every control-plane node";

@@ -326,6 +326,19 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
         ensure!(status.code() == Some(78) && !log.contains("task exited"), "{status}: {log}");
+
+        // As a new machine, it is not admitted.
+        let plan =
+            eventually("the plan", || cluster.run("node remove cp-3 --dry-run -o json")?.json())?;
+        let id = plan["id"].as_str().context("no id")?;
+        eventually("the removal", || cluster.ctl(&["node", "remove", id, "--yes"])?.success())?;
+        std::fs::remove_dir_all(cluster.node("cp-3").host.dir().join("state"))?;
+        cluster.start("cp-3")?;
+        let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
+        let status = process.wait_exit(HEALTHY)?;
+        let log = std::fs::read_to_string(process.log())?;
+        let reason = "this node cannot join: the cluster uses feature level 5";
+        ensure!(status.code() == Some(78) && log.contains(reason), "{status}: {log}");
         Ok(())
     });
 }

@@ -300,7 +300,7 @@ fn the_sessions_of_a_member_do_not_grow_with_the_cluster() {
     assert!((0..members).all(|index| s.sessions(index) <= 32));
     s.kill(7);
     let took = s.until(20 * SECOND, GossipSimulation::converged).expect("noticed");
-    assert!(took <= 6 * SECOND, "{took:?}");
+    assert!(took <= 4 * SECOND, "{took:?}");
     assert_eq!(downs(&mut s), members as u64 - 1, "once by each, no other member");
 }
 

@@ -1,8 +1,8 @@
 //! A founder is killed at a step of the birth and returns at once or never, with or without a spare
 //! machine.
 
-use anyhow::{Context as _, Result, bail};
-use muster_tests::{ClusterPlan, scenario};
+use anyhow::{Context as _, Result, bail, ensure};
+use muster_tests::{ClusterPlan, DiscoveryMethod, eventually, scenario};
 
 use super::founders::{FailPointNotReached, Founders};
 use super::matrix::{
@@ -145,5 +145,28 @@ fn a_machine_killed_as_it_joins_returns_and_is_a_member() {
             founders.all_healthy()?;
             Ok(Ok(()))
         });
+    });
+}
+
+/// The bug: a founder that had never had a leader dialled only the addresses in the birth record.
+#[test]
+fn founders_that_move_before_their_first_leader_find_each_other() {
+    scenario("born-and-moved", |lab| {
+        let mut founders =
+            Founders::plan(lab, &ClusterPlan::of(3).discovery(DiscoveryMethod::Mdns))?;
+        let names = ["cp-1", "cp-2", "cp-3"];
+        founders.start_armed(&names, "birth.persist.born.after:stop")?;
+        // The last one has no peer left that could tell it.
+        eventually("two founders to store the birth", || {
+            let born = founders.cluster_ids_on_disk()?;
+            ensure!(born.len() >= 2, "{born:?}");
+            Ok(())
+        })?;
+        for (name, last) in names.into_iter().zip(201..) {
+            founders.cluster.kill(name)?;
+            founders.cluster.node_mut(name).host.change_address([10, 78, 0, last].into())?;
+        }
+        founders.cluster.start_all()?;
+        founders.all_healthy()
     });
 }
