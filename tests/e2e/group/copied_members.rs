@@ -15,6 +15,8 @@ fn check_copy(member: &str, copy: &str) {
         cluster.until_members("four members", |members| {
             members["members"].as_array().is_some_and(|list| list.len() == 4)
         })?;
+        // The worker is listed before it has stored its membership, and is ready only afterwards.
+        cluster.until_healthy()?;
         cluster.stop(member)?;
         let state = |name: &str| cluster.node(name).host.dir().join("state").display().to_string();
         run("cp", &["-aT", &state(member), &state(copy)])?;
