@@ -284,7 +284,11 @@ pub(crate) fn answer_shell(out: &mut dyn Write) -> bool {
 /// Runs the given command to its end.
 pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(StartError::Runtime)?.block_on(run_command(cli, out))
+    let runtime = runtime.map_err(StartError::Runtime)?;
+    let result = runtime.block_on(run_command(cli, out));
+    // The lookup of a name that is no longer needed may still block a thread.
+    runtime.shutdown_background();
+    result
 }
 
 async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {

@@ -15,6 +15,7 @@ use super::classify::{NextStep, classify};
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
+use super::stagger::first_success;
 use super::{bootstrap, trust};
 use crate::context::{ClusterContext, ContextError};
 
@@ -190,20 +191,15 @@ impl ApiClient {
     ) -> Result<R, CallError> {
         let mut attempts = Vec::new();
         let mut retry_later = None;
-        let mut endpoints = self.endpoints_to_try().into_iter();
+        let mut endpoints = self.endpoints_to_try();
         loop {
             let mut session = match self.session.take() {
                 Some(session) => session,
                 // The other endpoints are not tried, so they are not reported as silent.
                 None if Instant::now() >= deadline && !attempts.is_empty() => break,
-                None => match endpoints.next() {
-                    Some(endpoint) => match self.open(&endpoint, deadline).await? {
-                        Ok(session) => session,
-                        Err(attempt) => {
-                            attempts.push(attempt);
-                            continue;
-                        }
-                    },
+                None if endpoints.is_empty() => break,
+                None => match self.open(&mut endpoints, &mut attempts, deadline).await? {
+                    Some(session) => session,
                     None => break,
                 },
             };
@@ -227,6 +223,9 @@ impl ApiClient {
                 }
             }
         }
+        // The same failures must give the same error, whichever ended first.
+        let order = self.endpoints_to_try();
+        attempts.sort_by_key(|attempt| order.iter().position(|one| *one == attempt.endpoint));
         let given = !self.endpoints.is_empty();
         Err(retry_later.unwrap_or_else(|| CallError::unreachable(what, kind, attempts, given)))
     }
@@ -248,13 +247,14 @@ impl ApiClient {
         endpoints
     }
 
-    /// Opens a session with one endpoint. Pins the trust anchor first if there is none. The outer
-    /// error ends the call; after the inner one the next endpoint is tried.
+    /// Opens a session with the first of `endpoints` that answers, and removes those with a result.
+    /// Pins the trust anchor first if there is none.
     async fn open(
         &mut self,
-        endpoint: &str,
+        endpoints: &mut Vec<String>,
+        attempts: &mut Vec<FailedAttempt>,
         deadline: Instant,
-    ) -> Result<Result<Session, FailedAttempt>, CallError> {
+    ) -> Result<Option<Session>, CallError> {
         // First, so that a key that cannot be used is reported before anything is sent.
         let identity = self.context.identity()?;
         if self.context.anchor()?.is_none() {
@@ -263,20 +263,17 @@ impl ApiClient {
             self.context.pin(&anchor)?;
         }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
-        let mut opened = Session::open(endpoint, &identity, &anchor, deadline).await;
-        match &mut opened {
-            Ok(session) if session.has_cross_certificate => {
-                timeout_at(
-                    deadline,
-                    Box::pin(trust::follow_rotation(session, &self.context, &anchor)),
-                )
-                .await
-                .ok();
+        let mut opened = first_success(endpoints, attempts, deadline, async |endpoint| {
+            let mut opened = Session::open(endpoint, &identity, &anchor, deadline).await;
+            if let Err(attempt) = &mut opened {
+                trust::name_other_cluster(attempt, &self.context, deadline).await;
             }
-            Ok(_) => {}
-            Err(attempt) => {
-                Box::pin(trust::name_other_cluster(attempt, &self.context, deadline)).await;
-            }
+            opened
+        })
+        .await;
+        if let Some(session) = opened.as_mut().filter(|session| session.has_cross_certificate) {
+            let followed = Box::pin(trust::follow_rotation(session, &self.context, &anchor));
+            timeout_at(deadline, followed).await.ok();
         }
         Ok(opened)
     }

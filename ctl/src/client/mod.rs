@@ -12,6 +12,7 @@ mod nodes;
 mod requests;
 mod selector;
 mod session;
+mod stagger;
 mod trust;
 
 pub(crate) use self::api::{ApiClient, CALL_TIMEOUT};

@@ -23,10 +23,11 @@ use tower::service_fn;
 
 use super::endpoint::resolve;
 use super::error::{AttemptFailureKind, FailedAttempt};
+use super::stagger::first_success;
 use crate::clock;
 use crate::context::TrustAnchor;
 
-/// Timeout of the connection to one address. The next address is tried only after it.
+/// Timeout of the connection to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time to wait for the server's first bytes before ours are sent.
@@ -89,43 +90,28 @@ impl Session {
         deadline: Instant,
     ) -> Result<Self, FailedAttempt> {
         let attempt = |failure, why| FailedAttempt { endpoint: endpoint.to_owned(), why, failure };
-        let mut attempts = Vec::new();
-        for &address in addresses {
-            let mut has_cross_certificate = false;
-            let channel = match connect(address, identity, anchor, deadline).await {
-                Ok(stream) => {
-                    has_cross_certificate =
-                        stream.get_ref().1.peer_certificates().is_some_and(|chain| chain.len() > 1);
-                    channel(stream).await
-                }
-                Err(error) => Err(error),
-            };
-            match channel {
-                Ok(channel) => {
-                    let client = grpc_client(channel);
-                    return Ok(Self {
-                        client,
-                        endpoint: endpoint.to_owned(),
-                        has_cross_certificate,
-                    });
-                }
-                Err(SessionError::Failed(why)) => {
-                    attempts.push(attempt(AttemptFailureKind::NoAnswer, why));
-                }
-                Err(SessionError::Closed) => {
-                    attempts.push(attempt(AttemptFailureKind::Closed, CLOSED.to_owned()));
-                }
-                Err(SessionError::Untrusted(why)) => {
-                    attempts.push(attempt(AttemptFailureKind::Untrusted, why));
-                }
-                Err(SessionError::UnknownKey) => {
-                    let why = "it does not know this operator's key; another operator can compare \
-                               `musterctl operator list` with your `musterctl operator keygen`";
-                    attempts.push(attempt(AttemptFailureKind::Rejected, why.to_owned()));
-                }
-            }
+        let open = async |address: &SocketAddr| {
+            let stream = connect(*address, identity, anchor, deadline).await?;
+            let has_cross_certificate =
+                stream.get_ref().1.peer_certificates().is_some_and(|chain| chain.len() > 1);
+            let client = grpc_client(channel(stream).await?);
+            Ok(Self { client, endpoint: endpoint.to_owned(), has_cross_certificate })
+        };
+        let (mut addresses, mut errors) = (addresses.to_vec(), Vec::new());
+        if let Some(session) = first_success(&mut addresses, &mut errors, deadline, open).await {
+            return Ok(session);
         }
-        let best = attempts.into_iter().max_by_key(|attempt| attempt.failure);
+        let attempts = errors.into_iter().map(|error| match error {
+            SessionError::Failed(why) => attempt(AttemptFailureKind::NoAnswer, why),
+            SessionError::Closed => attempt(AttemptFailureKind::Closed, CLOSED.to_owned()),
+            SessionError::Untrusted(why) => attempt(AttemptFailureKind::Untrusted, why),
+            SessionError::UnknownKey => {
+                let why = "it does not know this operator's key; another operator can compare \
+                           `musterctl operator list` with your `musterctl operator keygen`";
+                attempt(AttemptFailureKind::Rejected, why.to_owned())
+            }
+        });
+        let best = attempts.max_by_key(|attempt| attempt.failure);
         Err(best
             .unwrap_or_else(|| attempt(AttemptFailureKind::NoAnswer, "has no address".to_owned())))
     }

@@ -49,6 +49,18 @@ fn any_node_that_answers_will_do() {
     assert!(begun.elapsed() < Duration::from_secs(2), "a closed port was waited for");
 }
 
+/// Regression: five silent endpoints used the whole timeout.
+#[test]
+fn silent_endpoints_do_not_hide_one_that_answers() {
+    let user = TestUser::new();
+    let node = MockNode::start(&user.init());
+    let silent = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut endpoints: Vec<_> = silent.iter().map(|one| one.local_addr().unwrap()).collect();
+    endpoints.push(node.address);
+    let output = user.run_at(&endpoints, &["members"]);
+    assert_eq!(output.code, 0, "{output:?}");
+}
+
 #[test]
 fn before_birth_every_node_says_what_it_waits_for() {
     let user = TestUser::new();

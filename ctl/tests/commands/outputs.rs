@@ -106,12 +106,12 @@ fn a_deadline_within_a_check_leaves_the_last_verdict() {
         assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
     }
 
-    // A silent endpoint takes all the time, so the check never reaches the node.
+    // The check passes a silent endpoint, and the error names the node that is slow.
     cluster.script(|script| script.health_left = Some(0));
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
     let output = user.run_at(&[address, node.address], &wait);
-    assert!(output.err.contains(&format!("{address}: ")), "{output:?}");
+    assert!(output.err.contains(&format!("{}: ", node.address)), "{output:?}");
     assert!(output.failure(3).contains("the check has not finished"), "{output:?}");
 }
 
