@@ -96,6 +96,10 @@ fn a_node_that_does_not_return_keeps_the_others_running() {
             "{plan}"
         );
         cluster.ctl(&["node", "can-go", "cp-2"])?.success()?;
+        cluster.run("node can-go")?.success()?;
+        // The bug: it approved a majority of the control plane.
+        let both = cluster.run("node can-go cp-1 cp-2")?;
+        ensure!(both.code == Some(1) && both.out.contains("one at a time"), "{both:?}");
 
         // The node must still have the slot when it is killed.
         cluster.ctl(&["restart", "--settle", "3s", "--deadline", "15s"])?.success()?;

@@ -15,9 +15,9 @@ use crate::output::{Printer, Render, or_dash, table};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl node can-go cp-2          exit code 0 if it can, 1 with the reasons if not\n  \
-    musterctl node can-go               all nodes")]
+    musterctl node can-go               all nodes, each alone")]
 pub(crate) struct CanGo {
-    /// Names or node ids; all nodes if none is given
+    /// Names or node ids of nodes that go together; without any, each node is checked alone
     #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
     names: Vec<String>,
 }
@@ -28,6 +28,7 @@ impl CanGo {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        let is_overview = self.names.is_empty();
         let request = CheckDisruptionRequest { nodes: self.names };
         let what = "check if the nodes can be taken down";
         let CheckDisruptionReply { nodes } = api
@@ -39,6 +40,9 @@ impl CanGo {
         let needed: Vec<_> =
             nodes.iter().filter(|node| !node.can_go).map(|node| node.name.clone()).collect();
         out.show_before_verdict(&DisruptionCheck { nodes })?;
+        if is_overview {
+            out.note("Each answer holds only while the other nodes stay up.");
+        }
         if needed.is_empty() { Ok(()) } else { Err(NeededError { nodes: needed }.into()) }
     }
 }

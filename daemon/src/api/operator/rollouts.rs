@@ -181,11 +181,16 @@ impl OperatorContext {
         let state = self.current().await?;
         let nodes = select(&state, &request.nodes, "all").map_err(refusal_status)?;
         let observed = self.observe(&state, None, nodes.clone()).await?;
+        // Named nodes may be taken down together. Without names, each answer stands alone.
+        let mut named = state.control_plane_ids();
+        named.retain(|node| !request.nodes.is_empty() && nodes.contains(node));
         let nodes = nodes.iter().map(|node| {
             let slot = state.check_slot(node).err().map(|refusal| refusal.message);
+            let together = (named.len() > 1 && named.contains(node))
+                .then(|| "control-plane nodes go one at a time, so name only one".to_owned());
             let others = obstacles(&state, &observed, node, (SettleTime(Duration::ZERO), false));
             let (name, obstacles) =
-                (state.name_or_id(node), slot.into_iter().chain(others).collect());
+                (state.name_or_id(node), slot.into_iter().chain(together).chain(others).collect());
             wire::check_disruption_reply::Node { name, obstacles }
         });
         Ok(wire::CheckDisruptionReply { nodes: nodes.collect() })
