@@ -77,7 +77,8 @@ impl Logs {
             printer.add(out, node, &text)
         })
         .await;
-        printer.finish(out)?;
-        shown
+        let finished = printer.finish(out);
+        shown?;
+        Ok(finished?)
     }
 }

@@ -102,7 +102,7 @@ fn target(text: &str) -> Result<Target, String> {
 enum ProbeError {
     #[error("{host} has no port to probe\ntry: {host}:PORT, --mtu or --dns")]
     NoPort { host: String },
-    #[error("{host} has not answered {}", nodes.join(", "))]
+    #[error("the probe of {host} failed on {}", nodes.join(", "))]
     NoAnswer { host: String, nodes: Vec<String> },
 }
 
@@ -158,7 +158,7 @@ async fn run(
     let mut is_answered: BTreeMap<String, bool> = BTreeMap::new();
     show_streams(opened, what, out, |out, node, reply: ProbeReply| {
         *is_answered.entry(node.to_owned()).or_default() |= reply.outcome() == Outcome::Answered;
-        out.item(&ReplyView::of(node, kind, reply))
+        Printer::ignore_closed_pipe(out.item(&ReplyView::of(node, kind, reply)))
     })
     .await?;
     let nodes: Vec<_> =

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio_stream::{StreamExt as _, StreamMap};
 use tonic::Streaming;
 
-use super::answers::failure_of;
+use super::answers::{failure_of, verdict};
 use super::failure::CommandFailure;
 use crate::client::{CallError, NodeAnswers};
 use crate::output::{Printer, Render, print_notice};
@@ -34,8 +34,12 @@ pub(crate) async fn show_streams<T>(
     while let Some((node, item)) = streams.next().await {
         match item {
             Ok(item) => {
-                show(out, &node, item)?;
-                out.flush()?;
+                let shown = show(out, &node, item);
+                // `show` decides if a closed pipe ends the command.
+                let shown = shown.and_then(|()| Printer::ignore_closed_pipe(out.flush()));
+                if shown.is_err() {
+                    return verdict(shown, failure_of(failures, total), out);
+                }
             }
             Err(status) => {
                 let error = CallError::of_stream(what, &node, &status);

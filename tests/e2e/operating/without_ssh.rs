@@ -30,8 +30,27 @@ fn an_operator_looks_inside_every_node_without_ssh() {
         a_followed_log_has_every_line_once(&cluster)?;
         a_flood_of_output_costs_no_memory_and_stops_no_call(&cluster)?;
         files_are_read_by_name_and_secrets_are_audited(&cluster)?;
-        a_node_that_is_down_does_not_hide_the_others(&mut cluster)
+        a_node_that_is_down_does_not_hide_the_others(&mut cluster)?;
+        a_closed_pipe_hides_no_failure(&cluster)
     });
+}
+
+/// The bug: the exit code was 0. One node must be down.
+fn a_closed_pipe_hides_no_failure(cluster: &LabCluster) -> Result<()> {
+    let endpoint = cluster.node("cp-1").host.address().to_string();
+    for (line, code) in [
+        ("probe 127.0.0.1:1", 1),
+        ("ping 127.0.0.1 --count 1", 0),
+        ("logs musterd -n all", 4),
+        ("logs musterd -f -n cp-1", 0),
+    ] {
+        let mut command = cluster.operator.command(binary("musterctl")?);
+        command.args(line.split(' ')).args(["-e", &endpoint, "--context"]).arg(cluster.context());
+        let (_, closed) = std::io::pipe()?;
+        let output = command.stdout(closed).output()?;
+        ensure!(output.status.code() == Some(code), "{line}: {output:?}");
+    }
+    Ok(())
 }
 
 fn list<'a>(answer: &'a Value, field: &str) -> &'a [Value] {
