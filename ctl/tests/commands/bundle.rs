@@ -1,6 +1,7 @@
 //! `debug bundle`: a part that is missing is named, and does not stop it.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use crate::support::{MockNode, TestUser, mode};
 
@@ -42,4 +43,25 @@ fn a_bundle_has_what_answers_and_names_what_does_not() {
     let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let output = user.run_at(&[node.address], &[&encrypted[..], &[key]].concat());
     assert!(output.err.contains(".tar.gz.age ("), "{output:?}");
+    assert!(output.err.contains("It is incomplete: "), "{output:?}");
+}
+
+/// Regression: without a majority, the calls that need a leader used all the time.
+#[test]
+fn a_call_that_waits_does_not_hold_back_the_other_files() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    cluster.script(|script| script.never_answered = Some("show_pki".to_owned()));
+    let line = ["debug", "bundle", "--timeout", "5m", "-e", &node.address.to_string()];
+    let mut bundle = user.command(&line).spawn().unwrap();
+    let is_asked =
+        || cluster.received.lock().unwrap().calls.iter().any(|call| call == "list_audit");
+    let begun = Instant::now();
+    while !is_asked() && begun.elapsed() < Duration::from_secs(30) {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    bundle.kill().unwrap();
+    bundle.wait().unwrap();
+    assert!(is_asked());
 }

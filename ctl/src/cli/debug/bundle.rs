@@ -79,7 +79,7 @@ impl Bundle {
         pending.write(&bytes)?;
         pending.commit()?;
         let nodes = members.into_iter().map(|member| member.name).collect();
-        Ok(out.show(&Written { file, bytes: bytes.len() as u64, nodes, failed })?)
+        Ok(out.show(&Written { file, bytes: bytes.len() as u64, nodes, failed, missing })?)
     }
 }
 
@@ -134,14 +134,15 @@ async fn collect(
 ) -> Result<(), CommandFailure> {
     progress.update("cluster", "collecting");
     let mut first = String::new();
-    for (item, captured) in run_items(api, SUMMARY.iter(), run).await {
+    for (item, captured) in run_items(api, SUMMARY.iter(), SUMMARY.len(), run).await {
         let failure = captured.failure.as_ref().map(|failure| format!("{}\n", chain(failure)));
         let text = clean(&captured.output.into_text());
         let failure = failure.unwrap_or_default();
         writeln!(first, "$ musterctl {}\n{text}{failure}", item.line).expect("memory takes it");
     }
     bundle.archive.add("summary.txt", &first)?;
-    for (item, captured) in run_items(api, CLUSTER.iter(), run).await {
+    // Without a majority, each call that needs a leader waits. It must not use the time of the others.
+    for (item, captured) in run_items(api, CLUSTER.iter(), CLUSTER.len(), run).await {
         bundle.add(item.name, captured)?;
     }
     progress.update("cluster", "collected");
@@ -172,20 +173,20 @@ async fn of_node(
     let items = || NODE.iter().filter(move |item| is_control_plane || !item.is_of_control_plane);
     let mut api = api.clone();
     api.select_node(member.name.clone());
-    let found = run_items(&api, items(), run).await;
+    let found = run_items(&api, items(), 1, run).await;
     if !is_control_plane || found.first().and_then(|(_, captured)| unreachable(captured)).is_none()
     {
         return found;
     }
     api.use_endpoint(member.address.clone());
-    let direct = run_items(&api, items(), run).await;
+    let direct = run_items(&api, items(), 1, run).await;
     let is_better = direct.first().is_some_and(|(_, captured)| unreachable(captured).is_none());
     if is_better { direct } else { found }
 }
 
 /// The time limit ended the collection.
 #[derive(Debug, thiserror::Error)]
-#[error("not collected within {} s, nor the files after it", TIME_LIMIT.as_secs())]
+#[error("not collected within {} s", TIME_LIMIT.as_secs())]
 struct TooSlow;
 
 impl CommandError for TooSlow {
@@ -194,23 +195,25 @@ impl CommandError for TooSlow {
     }
 }
 
-/// Runs commands one after the other, or only the first if no node answers it.
+/// Runs the first command and, if a node answers it, the others, `at_once` at a time.
 async fn run_items(
     api: &ApiClient,
     items: impl Iterator<Item = &'static Item>,
+    at_once: usize,
     run: CommandRunner,
 ) -> Vec<(&'static Item, CapturedOutput)> {
     let deadline = Instant::now() + TIME_LIMIT;
-    let mut outputs = Vec::new();
-    for item in items {
-        let captured = timeout_at(deadline, run(item.line, item.format, api.clone())).await;
-        let is_late = captured.is_err();
-        let captured = captured.unwrap_or_else(|_| CapturedOutput::failed(TooSlow.into()));
-        let is_silent = outputs.is_empty() && unreachable(&captured).is_some();
-        outputs.push((item, captured));
-        if is_late || is_silent {
-            break;
+    let mut runs = items.map(|item| async move {
+        if Instant::now() >= deadline {
+            return (item, CapturedOutput::failed(TooSlow.into()));
         }
+        let captured = timeout_at(deadline, run(item.line, item.format, api.clone())).await;
+        (item, captured.unwrap_or_else(|_| CapturedOutput::failed(TooSlow.into())))
+    });
+    let Some(first) = runs.next() else { return Vec::new() };
+    let mut outputs = vec![first.await];
+    if unreachable(&outputs[0].1).is_none() {
+        outputs.extend(futures::stream::iter(runs).buffered(at_once).collect::<Vec<_>>().await);
     }
     outputs
 }
@@ -227,11 +230,13 @@ struct Written {
     bytes: u64,
     nodes: Vec<String>,
     failed: Vec<FailedNode>,
+    /// Files whose command failed, each with the reason.
+    missing: Vec<String>,
 }
 
 impl Render for Written {
     fn prose(&self) -> String {
-        let Self { file, bytes, nodes, failed } = self;
+        let Self { file, bytes, nodes, failed, missing } = self;
         let mut lines = vec![format!(
             "Wrote {} ({}): the cluster, and {} of {}.",
             file.display(),
@@ -240,6 +245,9 @@ impl Render for Written {
             counted(nodes.len(), "node")
         )];
         lines.extend(failed.iter().map(|one| format!("{} is missing: {}", one.node, one.reason)));
+        if !missing.is_empty() {
+            lines.push(format!("It is incomplete: {} failed.", counted(missing.len(), "command")));
+        }
         lines.push("It has no secrets; its README.txt lists what was left out.".to_owned());
         lines.join("\n")
     }
