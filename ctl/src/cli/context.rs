@@ -10,6 +10,7 @@ use super::failure::CommandFailure;
 use super::{candidates, parse};
 use crate::client::parse_endpoint;
 use crate::context::{ClusterContext, ContextError, ContextStore};
+use crate::local::ClusterRecord;
 use crate::output::{Printer, Render, or_dash, print_notice, table};
 
 /// Manage the clusters known to this user
@@ -110,6 +111,12 @@ impl ContextCommand {
             }
             Self::Remove { name, yes } => {
                 let directory = store.existing_directory(&name)?;
+                // A copy, a damaged context, or one whose cluster is gone, can be removed.
+                let local = store.open(Some(&name)).ok().and_then(|known| known.description.local);
+                let record = local.and_then(|local| ClusterRecord::read(&local).ok());
+                if record.is_some_and(|record| record.name == name) {
+                    return Err(ContextError::Local { name }.into());
+                }
                 let reason = format!("the context {name} holds an operator key");
                 let question = format!(
                     "{reason}. Delete {}? Without a copy of the key, or another operator's, the \

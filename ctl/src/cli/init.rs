@@ -16,7 +16,7 @@ use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use crate::context::{ContextError, ContextFile, ContextStore, new_files};
 use crate::files::{self, FileError};
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, print_notice};
 
 pub(crate) const NODE_FILE: &str = "node.yaml";
 
@@ -75,13 +75,25 @@ pub(crate) enum InitError {
     File(#[from] FileError),
     #[error(transparent)]
     Context(#[from] ContextError),
-    #[error("the given options do not make a valid configuration")]
-    Config(#[from] ConfigError),
+    #[error("the given options do not make a valid configuration:\n{}", problems(.0))]
+    Config(ConfigError),
+}
+
+/// Lists the problems without line numbers, because the file is never written.
+fn problems(error: &ConfigError) -> String {
+    let lines = error.problems.iter().map(|one| match one.path.as_str() {
+        "" => one.message.clone(),
+        path => format!("{path}: {}", one.message),
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 impl CommandError for InitError {
     fn exit_code(&self) -> ExitCode {
-        ExitCode::Failed
+        match self {
+            Self::Config(_) => ExitCode::Usage,
+            Self::File(_) | Self::Context(_) => ExitCode::Failed,
+        }
     }
 }
 
@@ -194,7 +206,8 @@ impl InitOptions {
         plan.template.founders = founders;
         plan.template.static_peers = fixed;
         let config = directory.join(NODE_FILE);
-        let mut all: Vec<_> = documents(&plan)?
+        let mut all: Vec<_> = documents(&plan)
+            .map_err(InitError::Config)?
             .into_iter()
             .map(|(name, text)| (directory.join(name), text))
             .collect();
@@ -218,6 +231,13 @@ impl InitOptions {
             all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect();
         files::create_all(&borrowed)?;
         let previous = if added.is_some() { store.set_current(name)? } else { None };
+        if no_mdns && control_planes > 1 && plan.template.static_peers.is_empty() {
+            print_notice(&format!(
+                "with --no-mdns and without --static, the nodes cannot find each other\n\
+                 try: add addresses or DNS names to machine.discovery in {} before you copy it",
+                config.display()
+            ));
+        }
         Ok(InitView {
             cluster_name: name.to_owned(),
             control_planes,

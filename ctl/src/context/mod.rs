@@ -62,16 +62,18 @@ pub(crate) enum ContextError {
     Name(String),
     #[error(
         "context {0} already exists\n\
-         try: another name (--name), or `musterctl context rename {0} NEW`"
+         try: another name, or `musterctl context rename {0} NEW`"
     )]
     AlreadyExists(String),
     #[error("context {0} already exists\ntry: a name that `musterctl context list` does not show")]
     NewNameTaken(String),
     #[error(
         "the context {name} belongs to the local cluster of the same name, which finds it by that name\n\
-         nothing was changed"
+         nothing was changed; `musterctl cluster destroy {name}` removes both"
     )]
     Local { name: String },
+    #[error("{} has no operator key\ntry: --key FILE, with the file of `musterctl operator keygen`", .0.display())]
+    NoKey(PathBuf),
     #[error("no home directory\ntry: set MUSTER_CONFIG to the directory of the contexts")]
     NoHome,
     #[error(transparent)]

@@ -149,6 +149,9 @@ impl ContextStore {
         key: Option<&Path>,
     ) -> Result<(), ContextError> {
         self.unused_directory(name)?;
+        if key.is_none() && matches!(from.directory.join(KEY).try_exists(), Ok(false)) {
+            return Err(ContextError::NoKey(from.directory.clone()));
+        }
         let key = key.map_or_else(|| from.directory.join(KEY), Path::to_owned);
         // A key that cannot be used is reported before anything is written.
         let identity = super::read_identity(&key)?;

@@ -203,3 +203,25 @@ fn a_first_contact_that_cannot_be_recorded_says_what_to_do() {
     assert!(error.contains("cannot record the first contact in "), "{error}");
     assert!(error.contains("try: copy the directory") && !error.contains(".musterctl-"), "{error}");
 }
+
+#[test]
+fn init_warns_if_the_nodes_cannot_find_each_other() {
+    for (more, warns) in
+        [(&[][..], true), (&["--static", "10.0.0.1"], false), (&["--control-planes", "1"], false)]
+    {
+        let output = TestUser::new().run(&[&["init", "demo", "--no-mdns"], more].concat());
+        assert_eq!(output.failure(0).contains("cannot find each other"), warns, "{output:?}");
+    }
+}
+
+#[test]
+fn an_error_names_only_files_and_options_that_exist() {
+    let user = TestUser::new();
+    let output = user.run(&["init", "demo", "--founder", "cp-1"]);
+    assert!(output.failure(2).contains("\ncluster.founders: "), "{output:?}");
+    assert_eq!(user.run(&["init", "demo"]).code, 0);
+    assert!(!user.run(&["init", "demo"]).failure(1).contains("--name"));
+    std::fs::remove_file(user.path("demo/operator.key")).unwrap();
+    let output = user.run(&["context", "add", "./demo", "--name", "other"]);
+    assert!(output.failure(78).contains("try: --key FILE"), "{output:?}");
+}

@@ -64,6 +64,11 @@ fn a_local_cluster_is_stopped_and_started_by_its_name() {
     assert!(user.path("c/cluster.yaml").exists());
     let ended = create.wait_with_output().unwrap();
     assert_eq!(ended.status.code(), Some(3), "{}", String::from_utf8_lossy(&ended.stderr));
+    // Regression: no command found the cluster afterwards.
+    let removed = user.run(&["context", "remove", "demo", "--yes"]);
+    assert!(removed.failure(78).contains("musterctl cluster destroy demo"), "{removed:?}");
+    assert_eq!(user.run(&["context", "add", "config/contexts/demo", "--name", "copy"]).code, 0);
+    assert_eq!(user.run(&["context", "remove", "copy", "--yes"]).code, 0);
     assert_eq!(user.run(&["cluster", "stop", "-o", "json"]).json()["stopped"], 0);
 
     // It does not become healthy either, so its processes are stopped again.

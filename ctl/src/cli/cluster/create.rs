@@ -123,7 +123,7 @@ impl Create {
         let nodes = plan_nodes(block, control_planes, workers);
         let record = ClusterRecord::new(name, block, nodes, machines);
         let plan = plan_cluster(&record, control_planes, etcd);
-        let document = plan.document().map_err(InitError::from)?;
+        let document = plan.document().map_err(InitError::Config)?;
         if let Some(machines) = &record.kubernetes {
             machines.check_node(programs, &document, block.control_plane(1))?;
         }
