@@ -48,6 +48,9 @@ pub(crate) fn confirm(yes: bool, reason: &str, question: &str) -> Result<(), Con
     let mut answer = String::new();
     // An error, like the end of the input, is no confirmation.
     stdin.read_line(&mut answer).ok();
+    if !answer.ends_with('\n') {
+        writeln!(stderr).ok();
+    }
     if is_yes(&answer) { Ok(()) } else { Err(ConfirmError::Declined) }
 }
 

@@ -128,7 +128,7 @@ impl Health {
                 }
                 Err(CallError::NoCluster { nodes, .. }) => {
                     for node in nodes {
-                        progress.update(&node.name, &node.waiting_for);
+                        progress.update(&node.name, &format!("waits for {}", node.waiting_for));
                     }
                 }
                 Err(error) => {
@@ -285,7 +285,7 @@ impl HealthView {
     /// Counts the failed checks.
     fn summary(&self) -> String {
         let failed = self.checks.iter().filter(|check| !check.passed).count();
-        format!("not healthy: {failed} of {} checks failed", self.checks.len())
+        format!("not healthy: {failed} of {} checks did not pass", self.checks.len())
     }
 
     /// Key of the failed checks: their names and the `members` that they mention. The rest of the
@@ -359,7 +359,7 @@ mod tests {
             view.failed_checks(),
             "not healthy: etcd: cp-2 does not answer; alarms: unknown: no answer"
         );
-        assert_eq!(view.summary(), "not healthy: 2 of 3 checks failed");
+        assert_eq!(view.summary(), "not healthy: 2 of 3 checks did not pass");
         insta::assert_snapshot!(all_formats(&view));
         assert!(HealthView::from(reply(true)).healthy);
         assert!(!HealthView::from(HealthReply::default()).healthy);

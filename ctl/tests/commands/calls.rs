@@ -217,7 +217,7 @@ fn ill_health_has_its_own_exit_code_and_a_complete_answer() {
     let node = MockNode::start(&cluster);
     cluster.script(|script| script.unhealthy = true);
     let output = user.run_at(&[node.address], &["health", "-o", "json"]);
-    assert!(output.failure(3).contains("not healthy: 1 of 2 checks failed"), "{output:?}");
+    assert!(output.failure(3).contains("not healthy: 1 of 2 checks did not pass"), "{output:?}");
     let answer: serde_json::Value = serde_json::from_str(&output.out).unwrap();
     assert_eq!(
         (&answer["healthy"], &answer["checks"][1]["passed"]),
@@ -236,7 +236,7 @@ fn health_fails_until_the_expected_members_have_joined() {
     let output = user.run_at(&[node.address], &["health", "--wait", "--members", "3"]);
     assert_eq!(output.code, 0, "{output:?}");
     let output = user.run_at(&[node.address], &["health", "--members", "4"]);
-    assert!(output.failure(3).contains("not healthy: 1 of 3 checks failed"), "{output:?}");
+    assert!(output.failure(3).contains("not healthy: 1 of 3 checks did not pass"), "{output:?}");
     assert!(output.out.contains("3 of 4"), "{output:?}");
 }
 

@@ -232,9 +232,10 @@ async fn check_cluster(
     exited: &[&LocalClusterNode],
 ) -> Result<(), Vec<Problem>> {
     let problems_of = |error: CallError| match error {
-        CallError::NoCluster { nodes, .. } => {
-            nodes.into_iter().map(|node| Problem::of(node.name, node.waiting_for)).collect()
-        }
+        CallError::NoCluster { nodes, .. } => nodes
+            .into_iter()
+            .map(|node| Problem::of(node.name, format!("waits for {}", node.waiting_for)))
+            .collect(),
         error => {
             let change_key = error.change_key();
             vec![Problem { change_key, ..Problem::of("cluster", summary(&error)) }]

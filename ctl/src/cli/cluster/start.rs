@@ -66,6 +66,9 @@ struct StartView {
 impl Render for StartView {
     fn prose(&self) -> String {
         let Self { name, nodes, started, .. } = self;
-        format!("The cluster {name} is healthy: {started} of {} started.", counted(nodes, "node"))
+        format!(
+            "The cluster {name} is healthy. {started} of {} had to be started.",
+            counted(nodes, "node")
+        )
     }
 }

@@ -100,11 +100,20 @@ impl Render for AlarmsView {
         if self.alarms.is_empty() {
             return "No alarms.".to_owned();
         }
-        let Some(member) = self.corrupt_member() else { return String::new() };
-        format!(
-            "CORRUPT: the data of {member} differ from the other members'. Replace that member, or \
-             accept its data as they are: `musterctl etcd alarms --disarm-corrupt {member}`"
-        )
+        let corrupt = self.corrupt_member().map(|member| {
+            format!(
+                "CORRUPT: the data of {member} differ from the other members'. Replace that member, or \
+                 accept its data as they are: `musterctl etcd alarms --disarm-corrupt {member}`"
+            )
+        });
+        let mut advice = Vec::from_iter(corrupt.as_deref());
+        if self.alarms.iter().any(|alarm| alarm.alarm == "NOSPACE" && !alarm.disarmed) {
+            advice.push(
+                "NOSPACE: etcd takes no new data. Delete keys, compact, and run `musterctl etcd defrag` \
+                 for each member, then `musterctl etcd alarms --disarm`",
+            );
+        }
+        advice.join("\n")
     }
 }
 
@@ -123,6 +132,8 @@ mod tests {
         };
         let (member_id, alarm) = ("abc".to_owned(), "CORRUPT".to_owned());
         let corrupt = EtcdAlarm { member_id, alarm, ..EtcdAlarm::default() };
+        let alarms = vec![EtcdAlarm { disarmed: false, ..full.clone() }.into()];
+        assert!(AlarmsView { disarmed: false, alarms }.prose().contains("etcd defrag"));
         let alarms = vec![full.into(), corrupt.into()];
         insta::assert_snapshot!(all_formats(&AlarmsView { disarmed: true, alarms }));
         assert_eq!(AlarmsView { disarmed: false, alarms: Vec::new() }.prose(), "No alarms.");

@@ -132,8 +132,6 @@ impl OutputFiles {
     }
 
     fn environment(&self, endpoints: &[String]) -> String {
-        let quoted =
-            |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
         let mut text = String::from("# For a shell: `. etcdctl.env`, then etcdctl.\n");
         for (name, value) in [
             ("ETCDCTL_API", "3".to_owned()),
@@ -163,9 +161,14 @@ impl Render for Written {
              endpoint health --cluster",
             self.expires.clone().unwrap_or_else(|| "further notice".to_owned()),
             self.directory.display(),
-            self.environment.display()
+            quoted(&self.environment)
         )
     }
+}
+
+/// Returns a path as one word of a shell.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
