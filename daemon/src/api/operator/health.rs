@@ -335,6 +335,9 @@ fn copied_identities(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> V
     let mut findings = BTreeMap::new();
     for copied in nodes.iter().flat_map(|node| &node.copied_identities) {
         let Ok(id) = NodeId::try_from(copied.node.as_slice()) else { continue };
+        if state.is_removed(&id) {
+            continue;
+        }
         findings.entry(id).or_insert_with(|| {
             format!(
                 "two machines have the identity of {}: {}; on the copy, stop musterd, move the state \
@@ -372,11 +375,21 @@ fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::{TestReplica, report};
+    use muster_state::fixtures::{TestReplica, id, remove, report};
     use muster_state::{Command, StateCheckpoint};
     use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 
     use super::*;
+
+    #[test]
+    fn the_copy_of_a_removed_node_is_not_reported() {
+        let mut replica = TestReplica::founded(3);
+        let copy = wire::CopiedIdentity { node: id(3).as_bytes().to_vec(), addresses: Vec::new() };
+        let nodes = [wire::NodeStatusReply { copied_identities: vec![copy], ..Default::default() }];
+        assert_eq!(copied_identities(&replica.state, &nodes).len(), 1);
+        replica.run(remove(3));
+        assert!(copied_identities(&replica.state, &nodes).is_empty());
+    }
 
     /// The bug: only the first problem of a node was named.
     #[test]

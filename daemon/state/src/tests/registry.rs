@@ -163,3 +163,14 @@ fn lost_report(number: u8) -> Command {
     });
     Command::Report(lost)
 }
+
+/// The bug: a repeated `node remove` suggested a healthy node.
+#[test]
+fn the_name_of_a_removed_node_is_no_typo() {
+    let mut replica = TestReplica::founded(3);
+    replica.run(remove(3));
+    assert_eq!(
+        replica.state.find("node-3").unwrap_err().message,
+        "no member has the name or node id \"node-3\"; it was removed"
+    );
+}
