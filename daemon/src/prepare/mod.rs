@@ -193,6 +193,19 @@ fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
     StateDir::check(path).map_err(StartupBlocker::Fatal)
 }
 
+/// Checks that this user can write to the state directory, or create it.
+fn check_writable(path: &Path) -> Result<(), FatalError> {
+    let existing = path.ancestors().find(|above| above.exists()).unwrap_or(path);
+    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
+        let error = std::io::Error::from(error);
+        let problem = format!(
+            "cannot write to {}: {error}; give another with --state-dir",
+            existing.display()
+        );
+        FatalError::state(path, problem, &error)
+    })
+}
+
 fn check_authorities(config: &NodeConfig) -> Result<(), StartupBlocker> {
     imported_authorities::check(config, clock::now_millis()).map_err(|(section, error)| {
         let (why, remedy) =
@@ -284,6 +297,7 @@ impl CheckedStartup {
         if !problems.is_empty() {
             self.log_swap();
         }
+        problems.extend(check_writable(&self.state_dir).err());
         if problems.len() > 1 {
             let lines: Vec<_> = problems.iter().map(FatalError::operator_message).collect();
             return Err(FatalError::Machine(lines.join("\n")));

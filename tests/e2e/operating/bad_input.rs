@@ -162,6 +162,17 @@ fn an_unfit_state_directory_is_refused() -> Result<()> {
     )
 }
 
+/// The bug: the check passed, and the start failed.
+#[test]
+fn the_check_finds_a_state_directory_that_cannot_be_created() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    mode(&machine.path(""), 0o500)?;
+    let mut check = Command::new("setpriv");
+    check.args(["--bounding-set=-dac_override", "--inh-caps=-all"]).arg(binary("musterd")?);
+    check.args(machine.arguments()).arg("--check");
+    machine.assert_refused_with(&mut check, &["cannot write to", "--state-dir"])
+}
+
 /// Fails unless the log has a line with all of `words`.
 fn has_logged(machine: &LoopbackMachine, words: &[&str]) -> Result<()> {
     let log = fs::read_to_string(machine.log())?;
