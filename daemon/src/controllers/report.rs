@@ -53,7 +53,14 @@ pub async fn run(group: RaftGroup, mut own: StatusReader, stop: CancellationToke
         };
         let is_member = state.member(&report.node).is_some();
         if is_member && !report.addresses.is_empty() && state.would_change(&report) {
-            info!(addresses = ?report.addresses, etcd = ?report.etcd, "proposing a report");
+            let etcd = report.etcd.as_ref();
+            info!(
+                addresses = ?report.addresses,
+                etcd_generation = etcd.map(|etcd| display(etcd.generation)),
+                etcd_data = etcd.map(|etcd| debug(etcd.data)),
+                etcd_version = etcd.map(|etcd| display(&etcd.version)),
+                "proposing a report"
+            );
             let proposed = group.propose(Command::Report(report));
             match stop.run_until_cancelled(proposed).await {
                 None => return,

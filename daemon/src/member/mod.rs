@@ -3,12 +3,13 @@
 
 mod control_plane;
 mod gossip;
+mod logged_reasons;
 mod worker;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use muster_formation::planner::without_address_count;
 use muster_formation::{self, FormationOutcome};
@@ -151,13 +152,12 @@ impl MemberRuntime {
         let mut candidate = formation.candidate();
         let (formed, closing) = (formation.formed(), self.close_operators());
         tokio::pin!(formed, closing);
-        let mut logged = String::new();
+        let mut logged = logged_reasons::LoggedReasons::new();
         loop {
             let words = candidate.borrow_and_update().waiting_for.clone();
             let sources = self.failing_sources();
             let reason = format!("{}{sources}", without_address_count(&words));
-            let is_news = reason != logged;
-            logged = reason;
+            let is_news = logged.insert(reason, Instant::now());
             let waiting_for = Some(words).filter(|words| !words.is_empty());
             let waiting_for = waiting_for.map(|words| words + &sources);
             self.status.set_waiting_for(waiting_for.clone());

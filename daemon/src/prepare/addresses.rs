@@ -226,8 +226,8 @@ pub(super) fn choose(
         };
         StartupBlocker::Awaited(format!(
             "an address that other nodes can reach{over}: this machine has only local, floating and deprecated \
-             ones and those of containers, or none in machine.network.subnets; configure one, or \
-             give --address"
+             ones and those of containers, or none in machine.network.subnets; configure one, \
+             connect a link that has no carrier, or give --address"
         ))
     })?;
     let bind = match (given, local) {

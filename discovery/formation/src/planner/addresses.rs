@@ -222,11 +222,16 @@ impl FormationPlanner {
 
     /// Failures of the addresses that do not answer, for `musterctl status`.
     pub fn unreachable_addresses(&self) -> String {
+        // mDNS names the link-local IPv6 address of a neighbour too, which an IPv4 node cannot dial.
+        let is_ipv4 = self.own.candidate.addresses.iter().all(SocketAddr::is_ipv4);
+        let is_unused = |address: &SocketAddr| {
+            is_ipv4 && matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local())
+        };
         let silent: Vec<_> = self
             .addresses
-            .values()
-            .filter(|entry| entry.node.is_none())
-            .filter_map(|entry| entry.failure.as_deref())
+            .iter()
+            .filter(|(address, entry)| entry.node.is_none() && !is_unused(address))
+            .filter_map(|(_, entry)| entry.failure.as_deref())
             .collect();
         describe_failures(&silent)
     }

@@ -82,3 +82,15 @@ fn a_node_that_was_reset_takes_part_in_no_birth() {
     scenario.planner.own.join_only = Some(crate::planner::JoinOnlyReason::Reset);
     assert!(scenario.planner.birth_obstacle(now).unwrap().contains("was reset"));
 }
+
+/// The bug: `status` showed "invalid remote address" during an ordinary birth by mDNS.
+#[test]
+fn an_ipv4_node_reports_no_failure_of_a_link_local_address() {
+    let Scenario { mut planner, start, .. } = Scenario::of(0, 3);
+    let hints = ["[fe80::1%2]:50000", "[fd00::1]:50000"].map(|hint| hint.parse().unwrap());
+    planner.on_hints(&hints.into(), start);
+    for hint in hints {
+        planner.on_dial_failed(hint, format!("cannot dial {hint}"), start);
+    }
+    assert_eq!(planner.unreachable_addresses(), "; cannot dial [fd00::1]:50000");
+}
