@@ -175,6 +175,8 @@ fn yaml_that_could_expand_or_surprise_is_refused() {
     assert!(problems_in("? [a]\n: b\n").contains("keys are text"));
     assert!(problems_in("machine:\n\ttype: x\n").contains("is not YAML"));
     assert!(problems_in(&" ".repeat(MAX_BYTES + 1)).contains("at most 262144"));
+    assert!(problems_in("a: 1\nb:\u{a0}2\nc: 3\n").contains("line 2 has a no-break space"));
+    assert!(problems_in("a\0:\0 \0b\0").contains("UTF-16"));
     assert!(problems_in("").contains("is empty"));
     assert!(problems_in("hello").contains("is not a mapping"));
 }

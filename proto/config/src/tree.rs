@@ -226,12 +226,25 @@ pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
             Ok((event, span)) => builder.on_event(event, span, problems)?,
             Err(error) => {
                 let line = error.marker().line().max(1);
-                problems.add(line, "", format!("is not YAML: {}", error.info()));
+                problems.add(
+                    line,
+                    "",
+                    format!("is not YAML: {}{}", error.info(), invisible_cause(text)),
+                );
                 return None;
             }
         }
     }
     Some(builder.root.unwrap_or_else(|| YamlNode::null(1)))
+}
+
+/// Names a probable cause of a syntax error that an editor does not show. Empty if there is none.
+fn invisible_cause(text: &str) -> String {
+    if text.contains('\0') {
+        return "; it has NUL bytes, as UTF-16 does: save it as UTF-8".to_owned();
+    }
+    let found = text.lines().position(|line| line.contains('\u{a0}'));
+    found.map_or_else(String::new, |at| format!("; line {} has a no-break space (U+00A0)", at + 1))
 }
 
 /// A list or mapping that is not complete yet.
