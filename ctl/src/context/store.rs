@@ -158,6 +158,8 @@ impl ContextStore {
         self.pin_current()?;
         let directory = self.create_directory(name)?;
         let mut description = from.description.clone();
+        // A local cluster has one context, of its own name. A copy only gives access.
+        description.local.take_if(|_| name != from.description.cluster_name);
         for endpoint in endpoints {
             if !description.endpoints.contains(endpoint) {
                 description.endpoints.push(endpoint.clone());
@@ -409,6 +411,19 @@ mod tests {
         assert_eq!(copy.description.endpoints, ["127.0.0.1", "10.0.0.1"]);
         assert_eq!(copy.identity().unwrap().public_key(), by_path.identity().unwrap().public_key());
         assert_eq!(copy.token().unwrap().unwrap().id(), by_path.token().unwrap().unwrap().id());
+    }
+
+    /// Regression: the refusal named `cluster destroy` with the name of the copy, which destroyed the cluster.
+    #[test]
+    fn the_copy_of_a_local_context_can_be_renamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(dir.path());
+        put(&store, "demo");
+        let mut original = store.open(None).unwrap();
+        original.update(|description| description.local = Some("/srv/demo".into())).unwrap();
+        store.add(&original, "copy", &[], None).unwrap();
+        store.rename("copy", "other").unwrap();
+        assert!(matches!(store.rename("demo", "new"), Err(ContextError::Local { .. })));
     }
 
     #[test]
