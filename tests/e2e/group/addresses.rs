@@ -270,6 +270,10 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         until_own_entry(&cluster, "cp-3", votes_in_raft)?;
         cluster.until_shown("status -n cp-3 -o json", "after cp-2")?;
         cluster.kill("cp-3")?;
+        // After this restart no node has ever seen cp-3, so it is not known to be down.
+        ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        cluster.start("cp-1")?;
+        cluster.start_with("cp-2", &learner.config, &[])?;
 
         let new = ["cp-4", "cp-5"];
         new.iter().try_for_each(|name| cluster.start(name))?;
