@@ -194,6 +194,9 @@ impl EtcdParts {
         });
         let follow = peers::run(group.clone(), handle.clone(), status.reader(), stop.clone());
         tasks.spawn("etcd-peers", follow);
+        let check =
+            peers::check_histories(group.clone(), handle.history_checks(), stop_etcd.clone());
+        tasks.spawn("etcd-histories", check);
         let unit = EtcdUnitController {
             group: group.clone(),
             binary,

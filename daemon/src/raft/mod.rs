@@ -12,6 +12,7 @@ mod feature_level;
 mod group;
 mod handover;
 mod health;
+mod history;
 mod membership;
 mod network;
 mod pre_vote;

@@ -294,6 +294,9 @@ impl RaftNetwork<TypeConfig> for PeerClient {
             closed = cancel => Err(StreamingError::Closed(closed)),
             answer = timeout(option.hard_ttl(), client.install_snapshot(pieces)) => {
                 let answer = answer.map_err(|elapsed| lost(&elapsed))?;
+                if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
+                    self.acknowledgements.send_modify(|known| known.on_conflict(vote, self.target));
+                }
                 let body = answer.map_err(|status| lost(&status))?.into_inner().body;
                 let answer: Result<SnapshotResponse<NodeId>, Fatal<NodeId>> =
                     decode(&body, "answer").map_err(|status| lost(&status))?;

@@ -55,11 +55,16 @@ impl RaftGroup {
         Ok(Some(encode(&Ok::<_, Fatal<NodeId>>(SnapshotResponse::new(known)))))
     }
 
-    /// Installs a snapshot.
-    pub(crate) async fn receive_snapshot(&self, header: SnapshotHeader, body: Bytes) -> Vec<u8> {
+    /// Installs a snapshot, unless it is of another history.
+    pub(crate) async fn receive_snapshot(
+        &self,
+        header: SnapshotHeader,
+        body: Bytes,
+    ) -> Result<Vec<u8>, Status> {
         let SnapshotHeader { vote, meta, feature_level } = header;
+        self.check_snapshot_body(&vote, &body)?;
         let body = SnapshotBody { feature_level, state: body };
         let snapshot = RaftSnapshot { meta, snapshot: Box::new(body) };
-        encode(&self.raft.install_full_snapshot(vote, snapshot).await)
+        Ok(encode(&self.raft.install_full_snapshot(vote, snapshot).await))
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use muster_messages::node::RaftMessage;
-use muster_state::Command;
+use muster_state::{ClusterState, Command};
 use muster_types::{NodeId, UnixMillis};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
@@ -17,7 +17,7 @@ use tonic::Status;
 use tracing::warn;
 
 use super::acknowledgements::Acknowledgements;
-use super::codec::encode;
+use super::codec::{decode, encode};
 use super::group::{LogConflict, RaftGroup};
 use super::types::TypeConfig;
 
@@ -28,8 +28,9 @@ const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// etcd compares only terms and indices, so it takes entries of either history.
-const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running, so etcd on any node may have a mix of both histories\n\
-    whichever nodes continue, only an earlier snapshot of etcd is free of that: see `--restore-etcd` in `musterd --help`";
+const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running; musterd cannot always keep it apart from the others\n\
+    so etcd on any node may have a mix of both histories\n\
+    whichever nodes continue, only an earlier snapshot of etcd is certainly free of that: see `--restore-etcd` in `musterd --help`";
 
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
 /// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any
@@ -168,6 +169,18 @@ impl RaftGroup {
             Some(known) => Err(self.reject_rollback(vote, known.index)),
             None => self.check_log_ids(vote, last),
         }
+    }
+
+    /// Rejects a snapshot whose state lacks a command that this node has applied.
+    pub(super) fn check_snapshot_body(
+        &self,
+        vote: &Vote<NodeId>,
+        body: &[u8],
+    ) -> Result<(), Status> {
+        // Raft itself reports a snapshot that cannot be read.
+        let Ok(state) = decode::<ClusterState>(body, "snapshot") else { return Ok(()) };
+        let missing = state.find_missing(&self.me, &self.state().history_mark(&self.me));
+        missing.map_or(Ok(()), |index| Err(self.reject_rollback(vote, index.0)))
     }
 
     /// Like [`Self::check_append`], for the ids of entries alone.

@@ -31,6 +31,11 @@ impl Checkpoints {
         self.diverged.remove(node);
     }
 
+    /// The index of the last checkpoint that a member has reported; 0 for none. It never decreases.
+    pub(super) fn reported_index(&self, node: &NodeId) -> LogIndex {
+        self.reported.get(node).map(|checkpoint| checkpoint.index).unwrap_or_default()
+    }
+
     /// Records a member's checkpoint and compares it with the others of the same index.
     fn record(&mut self, node: NodeId, checkpoint: StateCheckpoint, control_planes: usize) {
         self.reported.insert(node, checkpoint);

@@ -24,6 +24,7 @@ pub mod feature_level;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod founding;
+mod history;
 mod image_archives;
 mod kubernetes;
 pub mod limits;

@@ -9,6 +9,7 @@ mod etcd;
 pub(crate) mod events;
 mod feature_level;
 mod founding;
+mod history;
 pub(crate) mod image_archives;
 pub(crate) mod kubernetes;
 mod operators;

@@ -13,8 +13,9 @@ use muster_messages::hello::{
 use muster_messages::node::{
     CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
     DisruptRequest, FetchAuditRequest, FetchConfigRequest, FetchReleaseChunkRequest,
-    ForwardRequest, JoinKubernetesRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
-    RecordEventRequest, ReportRequest, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    ForwardRequest, HistoryMark, JoinKubernetesRequest, ProposeRequest, RaftMessage,
+    ReadIndexRequest, RecordEventRequest, ReportRequest, RequestSlotRequest, SnapshotChunk,
+    WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -37,6 +38,7 @@ const NODE: &[(&str, bool)] = &[
     ("RequestVote", false),
     ("RequestPreVote", false),
     ("InstallSnapshot", false),
+    ("CompareHistory", false),
     ("Propose", false),
     ("ReadIndex", false),
     ("CheckQuorum", false),
@@ -95,6 +97,9 @@ macro_rules! call_node {
         let outcome = match $call {
             "AppendEntries" => {
                 client.append_entries(within(LIMIT, RaftMessage::default())).await.map(drop)
+            }
+            "CompareHistory" => {
+                client.compare_history(within(LIMIT, HistoryMark::default())).await.map(drop)
             }
             "RequestPreVote" => {
                 client.request_pre_vote(within(LIMIT, RaftMessage::default())).await.map(drop)

@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use muster_kit::{bounded, until};
-use muster_state::ClusterState;
+use muster_state::command::MemberReport;
+use muster_state::{ClusterState, Command as StateCommand};
 use muster_storage::{SLED, StoreIdentity, TypeConfig};
 use tokio::time::timeout;
 
@@ -61,6 +62,32 @@ async fn write_after_images(lab: &mut Lab, elections: usize) -> Test {
     }
     lab.group(2).catch_up().await?;
     Ok(())
+}
+
+/// Takes a checkpoint and reports it, as every node does after a change of the state.
+async fn report_checkpoint(lab: &Lab, at: usize) -> Test {
+    let group = lab.group(at);
+    group.propose(StateCommand::Checkpoint).await?.into_result()?;
+    let checkpoint = group.catch_up().await?.checkpoint();
+    let StateCommand::Report(report) = lab.numbered_write(0) else { unreachable!() };
+    let (node, addresses) = (lab.id(at), vec![lab.nodes[at].plan.address]);
+    let report = MemberReport { node, addresses, checkpoint, ..report };
+    group.propose(StateCommand::Report(report)).await?.into_result()?;
+    // A node stores what it has applied with its next write.
+    for _ in 0..3 {
+        group.propose(StateCommand::Barrier).await?.into_result()?;
+        group.catch_up().await?;
+    }
+    Ok(())
+}
+
+/// Gives the logs of the first two nodes later terms, so that they do not elect the third.
+async fn raise_terms(lab: &mut Lab) {
+    for _ in 0..4 {
+        let leader = lab.leader_among(&[0, 1]).await;
+        kill(lab, leader).await;
+        lab.restart(leader).await;
+    }
 }
 
 /// Starts killed nodes from their images. They write once.
@@ -128,6 +155,7 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
         "{error}"
     );
     assert_eq!(lab.number(&group.state()), Some(9), "it keeps its own data");
+    assert_only_third_conflicts(&lab).await;
     Ok(())
 }
 
@@ -136,12 +164,7 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
 async fn a_node_takes_no_snapshot_from_a_leader_that_it_has_rejected() -> Test {
     let mut lab = Lab::founded(LabOptions { snapshot_every: 60, ..LabOptions::default() }).await;
     restore_majority(&mut lab, 1).await?;
-    // With later terms in their logs, the others do not elect the third node.
-    for _ in 0..4 {
-        let leader = lab.leader_among(&[0, 1]).await;
-        kill(&mut lab, leader).await;
-        lab.restart(leader).await;
-    }
+    raise_terms(&mut lab).await;
     lab.group(0).propose(lab.numbered_write(101)).await?.into_result()?;
     lab.restart(2).await;
     until_conflict(&lab, 2).await;
@@ -155,6 +178,37 @@ async fn a_node_takes_no_snapshot_from_a_leader_that_it_has_rejected() -> Test {
     assert!(error.starts_with("cannot follow n"), "{error}");
     assert_eq!(lab.number(&lab.group(2).state()), Some(9), "it keeps its own data");
     Ok(())
+}
+
+/// The bug: the others had purged every entry that the node could compare, and a snapshot replaced its data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_notices_restored_disks_by_a_snapshot_alone() -> Test {
+    let mut lab = Lab::founded(LabOptions { snapshot_every: 60, ..LabOptions::default() }).await;
+    write_after_images(&mut lab, 1).await?;
+    report_checkpoint(&lab, 2).await?;
+    kill_all(&mut lab).await;
+    restore(&mut lab, &[0, 1]).await?;
+    raise_terms(&mut lab).await;
+    for number in 101..250 {
+        lab.group(0).propose(lab.numbered_write(number)).await?.into_result()?;
+    }
+    lab.restart(2).await;
+    let error = bounded("the third node notices", lab.group(2).wait_for_rollback()).await;
+    assert!(error.starts_with("cannot follow n"), "{error}");
+    assert_eq!(lab.number(&lab.group(2).state()), Some(9), "it keeps its own data");
+    assert_only_third_conflicts(&lab).await;
+    Ok(())
+}
+
+/// Compares the histories of each pair, in both directions.
+async fn assert_only_third_conflicts(lab: &Lab) {
+    for from in 0..3 {
+        for to in lab.others(from) {
+            let compare = async || lab.group(from).conflicts_with(lab.id(to)).await.ok();
+            let conflicts = until("the other node answers", compare).await;
+            assert_eq!(conflicts, from == 2 || to == 2, "{from} asks {to}");
+        }
+    }
 }
 
 /// The third node has the newest log, so it may be elected. Then both others stopped, and the cluster was

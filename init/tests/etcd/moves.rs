@@ -31,7 +31,9 @@ fn place(
         let host = peer.host().context("a URL of Muster")?;
         (node.spec.peer, node.spec.client) = (*address, *client);
         node.spec.credentials = cluster.authority.credentials(&[host.ip(), address.ip()])?;
-        routes.members.insert(host, EtcdPeerRoute { name: peer.name.clone(), address: *address });
+        routes
+            .members
+            .insert(host, EtcdPeerRoute { name: peer.name.clone(), address: *address, node: None });
     }
     for node in nodes {
         let source = Some(node.spec.peer.ip());

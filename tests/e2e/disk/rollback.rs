@@ -45,21 +45,25 @@ fn the_same_holds_if_the_others_have_written_more_since() {
     check("restored-and-ahead", 12);
 }
 
-/// Its etcd meets the restored ones before the node can stop it. The bug: nothing warned of that.
+/// The bug: its etcd met the restored ones before the node could stop it, and took their entries.
 #[test]
 fn a_node_that_has_kept_running_stops_and_warns_of_the_data_of_etcd() {
     scenario("restored-while-running", |lab| {
         let mut cluster = with_older_images(lab)?;
         let [first, second, third] = ["cp-1", "cp-2", "cp-3"].map(|name| &cluster.node(name).host);
         lab.partition(&[first, second, &cluster.operator], &[third])?;
-        restore_majority(&mut cluster, 1)?;
+        restore_majority(&mut cluster, 12)?;
         lab.heal()?;
         let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
         ensure!(status.code() == Some(78), "{status}: {log}");
         ensure!(log.contains("this node has the newer data") && log.contains(MIXED), "{log}");
-        until_it_writes(&cluster, "cp-2", "without cp-3")
+        until_it_writes(&cluster, "cp-2", "without cp-3")?;
+        let value = cluster.etcd_get("kept")?;
+        ensure!(value == "restored", "etcd of the majority has the value {value}");
+        let marker = disks(&cluster, "cp-3").0.join("newer-data");
+        continues_alone(&mut cluster, &marker)
     });
 }
 

@@ -10,7 +10,7 @@ use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
-    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
     JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply, ProposeReply, ProposeRequest,
     RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
     ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
@@ -46,6 +46,13 @@ impl Node for EchoService {
     /// Never replies.
     async fn request_vote(&self, _: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         std::future::pending().await
+    }
+
+    async fn compare_history(
+        &self,
+        _: Request<HistoryMark>,
+    ) -> Result<Response<HistoryMark>, Status> {
+        Ok(Response::new(HistoryMark::default()))
     }
 
     async fn request_pre_vote(

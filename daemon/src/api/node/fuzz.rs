@@ -6,8 +6,8 @@ use std::path::Path;
 use futures::FutureExt as _;
 use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_messages::node::{
-    CheckProofRequest, DisruptRequest, ForwardRequest, ProposeReply, ProposeRequest, RaftMessage,
-    ReadIndexReply, RecordEventRequest, ReportRequest, SnapshotChunk,
+    CheckProofRequest, DisruptRequest, ForwardRequest, HistoryMark, ProposeReply, ProposeRequest,
+    RaftMessage, ReadIndexReply, RecordEventRequest, ReportRequest, SnapshotChunk,
 };
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::{NodeId, OperatorKey, PublicKey};
@@ -21,6 +21,7 @@ use crate::raft::codec::{SnapshotHeader, decode, encode};
 use crate::releases::NodeReleases;
 use crate::status::StatusWriter;
 use crate::unit_orders::UnitOrders;
+use muster_state::fixtures::{TestReplica, id};
 use muster_state::{ClusterState, Command, CommandOutcome, EtcdReport, ObservedEvent};
 
 /// Memory bound. serde reserves 1 MiB for a declared length, once for each level of nesting.
@@ -57,10 +58,12 @@ fn node_request() {
         kind(4, forward.encode_to_vec()),
         kind(5, ProposeReply::default().encode_to_vec()),
         kind(7, wrong_proof().encode_to_vec()),
+        kind(10, HistoryMark { index: 1, audit_index: 1, ..Default::default() }.encode_to_vec()),
         kind(9, event.encode_to_vec()),
         kind(8, DisruptRequest { rollout: 1, instance: 7, ..Default::default() }.encode_to_vec()),
     ];
-    target("node_request").seeds(seeds).memory(RESERVED, 64).run(|bytes| {
+    let founded = TestReplica::founded(1).state;
+    target("node_request").seeds(seeds).memory(RESERVED, 64).run(move |bytes| {
         let Some((kind, body)) = bytes.split_first() else { return refused("empty input") };
         macro_rules! read {
             ($kind:ty, |$message:ident| $look:expr) => {
@@ -77,7 +80,7 @@ fn node_request() {
                 }
             };
         }
-        match kind % 10 {
+        match kind % 11 {
             0 => read!(RaftMessage, |message| drop(decode::<Vote<NodeId>>(&message.body, "vote"))),
             1 => read!(SnapshotChunk, |piece| {
                 drop(decode::<SnapshotHeader>(&piece.header, "header"));
@@ -103,6 +106,10 @@ fn node_request() {
             9 => read!(RecordEventRequest, |request| {
                 let record = super::parse_event(NodeId::default(), &request);
                 assert!(record.ok().is_none_or(|record| record.event != ObservedEvent::NodeDown));
+            }),
+            10 => read!(HistoryMark, |mark| {
+                let is_ahead = mark.index > founded.history_mark(&id(1)).index;
+                assert!(founded.find_missing(&id(1), &mark).is_none() || !is_ahead);
             }),
             _ => read!(DisruptRequest, |disrupt| disrupted(disrupt)),
         }

@@ -20,7 +20,7 @@ use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
-    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
     JoinKubernetesReply, JoinKubernetesRequest, NotLeader, PreVoteReply, ProposeReply,
     ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
     RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
@@ -204,7 +204,15 @@ impl Node for NodeService {
             }
             body.extend_from_slice(&piece.body);
         }
-        Ok(reply(group.receive_snapshot(header, body.freeze()).await))
+        Ok(reply(group.receive_snapshot(header, body.freeze()).await?))
+    }
+
+    async fn compare_history(
+        &self,
+        request: Request<HistoryMark>,
+    ) -> Result<Response<HistoryMark>, Status> {
+        let (group, peer) = (self.raft(&request).await?, RpcCaller::of(&request)?.node_id);
+        group.receive_history_mark(&peer, request.get_ref()).await.map(Response::new)
     }
 
     async fn propose(

@@ -4,7 +4,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::client::EtcdTlsError;
 use super::dir::EtcdDirError;
-use super::peer_relay::{EtcdPeerRoutes, PeerRelay};
+use super::peer_relay::{EtcdPeerRoutes, HistoryChecks, PeerRelay};
 use super::spec::EtcdSpec;
 use super::status::EtcdStatus;
 use crate::logs::ProcessLog;
@@ -44,6 +44,11 @@ impl EtcdUnit {
     /// Sets the addresses of the members. Restarts nothing.
     pub fn set_peers(&self, routes: EtcdPeerRoutes) {
         self.peers.set_routes(routes);
+    }
+
+    /// Returns the checks that connections to other members wait for.
+    pub fn history_checks(&self) -> HistoryChecks {
+        self.peers.checks.clone()
     }
 
     /// Stops etcd; returns once it has exited.

@@ -21,7 +21,7 @@ mod wal;
 pub use binary::{EtcdProgram, InstalledEtcdProgram, LocateError, locate, locate_blocking};
 pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 pub use handle::{EtcdUnit, EtcdUnitError};
-pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes};
+pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes, HistoryChecks};
 pub use spec::{EtcdSpec, EtcdTuning};
 pub use start_check::StartCheckError;
 pub use start_record::{InitialCluster, StartRecord};

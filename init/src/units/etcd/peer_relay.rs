@@ -9,6 +9,7 @@
 //! The relay has a thread of its own: etcd keeps its peers while the rest of the process hangs.
 //! etcd calls no proxy for a loopback address, so tests may use those as peer URLs.
 
+mod history;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -20,8 +21,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::Duration;
 
-use muster_types::NodeName;
 use muster_types::error::chain;
+use muster_types::{NodeId, NodeName};
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -32,6 +33,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
+pub use history::HistoryChecks;
 use request::{MAX_REQUEST, Password, Refusal};
 
 /// Maximum number of connections. etcd has about ten to each other member.
@@ -64,6 +66,8 @@ pub struct EtcdPeerRoutes {
 pub struct EtcdPeerRoute {
     pub name: NodeName,
     pub address: SocketAddr,
+    /// Its node, for [`HistoryChecks`]. Without one, nothing is checked.
+    pub node: Option<NodeId>,
 }
 
 /// Handle to the relay.
@@ -71,6 +75,7 @@ pub struct EtcdPeerRoute {
 pub(super) struct PeerRelay {
     url: String,
     routes: watch::Sender<EtcdPeerRoutes>,
+    pub(super) checks: HistoryChecks,
 }
 
 /// The relay itself.
@@ -78,6 +83,7 @@ pub(super) struct PeerRelayTask {
     listener: std::net::TcpListener,
     password: Password,
     routes: watch::Receiver<EtcdPeerRoutes>,
+    checks: HistoryChecks,
 }
 
 impl PeerRelay {
@@ -88,7 +94,8 @@ impl PeerRelay {
         let password = Password::generate();
         let url = password.url(listener.local_addr()?);
         let (sender, routes) = watch::channel(EtcdPeerRoutes::default());
-        Ok((Self { url, routes: sender }, PeerRelayTask { listener, password, routes }))
+        let task = PeerRelayTask { listener, password, routes, checks: HistoryChecks::default() };
+        Ok((Self { url, routes: sender, checks: task.checks.clone() }, task))
     }
 
     /// Replaces the routes. A connection to a member's former address is closed.
@@ -133,7 +140,7 @@ impl PeerRelayTask {
     }
 
     async fn serve(self, stop: &CancellationToken) {
-        let Self { listener, password, routes } = self;
+        let Self { listener, password, routes, checks } = self;
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
             Err(error) => return error!(error = chain(&error), "cannot listen for etcd"),
@@ -147,8 +154,9 @@ impl PeerRelayTask {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((etcd, _)) => {
                         let (password, routes) = (password.clone(), routes.clone());
+                        let checks = checks.clone();
                         connections.spawn(async move {
-                            if let Err(error) = relay(etcd, &password, routes).await {
+                            if let Err(error) = relay(etcd, &password, routes, &checks).await {
                                 debug!(
                                     error = chain(&error),
                                     "connection to an etcd member failed"
@@ -171,9 +179,10 @@ async fn relay(
     mut etcd: TcpStream,
     password: &Password,
     mut routes: watch::Receiver<EtcdPeerRoutes>,
+    checks: &HistoryChecks,
 ) -> io::Result<()> {
     etcd.set_nodelay(true)?;
-    let (peer, address, mut member) = match connect(&mut etcd, password, &routes).await {
+    let (peer, address, mut member) = match connect(&mut etcd, password, &routes, checks).await {
         Ok(connected) => connected,
         Err(refusal) => {
             debug!(%refusal, "etcd gets no connection to a member");
@@ -183,12 +192,14 @@ async fn relay(
         }
     };
     etcd.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+    let node = routes.borrow().members.get(&peer).and_then(|route| route.node);
     let is_elsewhere = |routes: &EtcdPeerRoutes| {
         routes.members.get(&peer).is_none_or(|now| now.address != address)
     };
     tokio::select! {
         copied = copy_bidirectional(&mut etcd, &mut member) => copied.map(drop),
         _ = routes.wait_for(is_elsewhere) => Ok(()),
+        () = checks.wait_for_conflict(node) => Ok(()),
     }
 }
 
@@ -197,13 +208,22 @@ async fn connect(
     etcd: &mut TcpStream,
     password: &Password,
     routes: &watch::Receiver<EtcdPeerRoutes>,
+    checks: &HistoryChecks,
 ) -> Result<(SocketAddr, SocketAddr, TcpStream), Refusal> {
     let peer = timeout(REQUEST_TIMEOUT, read_request(etcd, password)).await;
     let peer = peer.unwrap_or(Err(Refusal::Malformed))?;
     let EtcdPeerRoutes { source, members } = routes.borrow().clone();
-    let EtcdPeerRoute { name, address } = members.get(&peer).ok_or(Refusal::UnknownPeer)?;
+    let EtcdPeerRoute { name, address, node } = members.get(&peer).ok_or(Refusal::UnknownPeer)?;
     let connected = timeout(DIAL_TIMEOUT, dial(source, *address)).await;
     let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    // After the dial: an earlier answer may be from before the member's restart.
+    if let Some(node) = *node {
+        if connected.is_err() {
+            checks.on_unreachable(node);
+        } else if !checks.allows(node, name).await {
+            return Err(Refusal::OtherHistory(name.clone()));
+        }
+    }
     let unreachable =
         |source| Refusal::Unreachable { name: name.clone(), address: *address, source };
     Ok((peer, *address, connected.map_err(unreachable)?))

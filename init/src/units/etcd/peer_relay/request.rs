@@ -57,6 +57,8 @@ pub(super) enum Refusal {
     Unauthorized,
     #[error("404 no etcd member has this peer URL")]
     UnknownPeer,
+    #[error("409 {0} has another history than this node; see the log of musterd")]
+    OtherHistory(NodeName),
     #[error("502 cannot connect to {name} at {address}: {source}")]
     Unreachable { name: NodeName, address: SocketAddr, source: io::Error },
 }

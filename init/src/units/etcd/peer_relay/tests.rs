@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener as Member, TcpStream as Connection};
 
@@ -27,7 +28,7 @@ impl Relay {
     }
 
     fn set_address(&self, address: SocketAddr) {
-        let route = EtcdPeerRoute { name: "cp-2".parse().unwrap(), address };
+        let route = EtcdPeerRoute { name: "cp-2".parse().unwrap(), address, node: None };
         let members = BTreeMap::from([(PEER.parse().unwrap(), route)]);
         let source = Some(Ipv4Addr::new(127, 0, 0, 9).into());
         self.handle.set_routes(EtcdPeerRoutes { source, members });
@@ -96,4 +97,25 @@ async fn a_refusal_says_why_in_etcds_log() {
     let refused = status(request(PEER, &relay.password));
     let expected = format!("HTTP/1.1 502 cannot connect to cp-2 at {address}: Connection refused");
     assert!(refused.starts_with(&expected), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_member_with_another_history_gets_no_connection_and_loses_those_that_it_has() {
+    let relay = Relay::start().await;
+    let member = Member::bind("127.0.0.1:0").unwrap();
+    relay.set_address(member.local_addr().unwrap());
+    relay.handle.routes.send_modify(|routes| {
+        routes.members.values_mut().next().unwrap().node = Some(NodeId::default());
+    });
+    let (checks, mut owner) = (relay.handle.checks.clone(), JoinSet::new());
+    owner.spawn(async move {
+        for conflicts in [false, true] {
+            checks.answer(checks.next_request(&BTreeSet::new()).await, Some(conflicts));
+        }
+    });
+    let (mut open, status) = relay.ask(&request(PEER, &relay.password));
+    assert_eq!(status, "HTTP/1.1 200 OK");
+    let (_, status) = relay.ask(&request(PEER, &relay.password));
+    assert!(status.starts_with("HTTP/1.1 409 cp-2 has another history"), "{status}");
+    assert_eq!(open.read(&mut [0]).unwrap(), 0);
 }
