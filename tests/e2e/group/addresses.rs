@@ -280,6 +280,11 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         new.iter().try_for_each(|name| until_own_entry(&cluster, name, votes_in_raft))?;
         retire(&mut cluster, "cp-2")?;
         new.iter().try_for_each(|name| until_own_entry(&cluster, name, votes_in_etcd))?;
+        // As a learner, the dead node would have delayed them by its whole turn.
+        let audit = eventually("the audit log", || cluster.ctl_at("cp-4", &["audit"])?.success())?;
+        let was_added =
+            |name| audit.lines().any(|line| line.contains("etcd-added") && line.contains(name));
+        ensure!(was_added("cp-4") && !was_added("cp-3"), "etcd has added other nodes: {audit}");
         retire(&mut cluster, "cp-1")?;
 
         cluster.start("worker-1")?;
