@@ -20,7 +20,7 @@ use crate::wait::until;
 /// Timeout of the final reads once everything is healthy.
 const FINAL_READS_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Additional pause of each client that only accompanies a test. Fifteen of them then make some 70 calls a second.
+/// Additional pause of each client that only accompanies a test. Fifteen of them begin with some 70 calls a second.
 const BACKGROUND_PAUSE_MS: u64 = 140;
 
 /// Running clients.
@@ -84,10 +84,7 @@ impl WorkloadClients {
 
     /// Waits until etcd has acknowledged so many more writes.
     pub fn until_more_writes(&self, more: usize) -> Result<()> {
-        let acknowledged = || {
-            let writes = self.recorder.history().keys.writes;
-            writes.iter().filter(|write| write.acknowledged.is_some()).count()
-        };
+        let acknowledged = || self.recorder.acknowledged_keys();
         let before = acknowledged();
         until("etcd to acknowledge writes", HEALTHY, || match acknowledged() - before {
             found if found >= more => Ok(()),

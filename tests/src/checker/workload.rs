@@ -22,6 +22,10 @@ use super::history::{ClusterIdReport, OperationHistory, ReadOperation, WriteOper
 const PAUSE: Duration = Duration::from_millis(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(250);
 
+/// Number of values from which slowed clients pause a millisecond longer for each further one, and the limit of that.
+const LONG_HISTORY: u64 = 1_000;
+const MAX_HISTORY_PAUSE_MS: u64 = 2_000;
+
 /// Keys of the clients' values in etcd.
 const KEYS: &[u8] = b"/checker/set/";
 const REGISTER: &[u8] = b"/checker/register";
@@ -63,6 +67,24 @@ impl Recorder {
 
     pub(super) fn history(&self) -> OperationHistory {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the number of keys that etcd has acknowledged.
+    pub(super) fn acknowledged_keys(&self) -> usize {
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        history.keys.writes.iter().filter(|write| write.acknowledged.is_some()).count()
+    }
+
+    /// Returns the additional pause after an operation. Zero unless the clients are slowed.
+    ///
+    /// Lists and new tokens cost more as the history grows. At a fixed rate they prolong the test, and so the history.
+    fn extra_pause_after(&self, work: Operation) -> Duration {
+        let mut millis = self.extra_pause.load(Ordering::Relaxed);
+        if millis > 0 && !matches!(work, Operation::WriteEtcd | Operation::ReadMembers) {
+            let excess = self.next.load(Ordering::Relaxed).saturating_sub(LONG_HISTORY);
+            millis += excess.min(MAX_HISTORY_PAUSE_MS);
+        }
+        Duration::from_millis(millis)
     }
 
     /// Last known leader.
@@ -124,7 +146,7 @@ impl Client {
             }
             // Reads grow with the history. At a fixed rate they would take all of a slow machine.
             let pause = (start.elapsed() * 2).clamp(PAUSE, PAUSE_AFTER_FAILURE);
-            let extra = Duration::from_millis(self.recorder.extra_pause.load(Ordering::Relaxed));
+            let extra = self.recorder.extra_pause_after(work);
             sleep(extra + if done.is_ok() { pause } else { PAUSE_AFTER_FAILURE }).await;
         }
     }
