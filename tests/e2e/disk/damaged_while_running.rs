@@ -121,6 +121,7 @@ fn check(cases: &[Case]) {
         cluster.start_all()?;
         cluster.until_healthy()?;
         let clients = WorkloadClients::of(&cluster)?;
+        clients.keep_write_rate();
         let mut untouched = cluster.names();
         for &(file, fault, victim) in cases {
             let leader = leader(&cluster)?;

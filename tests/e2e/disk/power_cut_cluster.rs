@@ -32,9 +32,11 @@ fn nothing_acknowledged_is_lost_if_all_machines_lose_power() {
     scenario("power-cut", |lab| {
         let (mut cluster, disks) = three_nodes_with_disks(lab)?;
         let clients = WorkloadClients::of(&cluster)?;
+        clients.keep_write_rate();
         let mut losses = 0;
         for _ in 0..cuts()? {
             clients.until_more_writes(WRITES)?;
+            clients.until_more_tokens(1)?;
             at_once(&disks, |disk| disk.write_back_some().and_then(|()| disk.write_unsynced()))?;
             at_once(&disks, LabDisk::cut_power)?;
             for name in cluster.names() {

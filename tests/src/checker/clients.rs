@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::access::{ClusterAccess, NodeAddresses};
-use super::history::OperationHistory;
+use super::history::{OperationHistory, WriteOperation};
 use super::workload::{Client, Operation, Recorder};
 use crate::cluster::{HEALTHY, LabCluster};
 use crate::lab::{LabHost, enter_network};
@@ -77,6 +77,11 @@ impl WorkloadClients {
         self.recorder.extra_pause.store(millis, Ordering::Relaxed);
     }
 
+    /// Lets only the reads slow down as the history grows. For faults that must meet recent writes.
+    pub fn keep_write_rate(&self) {
+        self.recorder.keeps_write_rate.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the history so far.
     pub fn history(&self) -> OperationHistory {
         self.recorder.history()
@@ -84,9 +89,23 @@ impl WorkloadClients {
 
     /// Waits until etcd has acknowledged so many more writes.
     pub fn until_more_writes(&self, more: usize) -> Result<()> {
-        let acknowledged = || self.recorder.acknowledged_keys();
+        self.until_more("etcd to acknowledge writes", more, |history| &history.keys.writes)
+    }
+
+    /// Waits until Muster has acknowledged so many more tokens.
+    pub fn until_more_tokens(&self, more: usize) -> Result<()> {
+        self.until_more("Muster to acknowledge tokens", more, |history| &history.tokens.writes)
+    }
+
+    fn until_more(
+        &self,
+        what: &str,
+        more: usize,
+        of: fn(&OperationHistory) -> &[WriteOperation],
+    ) -> Result<()> {
+        let acknowledged = || self.recorder.acknowledged(of);
         let before = acknowledged();
-        until("etcd to acknowledge writes", HEALTHY, || match acknowledged() - before {
+        until(what, HEALTHY, || match acknowledged() - before {
             found if found >= more => Ok(()),
             found => Err(format!("{found} more, {before} before")),
         })

@@ -2,7 +2,7 @@
 //! acknowledgement is not retried, because it may have taken effect.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,8 @@ pub(super) struct Recorder {
     next: AtomicU64,
     /// Milliseconds that each client pauses in addition.
     pub(super) extra_pause: AtomicU64,
+    /// Whether the writers of tokens keep their rate in a long history.
+    pub(super) keeps_write_rate: AtomicBool,
     history: Mutex<OperationHistory>,
     leader: Mutex<Option<String>>,
 }
@@ -47,6 +49,7 @@ impl Recorder {
             start,
             next: AtomicU64::new(1),
             extra_pause: AtomicU64::new(0),
+            keeps_write_rate: AtomicBool::new(false),
             history: Mutex::default(),
             leader: Mutex::default(),
         }
@@ -69,10 +72,10 @@ impl Recorder {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the number of keys that etcd has acknowledged.
-    pub(super) fn acknowledged_keys(&self) -> usize {
+    /// Returns the number of acknowledged writes of one kind.
+    pub(super) fn acknowledged(&self, of: fn(&OperationHistory) -> &[WriteOperation]) -> usize {
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        history.keys.writes.iter().filter(|write| write.acknowledged.is_some()).count()
+        of(&history).iter().filter(|write| write.acknowledged.is_some()).count()
     }
 
     /// Returns the additional pause after an operation. Zero unless the clients are slowed.
@@ -80,7 +83,12 @@ impl Recorder {
     /// Lists and new tokens cost more as the history grows. At a fixed rate they prolong the test, and so the history.
     fn extra_pause_after(&self, work: Operation) -> Duration {
         let mut millis = self.extra_pause.load(Ordering::Relaxed);
-        if millis > 0 && !matches!(work, Operation::WriteEtcd | Operation::ReadMembers) {
+        let keeps_rate = match work {
+            Operation::WriteEtcd | Operation::ReadMembers => true,
+            Operation::WriteTokens => self.keeps_write_rate.load(Ordering::Relaxed),
+            Operation::ReadTokens | Operation::ReadEtcd => false,
+        };
+        if millis > 0 && !keeps_rate {
             let excess = self.next.load(Ordering::Relaxed).saturating_sub(LONG_HISTORY);
             millis += excess.min(MAX_HISTORY_PAUSE_MS);
         }
