@@ -37,7 +37,7 @@ pub(super) struct Recorder {
     next: AtomicU64,
     /// Milliseconds that each client pauses in addition.
     pub(super) extra_pause: AtomicU64,
-    /// Whether the writers of tokens keep their rate in a long history.
+    /// True if the writers of tokens keep their rate in a long history.
     pub(super) keeps_write_rate: AtomicBool,
     history: Mutex<OperationHistory>,
     leader: Mutex<Option<String>>,
