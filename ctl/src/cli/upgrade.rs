@@ -107,8 +107,9 @@ impl Upgrade {
 impl Finish {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { yes } = self;
-        let (what, message) = ("finish the upgrade", FinishUpgradeRequest {});
+        let what = "finish the upgrade";
         let before = api.fetch_version(what).await?.feature_levels.unwrap_or_default();
+        let mut confirmed = before.current;
         if before.newest > before.current && before.behind.is_empty() {
             let question = format!(
                 "Enable feature level {} for good? Then no control-plane node can return to an older \
@@ -116,7 +117,9 @@ impl Finish {
                 before.newest
             );
             confirm(yes, "no control-plane node can go back afterwards", &question)?;
+            confirmed = before.newest;
         }
+        let message = FinishUpgradeRequest { confirmed_level: (!yes).then_some(confirmed) };
         let FinishUpgradeReply { feature_levels } = api
             .call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.finish_upgrade(request).await

@@ -188,19 +188,24 @@ impl ClusterState {
         if raise.level <= self.feature_level() {
             return Ok(CommandOutcome::Unchanged);
         }
-        let below = self.members_below(raise.level);
-        if !below.is_empty() {
-            return Err(CommandRefusal::new(
-                RefusalKind::NotEnabled,
-                format!(
-                    "feature level {} needs a newer musterd on {}; upgrade these nodes first",
-                    raise.level,
-                    below.join(", ")
-                ),
-            ));
-        }
+        self.check_support(raise.level)?;
         self.feature_level = Some(raise.level);
         Ok(CommandOutcome::Done)
+    }
+
+    /// Checks that every control-plane member supports a level. The refusal names the others.
+    pub fn check_support(&self, level: FeatureLevel) -> Result<(), CommandRefusal> {
+        let below = self.members_below(level);
+        if below.is_empty() {
+            return Ok(());
+        }
+        let below = below.join(", ");
+        Err(CommandRefusal::new(
+            RefusalKind::NotEnabled,
+            format!(
+                "feature level {level} needs a newer musterd on {below}; upgrade these nodes first"
+            ),
+        ))
     }
 }
 

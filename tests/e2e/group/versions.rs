@@ -2,6 +2,7 @@
 //! versions next to this one.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use muster_messages::operator::FinishUpgradeRequest;
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
@@ -67,6 +68,21 @@ fn assert_lacks_call(cluster: &LabCluster, node: &str) -> Result<()> {
     })?;
     ensure!(answer == Err(Code::Unimplemented), "{node} answers {answer:?}");
     Ok(())
+}
+
+/// Finishes the upgrade as an operator who has confirmed a level. Returns the text of a refusal.
+fn finish_with(cluster: &LabCluster, confirmed_level: u32) -> Result<Option<String>> {
+    let credentials = OperatorCredentials::of(cluster)?;
+    let address = cluster.node("cp-1").host.address();
+    eventually("an answer to the raise", || {
+        inside(&cluster.operator, || async {
+            let request = FinishUpgradeRequest { confirmed_level: Some(confirmed_level) };
+            match credentials.connect(address).await?.finish_upgrade(request).await {
+                Err(status) if status.code() != Code::FailedPrecondition => Err(status.into()),
+                answer => Ok(answer.err().map(|status| status.message().to_owned())),
+            }
+        })
+    })
 }
 
 /// Cluster of three nodes under load, whose versions change.
@@ -276,6 +292,8 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         let revoked = upgrade.assert_not_enabled(newer)?;
         let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
         ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
+        let unconfirmed = finish_with(&upgrade.cluster, 4)?.unwrap_or_default();
+        ensure!(unconfirmed.contains("needs a newer musterd"), "{unconfirmed}");
 
         upgrade.install(older, DaemonVersion::Next)?;
         upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.success()?;
@@ -317,8 +335,12 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         }
         cluster.start_all()?;
         cluster.until_shown("version", "musterctl upgrade finish")?;
+        // The bug: if the last node reported its version just before the call, the level rose without a question.
+        let refusal = finish_with(&cluster, 4)?.context("level 5 was enabled unconfirmed")?;
+        ensure!(refusal.contains("was not confirmed"), "{refusal}");
         cluster.kill("cp-3")?;
-        eventually("the raise", || cluster.run("upgrade finish --yes")?.success())?;
+        let refusal = finish_with(&cluster, 5)?;
+        ensure!(refusal.is_none(), "{refusal:?}");
         eventually("a later entry", || cluster.run("etcd defrag -n cp-1")?.success())?;
         cluster.node_mut("cp-3").version = DaemonVersion::Current;
         cluster.start("cp-3")?;

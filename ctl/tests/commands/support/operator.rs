@@ -109,6 +109,8 @@ impl Operator for ScriptedOperator {
         self.record_call("finish_upgrade", &request).await?;
         let levels = &mut self.0.script.lock().unwrap().feature_levels;
         if !levels.behind.is_empty() {
+            let confirmed = request.get_ref().confirmed_level;
+            assert_eq!(confirmed, Some(levels.current), "no question was asked");
             return Err(Status::failed_precondition("feature level 2 needs a newer musterd"));
         }
         levels.current = levels.newest;

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::blocked_ports::probing_workers;
-use super::context::CallContext;
+use super::context::{CallContext, refusal_status};
 use crate::clock;
 use muster_state::Command;
 use muster_state::command::RaiseFeatureLevel;
@@ -35,7 +35,7 @@ impl OperatorContext {
     pub(super) async fn finish_upgrade(
         &self,
         caller: &CallContext,
-        _: wire::FinishUpgradeRequest,
+        request: wire::FinishUpgradeRequest,
     ) -> Result<wire::FinishUpgradeReply, Status> {
         let state = self.current().await?;
         let level = state.newest_feature_level();
@@ -45,6 +45,13 @@ impl OperatorContext {
                 return Err(Status::failed_precondition(format!(
                     "rollout {} is not over, and its nodes must be able to fall back; see `musterctl rollout status`",
                     rollout.id
+                )));
+            }
+            if request.confirmed_level.is_some_and(|confirmed| confirmed < u32::from(level)) {
+                state.check_support(level).map_err(refusal_status)?;
+                return Err(Status::failed_precondition(format!(
+                    "feature level {level} has just become available, and was not confirmed; run \
+                     `musterctl upgrade finish` again"
                 )));
             }
             let raise = RaiseFeatureLevel { level, by: caller.actor };
