@@ -4,15 +4,18 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 use super::limits::{MAX_DNS_NAME, MAX_NAME};
 use super::text::quoted;
 
 /// A node's name, unique among members; a taken name is rejected. A lower-case RFC 1123 DNS label,
 /// because Kubernetes and certificates will use it.
+///
+/// Every node holds the names of all members. One of up to 23 bytes needs no allocation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct NodeName(String);
+pub struct NodeName(SmolStr);
 
 /// Error of parsing a [`NodeName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +41,7 @@ impl FromStr for NodeName {
             && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
             && !text.starts_with('-')
             && !text.ends_with('-');
-        if fits { Ok(Self(text.to_owned())) } else { Err(NodeNameError { quoted: quoted(text) }) }
+        if fits { Ok(Self(text.into())) } else { Err(NodeNameError { quoted: quoted(text) }) }
     }
 }
 
@@ -52,7 +55,7 @@ impl TryFrom<String> for NodeName {
 
 impl From<NodeName> for String {
     fn from(name: NodeName) -> Self {
-        name.0
+        name.0.into()
     }
 }
 
