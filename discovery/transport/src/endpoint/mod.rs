@@ -16,6 +16,7 @@ mod parameters;
 mod rpc;
 mod runtime;
 mod sessions;
+mod socket;
 mod tls;
 
 use std::io;
