@@ -122,4 +122,12 @@ mod tests {
         assert_eq!((found, last_upload), (vec![(now, false)], Some(first.saved[0].time)));
         assert_eq!(fs::read_dir(directory).unwrap().count(), 3);
     }
+
+    /// The bug: on a failing disk, the node reported none of its snapshots.
+    #[test]
+    fn a_directory_that_cannot_be_synced_is_listed() {
+        let directory = Path::new("/proc/sys");
+        assert!(muster_files::sync_directory(directory).is_err(), "procfs has no fsync");
+        assert_eq!(prune(directory, 1).unwrap(), SnapshotFiles::default());
+    }
 }
