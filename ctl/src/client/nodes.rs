@@ -1,7 +1,7 @@
 //! Calls to all nodes that `--node` selects, in parallel. Shows nothing.
 
 use futures::{StreamExt as _, stream};
-use muster_messages::operator::MembersReply;
+use muster_messages::operator::{Member, MembersReply};
 
 use super::api::ApiClient;
 use super::error::CallError;
@@ -47,8 +47,17 @@ impl ApiClient {
         if self.selectors.is_empty() {
             return Ok(None);
         }
+        let members = self.selected_members(what).await?;
+        Ok(Some(members.into_iter().map(|member| member.name).collect()))
+    }
+
+    /// Returns the members that `--node` selects; none without `--node`.
+    pub(crate) async fn selected_members(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Vec<Member>, CallError> {
         let MembersReply { members, .. } = self.list_members_for(what).await?;
-        select(&self.selectors, &members).map(Some)
+        select(&self.selectors, &members)
     }
 
     /// Returns the names of the nodes that `--node` selects; without `--node`, of the one that answers

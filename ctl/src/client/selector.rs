@@ -78,11 +78,11 @@ impl NodeArgument {
     }
 }
 
-/// Returns the names of the selected members, each once, in the order of the list.
+/// Returns the selected members, each once, in the order of the list.
 pub(super) fn select(
     selectors: &[NodeArgument],
     members: &[Member],
-) -> Result<Vec<String>, CallError> {
+) -> Result<Vec<Member>, CallError> {
     let selectors: Vec<_> = selectors.iter().map(|one| one.with_full_id(members)).collect();
     let is_unmatched = |selector: &&NodeArgument| !members.iter().any(|m| selector.selects(m));
     let unmatched: Vec<_> =
@@ -92,7 +92,7 @@ pub(super) fn select(
         return Err(CallError::NoSuchNode { unmatched, known });
     }
     let is_selected = |member: &&Member| selectors.iter().any(|one| one.selects(member));
-    Ok(members.iter().filter(is_selected).map(|member| member.name.clone()).collect())
+    Ok(members.iter().filter(is_selected).cloned().collect())
 }
 
 #[cfg(test)]
@@ -112,7 +112,8 @@ mod tests {
         ];
         let selectors: Vec<NodeArgument> =
             text.split(',').map(str::parse).collect::<Result<_, _>>()?;
-        select(&selectors, &members).map_err(|error| error.to_string())
+        let selected = select(&selectors, &members).map_err(|error| error.to_string())?;
+        Ok(selected.into_iter().map(|member| member.name).collect())
     }
 
     #[test]

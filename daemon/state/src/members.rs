@@ -213,7 +213,8 @@ impl ClusterState {
             .map(|m| (strsim::damerau_levenshtein(&shown, m.name.as_str()), &m.name))
             .min()
             .filter(|(distance, _)| *distance <= 3);
-        let is_removed = self.members.removed.iter().any(|(_, gone)| gone.name.as_str() == text);
+        let is_removed = self.members.removed.iter().any(|(_, gone)| gone.name.as_str() == text)
+            || text.parse().is_ok_and(|id| self.is_removed(&id));
         let advice = match nearest {
             _ if is_removed => "it was removed".to_owned(),
             Some((_, name)) => format!("did you mean {name}?"),

@@ -1,4 +1,4 @@
-//! Commands that can cost etcd its majority, answered on a terminal.
+//! Commands that can cost etcd its majority or a node its data, answered on a terminal.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -81,6 +81,26 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
         let members = cluster.run("etcd members")?.success()?;
         ensure!(!members.contains("cp-3"), "{members}");
         ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
+        Ok(())
+    });
+}
+
+/// The bug: the request had the name, so it deleted the data of the node that had taken that name.
+#[test]
+fn a_reset_spares_a_node_that_takes_the_name_during_the_question() {
+    scenario("reset-question", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.write_hook("driver", "true")?;
+        let reset = Question::of(&cluster, "reset worker-1")?;
+        cluster.kill("worker-1")?;
+        cluster.run("node remove worker-1 --yes")?.success()?;
+        fs::remove_dir_all(cluster.node("worker-1").host.dir().join("state"))?;
+        cluster.start("worker-1")?;
+        cluster.until_complete()?;
+        let shown = reset.answer("y", 1)?;
+        ensure!(shown.contains("it was removed"), "{shown}");
         Ok(())
     });
 }

@@ -84,8 +84,9 @@ impl PowerCommand {
             (Some(name), false) => api.select_node(name),
             (None, true) => {}
         }
-        let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
-        let names = nodes.join(", ");
+        let members = api.selected_members("start the rollout").await?;
+        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        let names = names.join(", ");
         if matches!(kind, Kind::Reset(Reset { powers_off: false })) {
             print_notice(
                 "After a reset, a node joins again only if the token in its node.yaml is still valid; see `musterctl token list`.",
@@ -99,6 +100,8 @@ impl PowerCommand {
             ),
         )?;
         start.drain_policy = drain_policy;
+        // Another node may have taken a name while the question was open.
+        let nodes = members.into_iter().map(|member| member.id).collect();
         start.run_on(nodes, kind, api, out).await
     }
 }
