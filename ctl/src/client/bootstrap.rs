@@ -1,11 +1,12 @@
 //! First contact with a cluster over QUIC. Both sides prove that they hold the token, then the node
 //! sends the cluster's trust anchor.
 
-use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use muster_messages::hello::{AnchorReply, AnchorRequest, NodeRole};
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
@@ -15,11 +16,11 @@ use muster_transport::hello::ProveError;
 use muster_types::ClusterId;
 use muster_types::error::chain;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::endpoint::resolve;
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt, UnformedNode};
+use super::stagger::first_success;
 use crate::context::{ClusterContext, TrustAnchor};
 
 /// Timeout of the whole exchange with one node.
@@ -47,30 +48,26 @@ pub(super) async fn learn_anchor(
     // Any key will do: the token is proved, not the operator's key.
     let identity = Arc::new(IdentityKey::generate());
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
-    let mut tasks = JoinSet::new();
-    for endpoint in endpoints.iter().cloned() {
-        let (token, identity) = (token.clone(), Arc::clone(&identity));
-        tasks.spawn(async move {
-            let outcome = timeout_at(deadline, query_node(&endpoint, identity, &token)).await;
-            let outcome = outcome
-                .unwrap_or_else(|_| Err((AttemptFailureKind::NoAnswer, NO_ANSWER.to_owned())));
-            outcome.map_err(|(failure, why)| FailedAttempt { endpoint, why, failure })
-        });
-    }
+    let query = async |endpoint: String| {
+        let outcome =
+            timeout_at(deadline, query_node(&endpoint, &identity, &token, deadline)).await;
+        let outcome =
+            outcome.unwrap_or_else(|_| Err((AttemptFailureKind::NoAnswer, NO_ANSWER.to_owned())));
+        outcome.map_err(|(failure, why)| FailedAttempt { endpoint, why, failure })
+    };
+    let mut queries: FuturesUnordered<_> = endpoints.iter().cloned().map(&query).collect();
     let (mut waiting, mut attempts): (Vec<UnformedNode>, Vec<FailedAttempt>) =
         (Vec::new(), Vec::new());
-    // Every task ends by the deadline. Once a node has answered, the others get less time.
+    // Every query ends by the deadline. Once a node has answered, the others get less time.
     let mut collect_until = deadline + STRAGGLER_TIMEOUT;
-    while let Ok(Some(joined)) = timeout_at(collect_until, tasks.join_next()).await {
-        match joined {
-            Ok(Ok(BootstrapReply::Cluster(anchor))) => return Ok(anchor),
-            Ok(Ok(BootstrapReply::NotFormed(node))) => {
+    while let Ok(Some(outcome)) = timeout_at(collect_until, queries.next()).await {
+        match outcome {
+            Ok(BootstrapReply::Cluster(anchor)) => return Ok(anchor),
+            Ok(BootstrapReply::NotFormed(node)) => {
                 waiting.push(node);
                 collect_until = collect_until.min(Instant::now() + STRAGGLER_TIMEOUT);
             }
-            Ok(Err(attempt)) => attempts.push(attempt),
-            // The task panicked, so the result for that endpoint is unknown.
-            Err(_) => {}
+            Err(attempt) => attempts.push(attempt),
         }
     }
     for endpoint in endpoints {
@@ -103,34 +100,43 @@ enum QueryError {
     Redirected(Vec<SocketAddr>),
 }
 
-/// Runs the whole exchange with one node, at each of its addresses in turn. Follows the redirect of a
-/// worker.
+/// Runs the whole exchange with one node, at the first of its addresses that answers. Follows the
+/// redirect of a worker.
 async fn query_node(
     endpoint: &str,
-    identity: Arc<IdentityKey>,
+    identity: &Arc<IdentityKey>,
     token: &Token,
+    deadline: Instant,
 ) -> Result<BootstrapReply, (AttemptFailureKind, String)> {
     let failed = |why: String| (AttemptFailureKind::NoAnswer, why);
-    let mut addresses = VecDeque::from(resolve(endpoint).await.map_err(failed)?);
-    let mut outcome = Err(failed("has no address".to_owned()));
+    // A rejection is an answer. Only a node that does not answer is tried at its next address.
+    let query = async |address: &SocketAddr| match query_address(
+        endpoint,
+        *address,
+        Arc::clone(identity),
+        token,
+    )
+    .await
+    {
+        Err(QueryError::Failed(AttemptFailureKind::NoAnswer, why)) => Err(why),
+        answer => Ok(answer),
+    };
+    let mut addresses = resolve(endpoint).await.map_err(failed)?;
+    let mut failures = Vec::new();
     let mut is_redirected = false;
-    while let Some(address) = addresses.pop_front() {
-        match query_address(endpoint, address, Arc::clone(&identity), token).await {
+    while let Some(answer) = first_success(&mut addresses, &mut failures, deadline, &query).await {
+        match answer {
             Ok(reply) => return Ok(reply),
             Err(QueryError::Redirected(to)) if !is_redirected => {
                 is_redirected = true;
-                outcome = Err(failed("is a worker whose control plane does not answer".to_owned()));
-                addresses = to.into();
+                failures.push("is a worker whose control plane does not answer".to_owned());
+                addresses = to;
             }
             Err(QueryError::Redirected(_)) => {}
-            // A rejection is an answer. Only a node that does not answer is tried at its next address.
-            Err(QueryError::Failed(AttemptFailureKind::NoAnswer, why)) => {
-                outcome = Err(failed(why));
-            }
             Err(QueryError::Failed(failure, why)) => return Err((failure, why)),
         }
     }
-    outcome
+    Err(failed(failures.pop().unwrap_or_else(|| "has no address".to_owned())))
 }
 
 async fn query_address(

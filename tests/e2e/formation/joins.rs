@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
+use muster_types::NodeId;
 use musterd::membership::NodeMembership;
 use serde_json::{Value, json};
 
@@ -162,7 +163,17 @@ fn a_machine_that_knows_only_a_worker_joins_with_any_token() {
         }
         // A context with the founding token, which this worker does not know either.
         let context = cluster.operator.dir().join("init").display().to_string();
-        cluster.ctl_at("worker-1", &["members", "--context", &context])?.success()?;
+        // The bug: a silent address of the redirect used all the time. The redirect is ordered by node id.
+        let members = cluster.members()?;
+        let mut silent = ["cp-1", "cp-2", "cp-3"];
+        silent.sort_by_key(|name| find(&members, name)?["id"].as_str()?.parse::<NodeId>().ok());
+        for name in &silent[..2] {
+            lab.cut_one_way(&cluster.operator, &cluster.node(name).host)?;
+        }
+        eventually("the first contact", || {
+            cluster.ctl_at("worker-1", &["members", "--context", &context])?.success()
+        })?;
+        lab.heal()?;
         // The kernel of a hung node accepts connections. The worker passed a third of them there.
         cluster.node("cp-3").host.freeze()?;
         eventually("many calls in a row", || {
