@@ -35,8 +35,8 @@ const RECENT_STATE_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 /// The largest command, in bytes of MessagePack. A leader's log refuses to write more than
 /// [`muster_storage::MAX_ENTRY`] and its Raft stops, and then the next leader would get the command.
-/// The largest command that the state accepts is a founding, below 200 KiB.
-const MAX_COMMAND: usize = 256 << 10;
+/// The largest command that the state accepts is a rollout of 10,000 members, with up to 71 bytes for each.
+const MAX_COMMAND: usize = 768 << 10;
 
 /// The result of a command that this node applied as the leader.
 #[derive(Debug)]

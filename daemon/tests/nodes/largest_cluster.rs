@@ -1,12 +1,14 @@
-//! The calls of a worker in a cluster with the most members. The other workers are admitted and do not run.
+//! The calls of a worker, and a rollout, in a cluster with the most members. The other workers are admitted and do not run.
 
 use futures::{StreamExt as _, stream};
 use muster_messages::hello::{RenewRequest, renew_reply};
 use muster_messages::node::WatchRequest;
-use muster_state::Command;
-use muster_state::command::AdmitMember;
+use muster_state::command::{AdmitMember, StartRollout};
+use muster_state::feature_level::NEWER_ROLLOUTS;
+use muster_state::rollout::{Disruption, RolloutOptions};
+use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::limits::MAX_MEMBERS;
-use muster_types::{FeatureLevel, PublicKey, Role};
+use muster_types::{DurationMillis, FeatureLevel, PublicKey, Role};
 use prost::Message as _;
 
 use crate::support::{Lab, LabOptions};
@@ -50,5 +52,24 @@ async fn among_ten_thousand_a_worker_renews_and_receives_only_the_changes() -> a
     let session = worker.endpoint().dial_hello(founder.plan.address).await?;
     let outcome = session.client().renew(RenewRequest {}).await?.into_inner().outcome;
     assert!(matches!(outcome, Some(renew_reply::Outcome::Renewed(_))), "{outcome:?}");
+    start_largest_rollout(&lab).await;
     Ok(())
+}
+
+/// The bug: above about 5,100 nodes, the start of a rollout exceeded the limit of a command.
+async fn start_largest_rollout(lab: &Lab) {
+    let group = lab.group(0);
+    // The report of the only founder sets the feature level.
+    let Command::Report(report) = lab.numbered_write(1) else { unreachable!() };
+    let report = MemberReport { feature_level: Some(NEWER_ROLLOUTS), ..report };
+    group.propose(Command::Report(report)).await.unwrap().into_result().unwrap();
+    let time = DurationMillis::from_millis;
+    let options = RolloutOptions::new(time(1000), time(60_000));
+    let nodes = group.state().members().map(|member| member.id).collect();
+    let start = StartRollout {
+        domains: (0..).take(MAX_MEMBERS).collect(),
+        ..StartRollout::new(1, Disruption::RestartNode, options, nodes, AuditActor::Cluster)
+    };
+    group.propose(Command::StartRollout(Box::new(start))).await.unwrap().into_result().unwrap();
+    assert_eq!(group.state().rollout().unwrap().nodes.len(), MAX_MEMBERS);
 }
