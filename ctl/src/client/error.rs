@@ -2,6 +2,7 @@
 //! decide what happens next.
 
 use muster_types::error::chain;
+use muster_types::text::short_list;
 use tonic::{Code, Status};
 
 use crate::context::ContextError;
@@ -63,12 +64,12 @@ pub(crate) enum CallError {
     )]
     NoToken,
     /// Items of `--node` select nothing.
-    #[error("{}\nmembers: {}", unmatched.join("; "), known.join(", "))]
+    #[error("{}\nmembers: {}", unmatched.join("; "), short_list(known))]
     NoSuchNode { unmatched: Vec<String>, known: Vec<String> },
     #[error(
         "cannot {what}: this applies to one node, and --node selects {}: {}\n\
          try: one of them after the other",
-        nodes.len(), nodes.join(", ")
+        nodes.len(), short_list(nodes)
     )]
     SeveralNodes { what: &'static str, nodes: Vec<String> },
     #[error(

@@ -4,6 +4,9 @@
 /// The longest line that [`sanitize`] returns, in bytes.
 const MAX_LINE: usize = 512;
 
+/// Names in a [`short_list`]: about one line.
+const MAX_LISTED: usize = 8;
+
 /// One line of at most 512 bytes: control characters and those that change the direction
 /// of writing become spaces.
 pub fn sanitize(text: &str) -> String {
@@ -37,6 +40,16 @@ pub fn counted(number: impl std::fmt::Display, noun: &str) -> String {
         _ => "s",
     };
     format!("{number} {noun}{ending}")
+}
+
+/// Joins the first names, and counts the others: "a, b and 3 more". An error of gRPC is a header, and clients accept
+/// only some KiB of those.
+pub fn short_list(names: &[String]) -> String {
+    let (first, rest) = names.split_at(names.len().min(MAX_LISTED));
+    match rest.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
 }
 
 /// Like [`sanitize`], for text of any length that may have several lines.

@@ -10,6 +10,7 @@ use muster_messages::operator::{
     ConfirmConfigRequest, NodeConfigStatus,
 };
 use muster_types::ConfigFiles;
+use muster_types::text::short_list;
 use muster_types::time::whole_millis;
 use serde::Serialize;
 
@@ -19,9 +20,6 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::output::{Printer, Render, non_empty};
-
-/// Names of nodes in one line.
-const MAX_NAMES: usize = 8;
 
 /// Make a file, or a directory of files, the configuration of the cluster
 #[derive(Debug, Args)]
@@ -297,15 +295,8 @@ impl From<ConfigChanges> for ChangesView {
 
 impl ChangesView {
     fn text(&self) -> String {
-        let (count, mut names) = (self.nodes.len(), self.nodes.clone());
-        names.truncate(MAX_NAMES);
-        let rest = if count > MAX_NAMES {
-            format!(" and {} more", count - MAX_NAMES)
-        } else {
-            String::new()
-        };
         let settings = self.settings.iter().map(ChangeView::text).collect::<Vec<_>>().join("\n");
-        format!("{}{rest}:\n{settings}", names.join(", "))
+        format!("{}:\n{settings}", short_list(&self.nodes))
     }
 }
 

@@ -4,6 +4,7 @@ use clap::Args;
 use muster_messages::operator::{
     CheckDisruptionReply, CheckDisruptionRequest, check_disruption_reply,
 };
+use muster_types::text::short_list;
 use serde::Serialize;
 
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -49,7 +50,7 @@ impl CanGo {
 
 /// Error of nodes that must not be taken down now.
 #[derive(Debug, thiserror::Error)]
-#[error("{} cannot be taken down now\ntry: musterctl health", .nodes.join(", "))]
+#[error("{} cannot be taken down now\ntry: musterctl health", short_list(.nodes))]
 struct NeededError {
     nodes: Vec<String>,
 }

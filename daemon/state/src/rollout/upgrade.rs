@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use muster_release::{Digest, Version};
 use muster_types::NodeId;
 use muster_types::kubernetes::UpgradeStage;
+use muster_types::text::short_list;
 
 use super::{Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutPhase};
 use crate::{ApplyContext, ClusterState, CommandRefusal, Member, RefusalKind};
@@ -50,7 +51,7 @@ impl ClusterState {
                 "release {} cannot follow the version of {}: it needs at least {}, and none that it blocks; \
                  upgrade to a release in between (`musterctl release list -o yaml`)",
                 release.version,
-                blocked.join(", "),
+                short_list(&blocked),
                 release.upgrade_from
             ),
         ))
@@ -125,7 +126,7 @@ impl ClusterState {
         (!missing.is_empty()).then(|| {
             format!(
                 "{} must fetch the release first (`musterctl release list`)",
-                missing.join(", ")
+                short_list(&missing)
             )
         })
     }

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
 use muster_release::Version;
-use muster_types::FeatureLevel;
 use muster_types::kubernetes::UpgradeStage::{ApiServers, Controllers, Kubelets};
+use muster_types::{FeatureLevel, Role};
 
 use super::rollout::{cluster, control, grant, last, observed, options, settle, step};
 use crate::command::{
@@ -38,6 +38,20 @@ fn a_downgrade_a_skipped_version_and_a_blocked_one_are_refused() {
         assert!(refusal.message.contains(reason), "{refusal}");
         assert_eq!(replica.state.rollouts().count(), 0);
     }
+}
+
+/// The bug: with some hundred names, the refusal exceeded the limit of gRPC's headers and never arrived.
+#[test]
+fn a_refusal_counts_the_nodes_that_it_does_not_name() {
+    let (mut replica, _) = plan(Release { upgrade_from: Version::new(0, 1, 5), ..fitting() });
+    for number in 100..200 {
+        replica.run(Command::Admit(admit(number, Role::Worker)));
+    }
+    let disruption = Disruption::Upgrade { release: fitting().digest };
+    let nodes = (100..200).map(id).collect();
+    let start = StartRollout::new(1, disruption, options(), nodes, by(OPERATOR));
+    let refusal = replica.refused(Command::StartRollout(Box::new(start)));
+    assert!(refusal.message.contains("node-107 (0.1.0) and 92 more: it needs"), "{refusal}");
 }
 
 #[test]
