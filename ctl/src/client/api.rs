@@ -55,10 +55,11 @@ impl ApiClient {
     /// Returns a client for calls about one node, which may run next to this one's. They share the
     /// connection.
     pub(super) fn about(&self, node: &str) -> Result<Self, CallError> {
+        // Not this client's selectors: those may be the names of all members.
+        let selectors = vec![NodeArgument::Node(node.to_owned())];
         let node = Some(self.parse_node(node)?);
-        let Self { context, endpoints, selectors, timeout, session, .. } = self;
-        let (context, endpoints) = (context.clone(), endpoints.clone());
-        let (selectors, session) = (selectors.clone(), session.clone());
+        let Self { context, endpoints, timeout, session, .. } = self;
+        let (context, endpoints, session) = (context.clone(), endpoints.clone(), session.clone());
         Ok(Self { context, endpoints, selectors, node, timeout: *timeout, session })
     }
 

@@ -140,3 +140,21 @@ impl ApiClient {
         Ok(all)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::context::ClusterContext;
+
+    /// The bug: each of 10,000 calls had a copy of all names, which is several GB.
+    #[test]
+    fn the_client_for_one_node_holds_no_other_name() {
+        let description = serde_saphyr::from_str("{clusterName: demo, operator: admin}").unwrap();
+        let context = ClusterContext { name: "demo".into(), description, directory: "demo".into() };
+        let all = ["a", "b"].map(|name| NodeArgument::Node(name.to_owned()));
+        let api = ApiClient::new(context, Vec::new(), all.to_vec(), Duration::ZERO);
+        assert_eq!(api.about("b").unwrap().selectors, all[1..]);
+    }
+}

@@ -59,7 +59,8 @@ impl NodeArgument {
     fn with_full_id(&self, members: &[Member]) -> Self {
         let Self::Node(text) = self else { return self.clone() };
         let mut found = members.iter().filter(|member| {
-            member.name == *text || member.id.parse().is_ok_and(|id: NodeId| id.short() == *text)
+            let is_short_id = || member.id.parse().is_ok_and(|id: NodeId| id.short() == *text);
+            member.name == *text || member.id.starts_with(text) && is_short_id()
         });
         found
             .next()

@@ -22,7 +22,7 @@ use crate::cli::parse;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::output::{Printer, ProgressDisplay, format_size};
 
-/// Time limit for all nodes to take one chunk.
+/// Time limit for each hundred nodes to take one chunk. `musterd` serves 16 at a time, for up to 15 s.
 const CHUNK_WAIT: Duration = Duration::from_mins(2);
 
 /// Time limit for an import. The node's own error comes before it.
@@ -174,12 +174,13 @@ impl Import {
         let mut archive = Archive::open(&self.file)?;
         let mut nodes = api.fix_selected_nodes(what).await?;
         let mut progress = ProgressDisplay::new();
-        api.set_timeout(api.timeout().max(CHUNK_WAIT));
+        let hundreds = u32::try_from(nodes.len().div_ceil(100)).unwrap_or(u32::MAX);
+        api.set_timeout(usual_timeout.max(CHUNK_WAIT * hundreds));
         let failures = archive.upload(api, &mut nodes, &mut progress).await?;
         if !nodes.is_empty() {
             progress.update("archive", "the nodes import it");
         }
-        api.set_timeout(api.timeout().max(IMPORT_WAIT));
+        api.set_timeout(usual_timeout.max(IMPORT_WAIT));
         let manifest = if is_for_cluster { archive.manifest } else { Vec::new() };
         let request = ImportImagesRequest { archive: archive.digest, manifest: manifest.clone() };
         // A node discards the archive with the first call.
