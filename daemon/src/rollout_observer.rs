@@ -193,9 +193,10 @@ impl RolloutObserver {
         let known = (&drains, obstacles.as_deref());
         let (may_cancel, now) = (self.ready.is_some(), self.group.deadline_time());
         let mut order = rollout_orders::for_holder(state, node, known, may_cancel, now)?;
-        let mut others = state.control_plane_ids();
-        let is_ready = |other| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
-        order.request.defers_restart = others.remove(&node) && !others.iter().all(is_ready);
+        let is_ready =
+            |other: &NodeId| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
+        order.request.defers_restart = state.is_control_plane(&node)
+            && !state.control_plane_ids().iter().filter(|other| **other != node).all(is_ready);
         Some(order)
     }
 

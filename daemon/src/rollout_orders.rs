@@ -156,7 +156,7 @@ fn order(
         }
         Disruption::Rollback { release } => {
             // The order names the units that keep the release. Workers get the slot only in the last stage.
-            let is_staged = state.control_plane_ids().contains(&node.node);
+            let is_staged = state.is_control_plane(&node.node);
             order.set_stage(match rollout.stage.filter(|_| is_staged) {
                 Some(UpgradeStage::Kubelets) => Stage::Controllers,
                 Some(UpgradeStage::Controllers) => Stage::ApiServers,

@@ -189,7 +189,12 @@ impl ClusterState {
         self.members.removed.contains_key(id)
     }
 
-    /// The control-plane nodes: the desired voters of the Raft group.
+    /// Returns whether this node is a member of the control plane.
+    pub fn is_control_plane(&self, node: &NodeId) -> bool {
+        self.member(node).is_some_and(Member::is_control_plane)
+    }
+
+    /// The control-plane nodes: the desired voters of the Raft group. Reads all members.
     pub fn control_plane_ids(&self) -> BTreeSet<NodeId> {
         self.members().filter(|m| m.is_control_plane()).map(|m| m.id).collect()
     }

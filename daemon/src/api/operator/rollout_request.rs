@@ -82,10 +82,9 @@ pub(super) fn parse_start(
     };
     let mut nodes = select(state, &request.nodes, all)?;
     if !request.order.is_empty() {
-        let order = select(state, &request.order, all)?;
-        nodes.sort_by_cached_key(|node| {
-            order.iter().position(|first| first == node).unwrap_or(usize::MAX)
-        });
+        let places: BTreeMap<_, _> =
+            select(state, &request.order, all)?.into_iter().zip(0..).collect();
+        nodes.sort_by_cached_key(|node| places.get(node).copied().unwrap_or(usize::MAX));
     }
     if let Disruption::Upgrade { release } = &disruption
         && !allows_downgrade

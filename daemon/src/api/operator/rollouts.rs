@@ -1,5 +1,6 @@
 //! Operator calls about rollouts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_messages::operator as wire;
@@ -103,10 +104,9 @@ impl OperatorContext {
         let failed = earlier.flat_map(|earlier| &earlier.nodes).filter(|node| {
             matches!(node.progress, NodeProgress::Failed { .. } | NodeProgress::Skipped)
         });
-        let mut nodes = relevant(state, plan);
-        let failed: Vec<_> = failed
-            .filter(|node| plan.nodes.iter().any(|planned| planned.node == node.node))
-            .collect();
+        let mut nodes = relevant(state, plan, &self.liveness());
+        let planned: BTreeSet<_> = plan.nodes.iter().map(|planned| planned.node).collect();
+        let failed: Vec<_> = failed.filter(|node| planned.contains(&node.node)).collect();
         nodes.extend(failed.iter().map(|node| node.node));
         let begun = Instant::now();
         loop {

@@ -95,7 +95,7 @@ fn draining(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
         .collect()
 }
 
-fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> DesiredNode {
+fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> DesiredNode {
     let mut settings = config.settings(&member.name, member.role);
     settings
         .labels
@@ -103,7 +103,7 @@ fn desired(state: &ClusterState, config: &ClusterConfig, member: &Member) -> Des
     DesiredNode {
         labels: settings.labels,
         is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
-        is_cordoned: draining(state).contains_key(&member.name),
+        is_cordoned,
     }
 }
 
@@ -144,7 +144,9 @@ async fn reconcile(
             continue;
         };
         let change = match state.member_by_name(&name) {
-            Some(member) => desired(&state, &config, member).patch(&node, was_configured).map(|patch| (WriteVerb::Merge, patch)),
+            Some(member) => desired(&config, member, holders.contains_key(&name))
+                .patch(&node, was_configured)
+                .map(|patch| (WriteVerb::Merge, patch)),
             // Any other Node is not Muster's.
             None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
                 (WriteVerb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))

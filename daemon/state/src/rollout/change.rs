@@ -15,8 +15,7 @@ use super::{
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::feature_level::NEWER_ROLLOUTS;
 use crate::{
-    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, Member, RefusalKind,
-    limits,
+    ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits,
 };
 
 fn refuse(kind: RefusalKind, message: impl Into<String>) -> CommandRefusal {
@@ -85,10 +84,6 @@ impl ClusterState {
             has_reencrypted: false,
             stage: start.stage.filter(|_| start.disruption.is_switch()),
         })
-    }
-
-    pub(super) fn is_control_plane(&self, node: &NodeId) -> bool {
-        self.member(node).is_some_and(Member::is_control_plane)
     }
 
     /// The slot of a node that is reset is free before it has joined again, so nothing would keep the cluster from

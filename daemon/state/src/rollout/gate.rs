@@ -95,7 +95,7 @@ pub fn obstacles(
     if !observed.nodes.contains_key(node) {
         found.push(format!("{} does not answer", name(node)));
     }
-    if !state.control_plane_ids().contains(node) {
+    if !state.is_control_plane(node) {
         return found;
     }
     if let Some(holder) = state.disrupted_control_plane().filter(|holder| holder != node) {

@@ -363,8 +363,7 @@ impl ClusterState {
     /// Refuses a disruption of this control-plane node by other means while another one holds the slot, or
     /// may get it at any moment.
     pub fn check_slot(&self, node: &NodeId) -> Result<(), CommandRefusal> {
-        let control_plane = self.control_plane_ids();
-        let Some(rollout) = self.rollout().filter(|_| control_plane.contains(node)) else {
+        let Some(rollout) = self.rollout().filter(|_| self.is_control_plane(node)) else {
             return Ok(());
         };
         if rollout.disrupted().any(|holder| holder.node == *node) {
@@ -375,7 +374,7 @@ impl ClusterState {
         };
         let others = rollout.nodes.iter();
         let mut others =
-            others.filter(|other| other.node != *node && control_plane.contains(&other.node));
+            others.filter(|other| other.node != *node && self.is_control_plane(&other.node));
         let reason = if let Some(holder) = others.clone().find(|other| other.is_disrupted()) {
             format!("disrupts {} now", self.name_or_id(&holder.node))
         } else if let Some(next) = others.find(waits) {
