@@ -23,8 +23,11 @@ use crate::status::StatusWriter;
 use crate::throttle;
 use crate::trust_store::TrustStore;
 
-/// Time limit for a control-plane node to send its first view.
-const FIRST_VIEW_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for a control-plane node to accept the call.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time limit for its first view, which has all members. Among 10,000, the workers of a failed node fetch 2 GB at once.
+const FIRST_VIEW_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Delay before the next control-plane node is tried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -83,14 +86,10 @@ impl ClusterViewWatcher {
 
     /// Applies the views of one control-plane node until its stream ends. A view resets `failures`.
     async fn watch(&self, peer: NodeId, failures: &mut usize) -> Result<(), tonic::Status> {
-        let first = async {
-            let mut views = call::open(self.endpoint.channel(peer), self.trust.clone()).await?;
-            let view = views.message().await?;
-            Ok::<_, tonic::Status>((views, view))
-        };
-        let (mut views, mut next) = timeout(FIRST_VIEW_TIMEOUT, first)
-            .await
-            .map_err(|_| tonic::Status::deadline_exceeded("no view in time"))??;
+        let late = |_| tonic::Status::deadline_exceeded("no view in time");
+        let opened = call::open(self.endpoint.channel(peer), self.trust.clone());
+        let mut views = timeout(OPEN_TIMEOUT, opened).await.map_err(late)??;
+        let mut next = timeout(FIRST_VIEW_TIMEOUT, views.message()).await.map_err(late)??;
         info!(peer = %peer.short(), "watching the cluster through a control-plane node");
         let mut liveness = self.liveness.clone();
         let mut current = None;
