@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
 use muster_services::node::node_client::NodeClient;
@@ -167,6 +168,14 @@ impl RolloutObserver {
         matches!(timeout(NODE_TIMEOUT, stays).await, Ok(Ok(true)))
     }
 
+    /// Checks that a worker answers, which is all that the gate needs of it.
+    pub async fn check_worker(&self, state: &ClusterState, node: NodeId) -> Result<(), Status> {
+        match timeout(NODE_TIMEOUT, self.check_health(node, CheckHealthRequest::default())).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Status::unavailable(format!("{} does not answer", state.name_or_id(&node)))),
+        }
+    }
+
     async fn check_health(
         &self,
         node: NodeId,
@@ -250,14 +259,22 @@ impl RolloutObserver {
     }
 }
 
-/// The nodes that the next step may depend on, apart from the control plane.
-pub fn relevant(state: &ClusterState, rollout: &Rollout) -> Vec<NodeId> {
+/// The nodes that the next step may depend on, apart from the control plane. A node may be listed twice.
+///
+/// Workers that are off keep waiting, and collect at the start of the plan. So the next ones that are alive count too.
+pub fn relevant(state: &ClusterState, rollout: &Rollout, liveness: &LivenessView) -> Vec<NodeId> {
     let max = usize::try_from(rollout.options.max_unavailable).unwrap_or(usize::MAX);
     let disrupted = rollout.disrupted().map(|node| node.node);
     let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
     let is_worker = |node: &NodeId| state.member(node).is_some_and(|node| !node.is_control_plane());
     let waiting = waiting.map(|node| node.node).filter(is_worker);
-    disrupted.chain(waiting.take(max.saturating_add(SPARE_WORKERS))).collect()
+    let is_alive =
+        |node: &NodeId| liveness.get(node).is_some_and(|seen| seen.state == LivenessState::Alive);
+    let count = max.saturating_add(SPARE_WORKERS);
+    disrupted
+        .chain(waiting.clone().take(count))
+        .chain(waiting.filter(is_alive).take(count))
+        .collect()
 }
 
 fn unprepared(health: &CheckHealthReply) -> Option<DisruptionBlocker> {

@@ -139,13 +139,19 @@ impl OperatorContext {
             let set = group.changes.iter().filter(|change| change.after.is_some());
             let own: Vec<_> =
                 set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect();
-            names.extend(
-                group.nodes.iter().take(if own.is_empty() { 0 } else { FLAG_CHECKS }).cloned(),
-            );
+            if !own.is_empty() {
+                names.extend(self.by_liveness(group.nodes.clone()).into_iter().take(FLAG_CHECKS));
+            }
             units.extend(own);
         }
         let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
         flag_verdict(&units, self.ask_machines(caller, names, &request).await)
+    }
+
+    fn by_liveness(&self, mut names: Vec<String>) -> Vec<String> {
+        let state = self.group.state();
+        self.sort_by_liveness(&mut names, |name| state.find(name).ok().map(|member| member.id));
+        names
     }
 
     /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
@@ -156,7 +162,7 @@ impl OperatorContext {
         request: &wire::ApplyConfigRequest,
     ) -> Vec<wire::NodeConfigStatus> {
         let (state, begun) = (&self.group.state(), tokio::time::Instant::now());
-        let asked = names.into_iter().map(|node| async move {
+        let asked = self.by_liveness(names).into_iter().map(|node| async move {
             let answer = async {
                 let (id, left) = (
                     state.find(&node).map_err(refusal_status)?.id,

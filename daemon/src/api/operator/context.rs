@@ -30,7 +30,7 @@ pub(super) const AUDITED_METADATA: &str = "muster-audited";
 pub struct OperatorContext {
     pub(super) group: RaftGroup,
     pub(super) node_calls: Arc<NodeCalls>,
-    pub(super) liveness: watch::Receiver<LivenessView>,
+    liveness: watch::Receiver<LivenessView>,
     pub(super) endpoint: Endpoint,
     etcd: Mutex<EtcdClients>,
 }
@@ -44,6 +44,8 @@ pub(super) struct CallContext {
     pub(super) address: IpAddr,
     /// A name or a node id; `None` for this node.
     pub(super) node: Option<String>,
+    /// Time for which the caller waits; `None` if it has set no limit.
+    pub(super) timeout: Option<Duration>,
 }
 
 impl OperatorContext {
@@ -77,6 +79,11 @@ impl OperatorContext {
         let state = self.group.state();
         let end = state.operator(&caller.key).and_then(muster_state::Operator::expires_at);
         end.map_or(lifetime, |end| lifetime.min(end.saturating_duration_since(cluster_now(&state))))
+    }
+
+    /// Returns the liveness of the members, as gossip has it now.
+    pub fn liveness(&self) -> LivenessView {
+        self.liveness.borrow().clone()
     }
 
     /// Returns the name of a member, or the short id of another node.

@@ -48,7 +48,7 @@ impl OperatorContext {
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
         let (nodes, ports, workers, etcd, listed, views, alarms, evidence) = tokio::join!(
-            self.status_of_all(&caller.key),
+            self.status_of_all(caller),
             self.port_probes(&caller.key),
             self.worker_probes(&caller.key),
             with_etcd_timeout(self.status_of_etcd()),

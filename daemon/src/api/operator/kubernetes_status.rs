@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::api::nodes::{self, CordonOwner, NodeSummary};
 use muster_kubernetes::spec::KeyFile;
 use muster_kubernetes::units::{RunningUnit, skew_warnings};
 use muster_messages::hello::NodeRole;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_state::Member;
+use muster_state::{ClusterState, Member};
 use muster_types::kubernetes::API_SERVER;
 use muster_types::limits::MAX_VERSION;
 use muster_types::text::{sanitize, sanitize_within};
@@ -41,12 +40,7 @@ impl OperatorContext {
     ) -> Result<wire::KubernetesStatusReply, Status> {
         let state = self.group.state();
         state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
-        let mut asked = Vec::new();
-        for member in state.members() {
-            asked.push(self.kubernetes_of(caller, member, &request));
-        }
-        let mut nodes = join_all(asked).await;
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut nodes = self.kubernetes_of_all(caller, &state, &request).await;
         // Without a server, the API endpoint would hold the request until the time limit.
         let listed = if nodes.iter().any(may_serve_api) {
             Box::pin(self.node_summaries()).await
@@ -77,47 +71,51 @@ impl OperatorContext {
         listed.map_err(|error| error.to_string())
     }
 
-    pub(super) async fn kubernetes_of(
+    /// Returns the reports of all members, ordered by name.
+    pub(super) async fn kubernetes_of_all(
         &self,
         caller: &CallContext,
-        member: &Member,
+        state: &ClusterState,
         request: &wire::KubernetesStatusRequest,
-    ) -> wire::KubernetesNode {
-        let call = OperatorMethod::KubernetesStatus;
-        let answer: Result<wire::KubernetesNode, _> =
-            self.call_node(&caller.key, member.id, call, request).await;
-        let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
-        let wire::KubernetesNode {
-            units,
-            waiting_for,
-            upgrade_warnings,
-            rollback_version,
-            rollback_target,
-            ..
-        } = answer.unwrap_or_default();
-        let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
-        // One node must not make the reply about all too large.
-        let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
-            name: sanitize_within(&unit.name, MAX_VERSION),
-            phase: unit.phase,
-            version: sanitize_within(&unit.version, MAX_VERSION),
-            waiting_for: sanitize(&unit.waiting_for),
-        });
-        wire::KubernetesNode {
-            name: member.name.to_string(),
-            role: NodeRole::from(member.role).into(),
-            unreachable: unreachable.unwrap_or_default(),
-            waiting_for: sanitize(&waiting_for),
-            units: units.collect(),
-            object: None,
-            rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
-            rollback_target,
-            upgrade_warnings: upgrade_warnings
-                .iter()
-                .take(max)
-                .map(|text| sanitize(text))
-                .collect(),
-        }
+    ) -> Vec<wire::KubernetesNode> {
+        let call =
+            |node| self.call_node(&caller.key, node, OperatorMethod::KubernetesStatus, request);
+        let answers = self.call_members(caller, state, call).await;
+        answers.into_iter().map(|(member, answer)| node_message(member, answer)).collect()
+    }
+}
+
+fn node_message(
+    member: &Member,
+    answer: Result<wire::KubernetesNode, Status>,
+) -> wire::KubernetesNode {
+    let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
+    let wire::KubernetesNode {
+        units,
+        waiting_for,
+        upgrade_warnings,
+        rollback_version,
+        rollback_target,
+        ..
+    } = answer.unwrap_or_default();
+    let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
+    // One node must not make the reply about all too large.
+    let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
+        name: sanitize_within(&unit.name, MAX_VERSION),
+        phase: unit.phase,
+        version: sanitize_within(&unit.version, MAX_VERSION),
+        waiting_for: sanitize(&unit.waiting_for),
+    });
+    wire::KubernetesNode {
+        name: member.name.to_string(),
+        role: NodeRole::from(member.role).into(),
+        unreachable: unreachable.unwrap_or_default(),
+        waiting_for: sanitize(&waiting_for),
+        units: units.collect(),
+        object: None,
+        rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
+        rollback_target,
+        upgrade_warnings: upgrade_warnings.iter().take(max).map(|text| sanitize(text)).collect(),
     }
 }
 

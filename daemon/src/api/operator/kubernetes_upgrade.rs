@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
+use super::fan_out::NOT_ASKED;
 use super::kubernetes_status::running_units;
 
 impl OperatorContext {
@@ -38,11 +39,8 @@ impl OperatorContext {
             }
             (None, _) => return Ok(Vec::new()),
         }
-        let mut asked = Vec::new();
-        for member in state.members() {
-            asked.push(self.kubernetes_of(caller, member, &request));
-        }
-        let mut nodes = join_all(asked).await;
+        let mut nodes = self.kubernetes_of_all(caller, state, &request).await;
+        check_all_asked(&nodes)?;
         if target.is_none() {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
         }
@@ -111,6 +109,17 @@ impl OperatorContext {
                 node.waiting_for = status.waiting_for;
             }
         }
+    }
+}
+
+/// Refuses to go on without the versions of nodes that may run.
+fn check_all_asked(nodes: &[wire::KubernetesNode]) -> Result<(), Status> {
+    match nodes.iter().filter(|node| node.unreachable == NOT_ASKED).count() {
+        0 => Ok(()),
+        count => Err(Status::failed_precondition(format!(
+            "cannot check the version of Kubernetes on {}: {NOT_ASKED}",
+            counted(count, "node")
+        ))),
     }
 }
 
@@ -371,5 +380,14 @@ mod tests {
         let nodes = [silent("worker", NodeRole::Worker), silent("b", NodeRole::ControlPlane)];
         assert_eq!(left_out(&nodes, &BTreeSet::from(["a"])), Some("b"));
         assert_eq!(left_out(&nodes, &BTreeSet::from(["a", "b"])), None);
+    }
+
+    #[test]
+    fn a_node_that_was_not_asked_does_not_pass_as_a_silent_one() {
+        let node =
+            |why: &str| wire::KubernetesNode { unreachable: why.into(), ..Default::default() };
+        check_all_asked(&["", "no answer"].map(node)).unwrap();
+        let refusal = check_all_asked(&["", NOT_ASKED].map(node)).unwrap_err();
+        assert!(refusal.message().contains("on 1 node: not asked"), "{refusal}");
     }
 }

@@ -34,7 +34,7 @@ impl OperatorContext {
         let metrics = self.group.metrics();
         let voters = metrics.borrow().membership_config.membership().voter_ids().collect();
         let now = tokio::time::Instant::now().into_std();
-        let liveness = self.liveness.borrow();
+        let liveness = self.liveness();
         LiveStatus {
             me: self.group.me(),
             leader: self.group.leader(),

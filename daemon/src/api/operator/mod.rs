@@ -12,6 +12,7 @@ mod cordon;
 mod debug;
 mod drain_preview;
 mod etcd;
+mod fan_out;
 mod files;
 mod forward;
 #[cfg(test)]
@@ -41,6 +42,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use muster_services::operator::operator_server::Operator;
+use muster_transport::endpoint::timeout_of;
 use muster_types::wire::NODE_METADATA;
 use tonic::{Request, Response, Status};
 
@@ -70,7 +72,8 @@ fn caller<T>(context: &OperatorContext, request: &Request<T>) -> Result<CallCont
         .get::<OperatorPeer>()
         .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
     let actor = context.actor(peer.origin());
-    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node: target(request)? })
+    let (node, timeout) = (target(request)?, timeout_of(request.metadata().as_ref()));
+    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, timeout })
 }
 
 /// Returns the node that a call names in its metadata.

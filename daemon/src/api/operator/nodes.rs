@@ -68,7 +68,7 @@ impl OperatorContext {
     ) -> Result<wire::StatusReply, Status> {
         let state = self.group.state();
         let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
-        let mut nodes = self.status_of_all(&caller.key).await;
+        let mut nodes = self.status_of_all(caller).await;
         let mut members = Vec::new();
         for status in &mut nodes {
             let id = state.find(&status.name).ok().map(|member| member.id);
@@ -78,33 +78,24 @@ impl OperatorContext {
         Ok(wire::StatusReply { nodes, refused })
     }
 
-    /// Asks all members in parallel. Reports a member that does not answer as unreachable.
-    pub(super) async fn status_of_all(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
+    /// Returns the statuses of all members, ordered by name. One without an answer is unreachable.
+    pub(super) async fn status_of_all(&self, caller: &CallContext) -> Vec<wire::NodeStatusReply> {
         let state = self.group.state();
-        let mut asked = Vec::new();
-        for member in state.members() {
-            asked.push(self.status_or_unreachable(caller, member.id, member.name.to_string()));
-        }
-        let mut nodes = join_all(asked).await;
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        nodes
-    }
-
-    async fn status_or_unreachable(
-        &self,
-        caller: &OperatorKey,
-        node: NodeId,
-        name: String,
-    ) -> wire::NodeStatusReply {
-        match self.status_of(caller, node).await {
-            // Checks look up a node's role by its name, so it must not claim another.
-            Ok(status) => wire::NodeStatusReply { name, ..status },
-            Err(status) => wire::NodeStatusReply {
-                name,
-                unreachable: status.message().to_owned(),
-                ..Default::default()
-            },
-        }
+        let answers =
+            self.call_members(caller, &state, |node| self.status_of(&caller.key, node)).await;
+        let nodes = answers.into_iter().map(|(member, answer)| {
+            let name = member.name.to_string();
+            match answer {
+                // Checks look up a node's role by its name, so it must not claim another.
+                Ok(status) => wire::NodeStatusReply { name, ..status },
+                Err(status) => wire::NodeStatusReply {
+                    name,
+                    unreachable: status.message().to_owned(),
+                    ..Default::default()
+                },
+            }
+        });
+        nodes.collect()
     }
 
     pub(super) async fn node_status(
@@ -171,7 +162,7 @@ impl OperatorContext {
         _: wire::ShowPkiRequest,
     ) -> Result<wire::ShowPkiReply, Status> {
         let state = self.current().await?;
-        let nodes = self.status_of_all(&caller.key).await;
+        let nodes = self.status_of_all(caller).await;
         let nodes = nodes.into_iter().map(|node| wire::NodeLeaves {
             node: node.name,
             leaves: node.leaves,

@@ -175,12 +175,18 @@ impl OperatorContext {
 
     pub(super) async fn check_disruption(
         &self,
-        _: &CallContext,
+        caller: &CallContext,
         request: wire::CheckDisruptionRequest,
     ) -> Result<wire::CheckDisruptionReply, Status> {
         let state = self.current().await?;
         let nodes = select(&state, &request.nodes, "all").map_err(refusal_status)?;
-        let observed = self.observe(&state, None, nodes.clone()).await?;
+        let workers = nodes.iter().copied().filter(|node| !state.is_control_plane(node)).collect();
+        let prober = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        let (observed, workers) = tokio::join!(
+            self.observe(&state, None, Vec::new()),
+            self.call_nodes(caller, workers, |node| prober.check_worker(&state, node))
+        );
+        let observed = observed?;
         // Named nodes may be taken down together. Without names, each answer stands alone.
         let mut named = state.control_plane_ids();
         named.retain(|node| !request.nodes.is_empty() && nodes.contains(node));
@@ -188,7 +194,11 @@ impl OperatorContext {
             let slot = state.check_slot(node).err().map(|refusal| refusal.message);
             let together = (named.len() > 1 && named.contains(node))
                 .then(|| "control-plane nodes go one at a time, so name only one".to_owned());
-            let others = obstacles(&state, &observed, node, (SettleTime(Duration::ZERO), false));
+            let others = match workers.get(node) {
+                Some(Ok(())) => Vec::new(),
+                Some(Err(status)) => vec![status.message().to_owned()],
+                None => obstacles(&state, &observed, node, (SettleTime(Duration::ZERO), false)),
+            };
             let (name, obstacles) =
                 (state.name_or_id(node), slot.into_iter().chain(together).chain(others).collect());
             wire::check_disruption_reply::Node { name, obstacles }
@@ -205,7 +215,8 @@ impl OperatorContext {
         if rollout.phase != RolloutPhase::Running && rollout.disrupted().next().is_none() {
             return Ok((Vec::new(), Vec::new()));
         }
-        let observed = self.observe(state, Some(rollout), relevant(state, rollout)).await?;
+        let nodes = relevant(state, rollout, &self.liveness());
+        let observed = self.observe(state, Some(rollout), nodes).await?;
         let now = self.group.deadline_time();
         let mut reasons = reasons(state, rollout, &observed, now);
         // No person may take a machine that still has pods for one that is off.

@@ -107,12 +107,14 @@ impl Plan {
 /// Observes the nodes and decides. `None` without a rollout.
 async fn decide(
     group: &RaftGroup,
+    operators: &OperatorContext,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<Option<Plan>, GroupError> {
     let state = group.catch_up().await?;
     let Some(rollout) = state.rollout().cloned() else { return Ok(None) };
-    let mut nodes = observer.observe(&state, Some(&rollout), relevant(&state, &rollout)).await?;
+    let asked = relevant(&state, &rollout, &operators.liveness());
+    let mut nodes = observer.observe(&state, Some(&rollout), asked).await?;
     safeguards.hold_refused(&rollout, &mut nodes);
     let decision = next_step(&state, &rollout, &nodes, group.deadline_time());
     Ok(Some(Plan { state, rollout, observed: nodes, decision }))
@@ -125,7 +127,9 @@ async fn proceed(
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<bool, GroupError> {
-    let Some(mut plan) = decide(group, observer, safeguards).await? else { return Ok(false) };
+    let Some(mut plan) = decide(group, operators, observer, safeguards).await? else {
+        return Ok(false);
+    };
     let observed_at = Instant::now();
     loop {
         let step = match plan.decision.clone() {
@@ -140,7 +144,7 @@ async fn proceed(
                 return Ok(false);
             }
         };
-        if !commit(group, observer, safeguards, &plan, step).await? {
+        if !commit(operators, observer, safeguards, &plan, step).await? {
             return Ok(false);
         }
         match plan.for_next_worker(group).filter(|_| observed_at.elapsed() < INTERVAL) {
@@ -176,13 +180,13 @@ async fn remove(
 
 /// Commits a step, or the one that the safeguards put in its place. Returns true if the rollout has changed.
 async fn commit(
-    group: &RaftGroup,
+    operators: &OperatorContext,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
     Plan { state, rollout, .. }: &Plan,
     planned: RolloutStep,
 ) -> Result<bool, GroupError> {
-    let begun = Instant::now();
+    let (group, begun) = (&observer.group().clone(), Instant::now());
     let confirmed = {
         let mut confirmation = Box::pin(safeguards.confirm(state, rollout, planned.clone()));
         loop {
@@ -190,7 +194,8 @@ async fn commit(
                 confirmed = &mut confirmation => break confirmed,
                 // A node that is not ready for a moment must not go unnoticed.
                 () = sleep(INTERVAL) => {
-                    observer.observe(state, Some(rollout), relevant(state, rollout)).await?;
+                    let asked = relevant(state, rollout, &operators.liveness());
+                    observer.observe(state, Some(rollout), asked).await?;
                 }
             }
         }
@@ -198,7 +203,7 @@ async fn commit(
     let Some(step) = confirmed.filter(|_| group.is_leader()) else { return Ok(false) };
     if begun.elapsed() > INTERVAL {
         // The nodes, or the rollout, may need something else by now.
-        let again = decide(group, observer, safeguards).await?;
+        let again = decide(group, operators, observer, safeguards).await?;
         let is_same = |plan: Plan| {
             plan.rollout.id == rollout.id
                 && plan.decision == RolloutDecision::Propose(planned.clone())

@@ -42,6 +42,7 @@ pub use connections::dial::DialError;
 pub use connections::idle::MAX_DATAGRAM_SESSIONS;
 pub use parameters::{HELLO_CALL_TIMEOUT, HELLO_IDLE_TIMEOUT, MAX_DATAGRAM, PROOF_TIMEOUT};
 pub use rpc::caller::RpcCaller;
+pub use rpc::deadline::timeout_of;
 pub use rpc::http2::{GrpcHandler, StreamChannel, service};
 pub use sessions::dialled::DialledSession;
 pub use tls::trust::{ClusterTrust, DirectoryEntry, MemberDirectory};

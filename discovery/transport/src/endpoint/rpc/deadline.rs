@@ -33,7 +33,7 @@ impl RpcDeadline {
 }
 
 /// Reads the caller's deadline in tonic's wire format (gRPC over HTTP/2, "Timeout").
-fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
+pub fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let amount: u64 = parse_digits(digits).filter(|_| digits.len() <= 8)?;
