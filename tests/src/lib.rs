@@ -2,6 +2,7 @@
 //! that name their condition. No mocks: everything that runs here is what operators run. The tests
 //! themselves are in `e2e`.
 
+pub mod absent_worker;
 pub mod address_change;
 pub mod attack;
 pub mod checker;

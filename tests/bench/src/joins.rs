@@ -1,20 +1,14 @@
 //! Joins per second: real exchanges over QUIC (handshake, token proof, admission by the Raft group,
 //! certificate). The clients are workers without a daemon.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use futures::future::try_join_all;
-use muster_messages::hello::{Candidate, JoinRequest, candidate, join_reply};
-use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
-use muster_types::DEFAULT_PORT;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::measurement::{Measurement, Samples};
@@ -22,7 +16,7 @@ use super::usage::{ResidentMemory, pid_of};
 use super::{BenchRun, say};
 use muster_tests::lab::inside;
 use muster_tests::lab::{Lab, LabHost};
-use muster_tests::{ClusterPlan, LabCluster};
+use muster_tests::{ClusterPlan, LabCluster, absent_worker};
 
 /// Number of client hosts, and of concurrent joins on each: fewer than a node's limit per source.
 const HOSTS: usize = 4;
@@ -118,7 +112,9 @@ async fn clients(host: &LabHost, joining: &Joining) -> Result<Vec<Duration>> {
                 break;
             }
             let start = Instant::now();
-            let joined = timeout(LIMIT, join(host, joining, number)).await;
+            let node = joining.nodes[number as usize % joining.nodes.len()];
+            let joined =
+                timeout(LIMIT, absent_worker::join(host, node, &joining.token, number)).await;
             joined.with_context(|| format!("join number {number} took more than {LIMIT:?}"))??;
             took.push(start.elapsed());
         }
@@ -126,33 +122,4 @@ async fn clients(host: &LabHost, joining: &Joining) -> Result<Vec<Duration>> {
     };
     let all = try_join_all((0..AT_ONCE).map(|_| one_after_the_other())).await?;
     Ok(all.into_iter().flatten().collect())
-}
-
-async fn join(host: &LabHost, joining: &Joining, number: u32) -> Result<()> {
-    let identity = Arc::new(IdentityKey::generate());
-    let trust = watch::Sender::new(Arc::new(ClusterTrust::default()));
-    let address = SocketAddr::new(host.address().into(), 0);
-    let bind = EndpointOptions { address, identity, trust: trust.subscribe() };
-    let (endpoint, _listener) = Endpoint::bind(bind)?;
-    let node = joining.nodes[number as usize % joining.nodes.len()];
-    let session = endpoint.dial_hello(SocketAddr::new(node.into(), DEFAULT_PORT)).await?;
-    session.prove(&joining.token).await?;
-    let me = Candidate {
-        name: format!("joiner-{number}"),
-        role: muster_messages::hello::NodeRole::Worker.into(),
-        addresses: vec![endpoint.local_address()?.to_string()],
-        version: muster_types::VERSION.to_owned(),
-        state: candidate::State::Fresh.into(),
-        ..Candidate::default()
-    };
-    let reply = session
-        .client()
-        .join(JoinRequest { candidate: Some(me), feature_level: 1 })
-        .await?
-        .into_inner();
-    match reply.outcome {
-        Some(join_reply::Outcome::Admitted(_)) => Ok(()),
-        Some(join_reply::Outcome::Refused(why)) => bail!("not admitted: {}", why.message),
-        Some(join_reply::Outcome::Redirect(_)) | None => bail!("not admitted: asked elsewhere"),
-    }
 }

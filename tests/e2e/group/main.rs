@@ -1,5 +1,6 @@
 //! The running group under faults: kills, partitions, clocks, seeded fault schedules, versions.
 
+mod absent_workers;
 mod addresses;
 mod bad_releases;
 mod clocks;

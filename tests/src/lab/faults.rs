@@ -51,6 +51,15 @@ impl Lab {
         Ok(())
     }
 
+    /// Queues what goes to `to` beyond this rate, until the lab ends.
+    pub fn shape(&self, to: &LabHost, kib_per_second: u32) -> Result<()> {
+        let (lan, port) = (self.lan(), to.port());
+        let line = format!(
+            "-n {lan} qdisc add dev {port} root tbf rate {kib_per_second}kibps burst 2k limit 64k"
+        );
+        run("tc", &line.split(' ').collect::<Vec<_>>()).map(drop)
+    }
+
     /// Drops what goes to `to` beyond this rate.
     pub fn limit_rate(&self, to: &LabHost, kib_per_second: u32) -> Result<()> {
         let (to, burst) = (to.port(), kib_per_second / 10);
