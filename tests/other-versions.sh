@@ -5,7 +5,7 @@
 #                     sample there: the oldest version that can run together with this one
 #   target/next       this tree with the feature `next`: a synthetic newer version
 #
-# --with-musterctl also builds the previous musterctl.
+# --with-musterctl also builds the previous musterctl. MUSTER_PREVIOUS=COMMIT takes another commit as the previous one.
 #
 # Compiles only the crates of the workspace, if a build of the workspace with tests has compiled the
 # dependencies before. With CARGO_INCREMENTAL=0 before as well, the next version compiles only the crates that
@@ -41,7 +41,7 @@ same_version() {
 }
 
 previous() {
-  local folder=$target/previous commit
+  local folder=$target/previous commit asked
   # Comments do not count.
   local changes=(--no-renames --diff-filter=MD -G '^[^#]' --
     tests/compat/versions.txt 'tests/compat/samples/*.hex')
@@ -51,6 +51,14 @@ previous() {
     return
   fi
   commit=$(git log -1 --format=%H HEAD "${changes[@]}")
+  if [[ $commit && ${MUSTER_PREVIOUS:-} ]]; then
+    asked=$(git rev-parse --verify "$MUSTER_PREVIOUS^{commit}")
+    if git merge-base --is-ancestor "$commit" "$asked"; then
+      commit=$asked
+    else
+      echo "$MUSTER_PREVIOUS cannot run next to this version: $commit takes its place"
+    fi
+  fi
   if [[ -z $commit ]]; then
     echo 'PREVIOUS VERSION NOT TESTED: this clone lacks its commit (git fetch --unshallow); this version takes its place'
     same_version "$folder"

@@ -6,7 +6,7 @@
 #
 # MUSTER_SEEDS=FIRST..LAST selects the schedules. MUSTER_ROUNDS, MUSTER_CUTS, MUSTER_MODEL_SECONDS and
 # MUSTER_FUZZ_SECONDS set the length of their parts. Once a part has begun, another may start next to it,
-# except for `defects`, `kubernetes` and `rounds`.
+# except for `defects`, `kubernetes`, `rounds` and `versions`.
 # docs/proof/soak.md records what has been run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -72,9 +72,14 @@ part_kubernetes() {
 }
 
 part_versions() {
-  check 'the previous musterctl' tests/other-versions.sh --with-musterctl
-  check 'upgrades in every order, mixed founders' \
-    env MUSTER_UPGRADES=all timeout 1h "${tests[@]}" --test group versions:: -- --nocapture
+  local commit name
+  # The other parts use the build of the last turn.
+  for commit in "${MUSTER_PREVIOUS:-HEAD~}" ''; do
+    name=${commit:-the oldest compatible commit}
+    check "the programs of $name" env MUSTER_PREVIOUS="$commit" tests/other-versions.sh --with-musterctl
+    check "upgrades from $name in every order, mixed founders" \
+      env MUSTER_UPGRADES=all timeout 1h "${tests[@]}" --test group versions:: -- --nocapture
+  done
 }
 
 part_histories() {
