@@ -45,12 +45,14 @@ advisories() { step 'advisories' tests/advisories.sh --if-reachable; }
 
 # Runs a command with its temporary files in memory. Otherwise all nodes of all tests share one disk, whose stalls
 # cause elections and errors that no test asked for. Tests of disks make their own file systems.
+# /dev/shm is private too: libfaketime leaves files there for each process that is killed.
 in_memory() {
   local directory status=0
   directory=$(mktemp -d /tmp/m.XXXX)
   # shellcheck disable=SC2016 # the inner shell expands it
   MUSTER_LAB_LOGS=${MUSTER_LAB_LOGS:-/tmp} TMPDIR=$directory \
-    unshare --mount sh -c 'mount -t tmpfs tmpfs "$TMPDIR" && exec "$@"' sh "$@" || status=$?
+    unshare --mount sh -c 'mount -t tmpfs tmpfs "$TMPDIR" && mount -t tmpfs tmpfs /dev/shm && exec "$@"' sh "$@" ||
+    status=$?
   rmdir "$directory"
   return "$status"
 }
