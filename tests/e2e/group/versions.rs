@@ -192,6 +192,11 @@ fn a_cluster_of_the_previous_version_is_raised_to_the_present_level_under_load()
         for name in upgrade.names()? {
             upgrade.install(&name, DaemonVersion::Current)?;
         }
+        // A recent commit as the previous version has that level from the start.
+        let version = eventually("the level", || upgrade.cluster.run("version -o json")?.json())?;
+        let is_raised = version["featureLevels"]["current"] == 4;
+        let refusal = finish_with(&upgrade.cluster, 3)?;
+        ensure!(is_raised || refusal.is_some(), "level 4 was enabled unconfirmed");
         eventually("the raise", || {
             let finished = upgrade.cluster.run("upgrade finish --yes -o json")?.json()?;
             ensure!(finished["featureLevel"] == 4, "{finished}");
