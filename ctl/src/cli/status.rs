@@ -5,6 +5,7 @@ use muster_messages::operator::{
     AuditEntry, BootStatus, MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
 };
 use muster_types::text::sanitize;
+use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 
 use super::answers::show_answers;
@@ -185,7 +186,8 @@ impl NodeView {
 
     /// The command to try for a member that is not ready. A removal needs a majority.
     fn next_step(&self, is_stale: bool) -> Option<String> {
-        let name = self.name.as_ref().filter(|_| !self.ready)?;
+        let was_asked = self.unreachable.as_deref() != Some(NOT_ASKED);
+        let name = self.name.as_ref().filter(|_| was_asked && !self.ready)?;
         if self.unreachable.is_some() && is_stale {
             return Some(format!(
                 "try: musterctl describe {name}; if the majority is gone for good, musterctl recover"
@@ -211,6 +213,7 @@ impl NodeView {
     pub(super) fn waits_for(&self) -> String {
         match (self.ready, &self.unreachable, &self.waiting_for) {
             (true, _, _) => "nothing".to_owned(),
+            (false, Some(why), _) if why == NOT_ASKED => why.clone(),
             (false, Some(why), _) => format!("unreachable: {why}"),
             (false, None, waiting) => or_dash(waiting.clone().unwrap_or_default()),
         }
@@ -437,6 +440,14 @@ mod tests {
         let view = StatusView::of(MembersReply::default(), vec![(String::new(), node)], Vec::new());
         let text = view.text().split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.ends_with("LAST LINES cp-1 kubelet first cp-1 kubelet the cause"), "{text}");
+    }
+
+    #[test]
+    fn a_node_that_was_not_asked_is_not_proposed_for_removal() {
+        let (name, unreachable) = ("worker-1".to_owned(), NOT_ASKED.to_owned());
+        let node = NodeView::from(NodeStatusReply { name, unreachable, ..Default::default() });
+        assert_eq!(node.next_step(false), None);
+        assert_eq!(node.waits_for(), NOT_ASKED);
     }
 
     #[test]

@@ -16,3 +16,6 @@ pub const SILENT_NODE_METADATA: &str = "muster-silent-node";
 
 /// gRPC metadata key of an error: the call has certainly not begun, so it may be repeated.
 pub const NOT_BEGUN_METADATA: &str = "muster-not-begun";
+
+/// Reason given for a member whose turn in a call about all members came too late. Nothing is known about it.
+pub const NOT_ASKED: &str = "not asked in time; raise --timeout";

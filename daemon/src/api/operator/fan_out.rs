@@ -7,6 +7,7 @@ use futures::{StreamExt as _, stream};
 use muster_gossip::LivenessState;
 use muster_state::{ClusterState, Member};
 use muster_types::NodeId;
+use muster_types::wire::NOT_ASKED;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -15,9 +16,6 @@ use super::context::CallContext;
 
 /// Members that are called at a time. The time limit of each call starts at its turn.
 const MAX_CALLS: usize = 256;
-
-/// Reason given for a member whose turn came too late.
-pub(super) const NOT_ASKED: &str = "not asked in time; raise --timeout";
 
 impl OperatorContext {
     /// Sorts the control plane to the front, and then the workers by their chance to answer. The sort is stable.

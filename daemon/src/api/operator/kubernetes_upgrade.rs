@@ -14,11 +14,11 @@ use muster_state::feature_level::UPGRADE_DRAINS;
 use muster_state::rollout::Disruption;
 use muster_types::kubernetes::{API_SERVER, KUBELET, UpgradeStage};
 use muster_types::text::counted;
+use muster_types::wire::NOT_ASKED;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
-use super::fan_out::NOT_ASKED;
 use super::kubernetes_status::running_units;
 
 impl OperatorContext {
