@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use muster_messages::operator as wire;
 use muster_types::kubernetes::{UNITS, UnitDescriptor};
-use muster_types::text::sanitize;
+use muster_types::text::{counted, sanitize};
+use muster_types::wire::NOT_ASKED;
 use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
@@ -208,8 +209,10 @@ fn etcd_unreachable(status: wire::EtcdStatusReply) -> Vec<String> {
 }
 
 fn unreachable(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
-    let silent = nodes.iter().filter(|node| !node.unreachable.is_empty());
-    silent.map(|node| node.unreachable.clone()).collect()
+    let reasons = nodes.iter().map(|node| node.unreachable.clone()).filter(|why| !why.is_empty());
+    let (late, mut findings): (Vec<_>, Vec<_>) = reasons.partition(|why| why == NOT_ASKED);
+    findings.extend(late.first().map(|why| format!("{}: {why}", counted(late.len(), "member"))));
+    findings
 }
 
 fn waiting(nodes: &[wire::NodeStatusReply]) -> Vec<String> {
@@ -380,6 +383,13 @@ mod tests {
     use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 
     use super::*;
+
+    #[test]
+    fn members_that_were_not_asked_are_one_finding() {
+        let nodes = [NOT_ASKED, "a is silent", "", NOT_ASKED]
+            .map(|why| wire::NodeStatusReply { unreachable: why.into(), ..Default::default() });
+        assert_eq!(unreachable(&nodes), ["a is silent", &format!("2 members: {NOT_ASKED}")]);
+    }
 
     #[test]
     fn the_copy_of_a_removed_node_is_not_reported() {
