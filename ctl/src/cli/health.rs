@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::operator::{Check, HealthReply};
 use muster_types::limits::MAX_MEMBERS;
+use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -89,9 +90,9 @@ impl Health {
         let deadline =
             Instant::now() + timeout.unwrap_or(if self.wait { WAIT_TIMEOUT } else { CALL_TIMEOUT });
         // No check outlasts the deadline by more than one interval.
-        let left = || {
-            deadline.saturating_duration_since(Instant::now()).clamp(CHECK_INTERVAL, CALL_TIMEOUT)
-        };
+        let left =
+            |max| deadline.saturating_duration_since(Instant::now()).clamp(CHECK_INTERVAL, max);
+        let mut check_timeout = CALL_TIMEOUT;
         // Without member names, only the failed checks show whether anything has changed.
         let mut names = Vec::new();
         let mut progress = ProgressDisplay::new();
@@ -101,7 +102,7 @@ impl Health {
         let outcome = loop {
             ticks.tick().await;
             if self.wait {
-                api.set_timeout(left());
+                api.set_timeout(left(check_timeout));
             }
             let outcome = self.ask(api).await;
             let late = !self.wait || Instant::now() + CHECK_INTERVAL > deadline;
@@ -109,7 +110,7 @@ impl Health {
                 Ok(view) if view.healthy => {
                     // The first command after a birth: the context learns the other endpoints.
                     if self.wait {
-                        api.set_timeout(left());
+                        api.set_timeout(left(CALL_TIMEOUT));
                         api.list_members().await.ok();
                     }
                     break outcome;
@@ -117,8 +118,11 @@ impl Health {
                 Err(error) if !error.is_transient() => break outcome,
                 Ok(_) | Err(_) if late => break verdict.or(outcome),
                 Ok(view) => {
+                    if view.checks.iter().any(|check| check.detail.contains(NOT_ASKED)) {
+                        check_timeout = check_timeout.saturating_mul(2);
+                    }
                     if progress.is_plain() {
-                        api.set_timeout(left());
+                        api.set_timeout(left(CALL_TIMEOUT));
                         if let Ok(reply) = api.list_members().await {
                             names = reply.members.into_iter().map(|member| member.name).collect();
                         }

@@ -227,6 +227,17 @@ fn ill_health_has_its_own_exit_code_and_a_complete_answer() {
     assert!(output.failure(3).contains("health: not healthy: etcd"), "{output:?}");
 }
 
+/// The bug: each check had 10 s, whatever `--timeout` allowed.
+#[test]
+fn a_wait_for_health_extends_its_checks_until_all_members_are_asked() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    cluster.script(|script| script.min_health_timeout = Some(Duration::from_secs(25)));
+    let output = user.run_at(&[node.address], &["health", "--wait", "--timeout", "1m"]);
+    assert!(output.code == 0 && output.err.contains("not asked"), "{output:?}");
+}
+
 /// Right after the start of a new machine, `health --wait` returned at once: the cluster did not know it.
 #[test]
 fn health_fails_until_the_expected_members_have_joined() {

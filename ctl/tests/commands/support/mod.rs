@@ -7,6 +7,7 @@ mod user;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use muster_kit::ports::tcp_and_udp;
 use muster_kit::{TestHelloHandler, TestNode, now};
@@ -41,6 +42,8 @@ pub(crate) struct MockBehaviour {
     pub(crate) deny: bool,
     /// A check fails, with text that changes at each call.
     pub(crate) unhealthy: bool,
+    /// Timeout below which `health` does not ask all members.
+    pub(crate) min_health_timeout: Option<Duration>,
     /// Number of `members` calls still answered; `None` for no limit.
     pub(crate) members_left: Option<usize>,
     /// Number of `health` calls still answered; `None` for no limit.

@@ -13,7 +13,8 @@ use muster_messages::operator::{
 use muster_pki::leaf::{self, CertificateProfile, public_key_of_request};
 use muster_services::BoxStream;
 use muster_services::operator::operator_server::Operator;
-use muster_types::wire::{NODE_METADATA, SILENT_NODE_METADATA};
+use muster_transport::endpoint::timeout_of;
+use muster_types::wire::{NODE_METADATA, NOT_ASKED, SILENT_NODE_METADATA};
 use tonic::{Request, Response, Status};
 
 use super::MockCluster;
@@ -167,7 +168,12 @@ impl Operator for ScriptedOperator {
             detail: detail.to_owned(),
             unknown: false,
         };
-        let checks = vec![check("raft", true, "3 of 3"), check("etcd", passed, &moving)];
+        let mut checks = vec![check("raft", true, "3 of 3"), check("etcd", passed, &moving)];
+        if timeout_of(request.metadata().as_ref())
+            < self.0.script.lock().unwrap().min_health_timeout
+        {
+            checks.push(check("members", false, &format!("2 members: {NOT_ASKED}")));
+        }
         Ok(Response::new(HealthReply { checks, failure_tolerance: None }))
     }
 
