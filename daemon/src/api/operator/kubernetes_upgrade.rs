@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use muster_gossip::LivenessState;
 use muster_init::units::ProgramVersion;
 use muster_kubernetes::units::{check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
@@ -40,7 +41,7 @@ impl OperatorContext {
             (None, _) => return Ok(Vec::new()),
         }
         let mut nodes = self.kubernetes_of_all(caller, state, &request).await;
-        check_all_asked(&nodes)?;
+        check_all_asked(&nodes, &self.names_of_down(state))?;
         if target.is_none() {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
         }
@@ -88,6 +89,13 @@ impl OperatorContext {
         Ok(warnings)
     }
 
+    /// Returns the names of the members that gossip has declared down.
+    fn names_of_down(&self, state: &ClusterState) -> BTreeSet<String> {
+        let liveness = self.liveness();
+        let down = liveness.iter().filter(|(_, seen)| seen.state == LivenessState::Down);
+        down.map(|(node, _)| state.name_or_id(node)).collect()
+    }
+
     /// Adds the condition that each control-plane node waits for. It may lie outside of Kubernetes.
     async fn add_own_conditions(
         &self,
@@ -112,9 +120,10 @@ impl OperatorContext {
     }
 }
 
-/// Refuses to go on without the versions of nodes that may run.
-fn check_all_asked(nodes: &[wire::KubernetesNode]) -> Result<(), Status> {
-    match nodes.iter().filter(|node| node.unreachable == NOT_ASKED).count() {
+/// Refuses to go on without the versions of nodes that may run. Those that are `down` count as silent.
+fn check_all_asked(nodes: &[wire::KubernetesNode], down: &BTreeSet<String>) -> Result<(), Status> {
+    let late = nodes.iter().filter(|node| node.unreachable == NOT_ASKED);
+    match late.filter(|node| !down.contains(&node.name)).count() {
         0 => Ok(()),
         count => Err(Status::failed_precondition(format!(
             "cannot check the version of Kubernetes on {}: {NOT_ASKED}",
@@ -383,11 +392,17 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_not_asked_does_not_pass_as_a_silent_one() {
-        let node =
-            |why: &str| wire::KubernetesNode { unreachable: why.into(), ..Default::default() };
-        check_all_asked(&["", "no answer"].map(node)).unwrap();
-        let refusal = check_all_asked(&["", NOT_ASKED].map(node)).unwrap_err();
+    fn a_node_that_was_not_asked_passes_as_a_silent_one_only_if_it_is_down() {
+        let nodes = [("a", ""), ("b", "no answer"), ("c", NOT_ASKED), ("d", NOT_ASKED)].map(
+            |(name, why)| wire::KubernetesNode {
+                name: name.into(),
+                unreachable: why.into(),
+                ..Default::default()
+            },
+        );
+        let down = BTreeSet::from(["c".to_owned()]);
+        check_all_asked(&nodes[..3], &down).unwrap();
+        let refusal = check_all_asked(&nodes, &down).unwrap_err();
         assert!(refusal.message().contains("on 1 node: not asked"), "{refusal}");
     }
 }
