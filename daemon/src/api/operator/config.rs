@@ -91,7 +91,8 @@ impl OperatorContext {
         let state = self.current().await?;
         let before = find(&state, ConfigVersion::NONE)?;
         let after = parse_new(&state, &apply.files)?;
-        let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
+        let mut nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
+        nodes.sort_by(|one, other| one.0.cmp(&other.0));
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
