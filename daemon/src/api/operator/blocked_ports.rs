@@ -9,10 +9,15 @@ use muster_types::NodeId;
 /// Workers that probe for one check. Each costs every control-plane node a handshake.
 const MAX_PROBING_WORKERS: usize = 16;
 
-/// Returns the workers that probe. In a large cluster, each `offset` selects other ones.
-pub(super) fn probing_workers(mut workers: Vec<NodeId>, offset: u16) -> Vec<NodeId> {
+/// Returns the workers that probe. In a large cluster, each `offset` selects other ones of those that are alive.
+pub(super) fn probing_workers(
+    mut workers: Vec<NodeId>,
+    offset: u16,
+    is_alive: impl Fn(&NodeId) -> bool,
+) -> Vec<NodeId> {
     let first = usize::from(offset) % workers.len().max(1);
     workers.rotate_left(first);
+    workers.sort_by_cached_key(|worker| !is_alive(worker));
     workers.truncate(MAX_PROBING_WORKERS);
     workers
 }
@@ -134,11 +139,18 @@ mod tests {
     #[test]
     fn few_workers_probe_and_each_can_be_among_them() {
         let all: Vec<_> = (0..40).map(|n| NodeId::from_bytes([n; 32])).collect();
-        assert_eq!(probing_workers(all.clone(), 39).len(), MAX_PROBING_WORKERS);
+        assert_eq!(probing_workers(all.clone(), 39, |_| false).len(), MAX_PROBING_WORKERS);
         let asked: BTreeSet<_> =
-            (0..40).flat_map(|offset| probing_workers(all.clone(), offset)).collect();
+            (0..40).flat_map(|offset| probing_workers(all.clone(), offset, |_| true)).collect();
         assert_eq!(asked.len(), all.len());
-        assert!(probing_workers(Vec::new(), 7).is_empty());
+        assert!(probing_workers(Vec::new(), 7, |_| true).is_empty());
+    }
+
+    #[test]
+    fn workers_that_are_off_do_not_take_the_place_of_one_that_can_probe() {
+        let all: Vec<_> = (0..40).map(|n| NodeId::from_bytes([n; 32])).collect();
+        let alive = all[30];
+        assert!(probing_workers(all, 0, |worker| *worker == alive).contains(&alive));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Operator calls about nodes: version, status, certificates.
 
 use futures::future::join_all;
+use muster_gossip::LivenessState;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_types::{NodeId, OperatorKey};
 use tonic::Status;
@@ -142,7 +143,10 @@ impl OperatorContext {
         let state = self.group.state();
         let all: Vec<NodeId> =
             state.members().filter(|m| !m.is_control_plane()).map(|m| m.id).collect();
-        let workers = probing_workers(all, rand::random());
+        let liveness = self.liveness();
+        let workers = probing_workers(all, rand::random(), |worker| {
+            liveness.get(worker).is_some_and(|seen| seen.state == LivenessState::Alive)
+        });
         let mut asked = Vec::new();
         for node in &workers {
             asked.push(self.call_node(caller, *node, OperatorMethod::NodeStatus, &request));
