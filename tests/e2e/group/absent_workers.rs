@@ -54,6 +54,26 @@ fn workers_that_are_off_keep_no_other_from_a_status_or_a_rollout() {
     });
 }
 
+/// The bug: with a timeout of up to 3 s, `musterctl` gave up first, and blamed the node that had taken the call.
+#[test]
+fn a_short_timeout_still_names_the_silent_node() {
+    scenario("short-timeout", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        lab.cut_one_way(&cluster.node("cp-1").host, &cluster.node("worker-1").host)?;
+        for line in ["status", "time -n worker-1", "logs musterd -n worker-1"] {
+            eventually(line, || {
+                let output = cluster.run(&format!("{line} --timeout 1s"))?;
+                let shown = output.out + &output.err;
+                ensure!(shown.contains("worker-1 did not answer within"), "{shown}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    });
+}
+
 /// The bug: a worker gave up a first view that took over 3 s, and began again. This one has about 20 KiB.
 fn a_worker_behind_a_slow_link_gets_the_view(lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     cluster.stop("worker-1")?;

@@ -56,9 +56,8 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ListFilesRequest,
     ) -> Result<wire::ListFilesReply, Status> {
-        let node = self.target(caller)?;
         self.check_path(caller, &request.path)?;
-        self.call_node(&caller.key, node, OperatorMethod::ListFiles, &request).await
+        self.call_target(caller, OperatorMethod::ListFiles, &request).await
     }
 
     pub(super) async fn read_file(

@@ -23,7 +23,27 @@ use crate::api::node_calls::ReplyStream;
 /// Time limit for a node to answer a call about itself, or to begin a stream.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
+impl CallContext {
+    /// Returns [`NODE_TIMEOUT`], or less if the caller would give up before it learns which node is silent.
+    /// Not for a check that goes on without the answer.
+    pub(super) fn node_timeout(&self) -> Duration {
+        let millis = self.timeout.and_then(|whole| u64::try_from(whole.as_millis() * 3 / 4).ok());
+        millis.map_or(NODE_TIMEOUT, Duration::from_millis).min(NODE_TIMEOUT)
+    }
+}
+
 impl OperatorContext {
+    /// Calls the node that the caller names, or this one.
+    pub(super) async fn call_target<Q: Message, A: Message + Default>(
+        &self,
+        caller: &CallContext,
+        call: OperatorMethod,
+        request: &Q,
+    ) -> Result<A, Status> {
+        let node = self.target(caller)?;
+        self.call_node_within(caller.node_timeout(), &caller.key, node, (call, request)).await
+    }
+
     /// Calls a node about itself. It may be this node.
     pub(super) async fn call_node<Q: Message, A: Message + Default>(
         &self,
@@ -35,7 +55,7 @@ impl OperatorContext {
         self.call_node_within(NODE_TIMEOUT, caller, node, (call, request)).await
     }
 
-    /// Like [`Self::call_node`], for a call that may take longer.
+    /// Like [`Self::call_node`], with another time limit.
     pub(super) async fn call_node_within<Q: Message, A: Message + Default>(
         &self,
         limit: Duration,
@@ -63,9 +83,9 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let opened = self.open(&caller.key, node, call, request.encode_to_vec());
         let failure = self.failure(node);
-        let opened = timeout(NODE_TIMEOUT, opened).await;
+        let opened = timeout(caller.node_timeout(), opened).await;
         let answers = opened
-            .map_err(|_| failure.no_answer(NODE_TIMEOUT))?
+            .map_err(|_| failure.no_answer(caller.node_timeout()))?
             .map_err(|status| failure.describe(&status))?;
         Ok(Box::pin(answers.map(move |answer| failure.decode(answer))))
     }
@@ -106,8 +126,7 @@ macro_rules! forward_calls {
                     caller: &CallContext,
                     request: $request,
                 ) -> Result<$reply, Status> {
-                    let node = self.target(caller)?;
-                    self.call_node(&caller.key, node, OperatorMethod::$call, &request).await
+                    self.call_target(caller, OperatorMethod::$call, &request).await
                 }
             )*
             $(

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes};
 use super::context::CallContext;
+use super::forward::NODE_TIMEOUT;
 use super::warnings::{ETCD_LAG, HealthInputs, MAX_FINDINGS, RAFT_LAG};
 use super::{OperatorContext, alarms};
 use crate::clock::cluster_now;
@@ -49,7 +50,7 @@ impl OperatorContext {
             Some(_) => Err("no leader confirms this node's state".to_owned()),
         };
         let (nodes, ports, workers, etcd, listed, views, alarms, evidence) = tokio::join!(
-            self.status_of_all(caller),
+            self.status_of_all(caller, NODE_TIMEOUT),
             self.port_probes(&caller.key),
             self.worker_probes(&caller.key),
             with_etcd_timeout(self.status_of_etcd()),

@@ -40,7 +40,8 @@ impl OperatorContext {
     ) -> Result<wire::KubernetesStatusReply, Status> {
         let state = self.group.state();
         state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
-        let mut nodes = self.kubernetes_of_all(caller, &state, &request).await;
+        let mut nodes =
+            self.kubernetes_of_all(caller, &state, &request, caller.node_timeout()).await;
         // Without a server, the API endpoint would hold the request until the time limit.
         let listed = if nodes.iter().any(may_serve_api) {
             Box::pin(self.node_summaries()).await
@@ -71,15 +72,22 @@ impl OperatorContext {
         listed.map_err(|error| error.to_string())
     }
 
-    /// Returns the reports of all members, ordered by name.
+    /// Returns the reports of all members, ordered by name. `limit` is the time for each.
     pub(super) async fn kubernetes_of_all(
         &self,
         caller: &CallContext,
         state: &ClusterState,
         request: &wire::KubernetesStatusRequest,
+        limit: Duration,
     ) -> Vec<wire::KubernetesNode> {
-        let call =
-            |node| self.call_node(&caller.key, node, OperatorMethod::KubernetesStatus, request);
+        let call = |node| {
+            self.call_node_within(
+                limit,
+                &caller.key,
+                node,
+                (OperatorMethod::KubernetesStatus, request),
+            )
+        };
         let answers = self.call_members(caller, state, call).await;
         answers.into_iter().map(|(member, answer)| node_message(member, answer)).collect()
     }

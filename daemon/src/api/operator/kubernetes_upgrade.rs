@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
+use super::forward::NODE_TIMEOUT;
 use super::kubernetes_status::running_units;
 
 impl OperatorContext {
@@ -40,7 +41,7 @@ impl OperatorContext {
             }
             (None, _) => return Ok(Vec::new()),
         }
-        let mut nodes = self.kubernetes_of_all(caller, state, &request).await;
+        let mut nodes = self.kubernetes_of_all(caller, state, &request, NODE_TIMEOUT).await;
         check_all_asked(&nodes, &self.names_of_down(state))?;
         if target.is_none() {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
@@ -106,7 +107,7 @@ impl OperatorContext {
         let (mut names, mut asked) = (Vec::new(), Vec::new());
         for id in state.control_plane_ids() {
             names.push(state.name_or_id(&id));
-            asked.push(self.status_of(&caller.key, id));
+            asked.push(self.status_of(caller, id, NODE_TIMEOUT));
         }
         let answers = join_all(asked).await;
         for (name, answer) in names.into_iter().zip(answers) {

@@ -1,7 +1,6 @@
 //! Operator calls about the machine of one node. The node itself answers them.
 
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_types::OperatorKey;
 use tonic::Status;
 
 use super::OperatorContext;
@@ -16,19 +15,20 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let call = OperatorMethod::DescribeMachine;
         let mut reply: wire::DescribeMachineReply =
-            self.call_node(&caller.key, node, call, &request).await?;
+            self.call_target(caller, call, &request).await?;
         if let Some(clock) = &mut reply.clock {
-            let offset = self.status_of(&caller.key, node).await?.clock_offset_ms;
-            clock.offset_ms = offset - self.cluster_offset(&caller.key).await;
+            let offset = self.status_of(caller, node, caller.node_timeout()).await?.clock_offset_ms;
+            clock.offset_ms = offset - self.cluster_offset(caller).await;
         }
         Ok(reply)
     }
 
     /// Returns the offset of the cluster's time from this node's clock, in milliseconds: the median of the
     /// clocks of the control-plane nodes that answer.
-    async fn cluster_offset(&self, caller: &OperatorKey) -> i64 {
+    async fn cluster_offset(&self, caller: &CallContext) -> i64 {
         let nodes = self.group.state().control_plane_ids();
-        let asked = nodes.into_iter().map(|node| self.status_of(caller, node));
+        let asked =
+            nodes.into_iter().map(|node| self.status_of(caller, node, caller.node_timeout()));
         let answers = futures::future::join_all(asked).await.into_iter().flatten();
         median(answers.map(|status| status.clock_offset_ms).collect())
     }

@@ -1,5 +1,7 @@
 //! Operator calls about nodes: version, status, certificates.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use muster_gossip::LivenessState;
 use muster_messages::{OperatorMethod, operator as wire};
@@ -69,7 +71,7 @@ impl OperatorContext {
     ) -> Result<wire::StatusReply, Status> {
         let state = self.group.state();
         let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
-        let mut nodes = self.status_of_all(caller).await;
+        let mut nodes = self.status_of_all(caller, caller.node_timeout()).await;
         let mut members = Vec::new();
         for status in &mut nodes {
             let id = state.find(&status.name).ok().map(|member| member.id);
@@ -79,11 +81,15 @@ impl OperatorContext {
         Ok(wire::StatusReply { nodes, refused })
     }
 
-    /// Returns the statuses of all members, ordered by name. One without an answer is unreachable.
-    pub(super) async fn status_of_all(&self, caller: &CallContext) -> Vec<wire::NodeStatusReply> {
+    /// Returns the statuses of all members, ordered by name. One without an answer within `limit` is unreachable.
+    pub(super) async fn status_of_all(
+        &self,
+        caller: &CallContext,
+        limit: Duration,
+    ) -> Vec<wire::NodeStatusReply> {
         let state = self.group.state();
         let answers =
-            self.call_members(caller, &state, |node| self.status_of(&caller.key, node)).await;
+            self.call_members(caller, &state, |node| self.status_of(caller, node, limit)).await;
         let nodes = answers.into_iter().map(|(member, answer)| {
             let name = member.name.to_string();
             match answer {
@@ -105,7 +111,7 @@ impl OperatorContext {
         _: wire::NodeStatusRequest,
     ) -> Result<wire::NodeStatusReply, Status> {
         let node = self.target(caller)?;
-        let mut status = self.status_of(&caller.key, node).await?;
+        let mut status = self.status_of(caller, node, caller.node_timeout()).await?;
         self.add_last_lines(&caller.key, vec![(node, &mut status)]).await;
         Ok(status)
     }
@@ -113,13 +119,15 @@ impl OperatorContext {
     /// Returns the status of one node, with its clock offset to this node.
     pub(super) async fn status_of(
         &self,
-        caller: &OperatorKey,
+        caller: &CallContext,
         node: NodeId,
+        limit: Duration,
     ) -> Result<wire::NodeStatusReply, Status> {
         let request = wire::NodeStatusRequest::default();
         let before = clock::now_millis().as_millis();
-        let mut status: wire::NodeStatusReply =
-            self.call_node(caller, node, OperatorMethod::NodeStatus, &request).await?;
+        let mut status: wire::NodeStatusReply = self
+            .call_node_within(limit, &caller.key, node, (OperatorMethod::NodeStatus, &request))
+            .await?;
         let after = clock::now_millis().as_millis();
         // As in NTP: assumes that the reply was made in the middle of the round trip.
         status.clock_offset_ms = status.clock_ms - i64::midpoint(before, after);
@@ -166,7 +174,7 @@ impl OperatorContext {
         _: wire::ShowPkiRequest,
     ) -> Result<wire::ShowPkiReply, Status> {
         let state = self.current().await?;
-        let nodes = self.status_of_all(caller).await;
+        let nodes = self.status_of_all(caller, caller.node_timeout()).await;
         let nodes = nodes.into_iter().map(|node| wire::NodeLeaves {
             node: node.name,
             leaves: node.leaves,

@@ -87,7 +87,7 @@ impl OperatorContext {
             |release: &Release| state.members_without(&release.digest).next().is_some();
         // Only what is not complete everywhere needs the nodes themselves.
         let nodes = if state.releases().iter().any(is_missing) {
-            self.status_of_all(caller).await
+            self.status_of_all(caller, caller.node_timeout()).await
         } else {
             Vec::new()
         };
