@@ -9,6 +9,7 @@ use muster_transport::endpoint::Endpoint;
 use muster_types::wire::NOT_BEGUN_METADATA;
 use muster_types::{NodeId, OperatorKey};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -44,8 +45,24 @@ pub(super) struct CallContext {
     pub(super) address: IpAddr,
     /// A name or a node id; `None` for this node.
     pub(super) node: Option<String>,
-    /// Time for which the caller waits; `None` if it has set no limit.
-    pub(super) timeout: Option<Duration>,
+    /// Time at which the caller gives up; `None` if it has set no limit.
+    pub(super) deadline: Option<Instant>,
+}
+
+impl CallContext {
+    /// Returns the time for which the caller still waits.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Shortens the time limit of a step, so that the caller still learns which node is silent.
+    /// Not for a check that goes on without the answer.
+    pub(super) fn shorten(&self, limit: Duration) -> Duration {
+        // A call to many members may start after a quarter of the time.
+        let millis =
+            self.time_left().and_then(|left| u64::try_from(left.as_millis() * 7 / 10).ok());
+        millis.map_or(limit, Duration::from_millis).min(limit)
+    }
 }
 
 impl OperatorContext {

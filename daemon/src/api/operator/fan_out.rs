@@ -45,7 +45,7 @@ impl OperatorContext {
         call: impl Fn(NodeId) -> F,
     ) -> BTreeMap<NodeId, Result<A, Status>> {
         self.sort_by_liveness(&mut nodes, |node| Some(*node));
-        call_in_order(nodes, caller.timeout, call).await
+        call_in_order(nodes, caller.time_left(), call).await
     }
 
     /// Like [`Self::call_nodes`] for all members, ordered by name.

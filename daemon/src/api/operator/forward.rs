@@ -24,11 +24,9 @@ use crate::api::node_calls::ReplyStream;
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl CallContext {
-    /// Returns [`NODE_TIMEOUT`], or less if the caller would give up before it learns which node is silent.
-    /// Not for a check that goes on without the answer.
+    /// Returns [`NODE_TIMEOUT`] after [`Self::shorten`].
     pub(super) fn node_timeout(&self) -> Duration {
-        let millis = self.timeout.and_then(|whole| u64::try_from(whole.as_millis() * 3 / 4).ok());
-        millis.map_or(NODE_TIMEOUT, Duration::from_millis).min(NODE_TIMEOUT)
+        self.shorten(NODE_TIMEOUT)
     }
 }
 
@@ -83,9 +81,10 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let opened = self.open(&caller.key, node, call, request.encode_to_vec());
         let failure = self.failure(node);
-        let opened = timeout(caller.node_timeout(), opened).await;
+        let limit = caller.node_timeout();
+        let opened = timeout(limit, opened).await;
         let answers = opened
-            .map_err(|_| failure.no_answer(caller.node_timeout()))?
+            .map_err(|_| failure.no_answer(limit))?
             .map_err(|status| failure.describe(&status))?;
         Ok(Box::pin(answers.map(move |answer| failure.decode(answer))))
     }

@@ -22,7 +22,7 @@ use super::audit::subject_on;
 use super::context::{CallContext, refusal_status};
 use crate::releases::manifest_of_images;
 
-/// Time limit for a node to list its images: less than an operator waits.
+/// Time limit for a node to list its images.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Nodes to which a chunk is sent at a time. Each call holds a copy of it.
@@ -38,7 +38,8 @@ impl OperatorContext {
         request: wire::ListImagesRequest,
     ) -> Result<wire::ImagesReply, Status> {
         let call = (OperatorMethod::ListImages, &request);
-        self.call_node_within(LIST_TIMEOUT, &caller.key, self.target(caller)?, call).await
+        self.call_node_within(caller.shorten(LIST_TIMEOUT), &caller.key, self.target(caller)?, call)
+            .await
     }
 
     pub(super) async fn pull_image(

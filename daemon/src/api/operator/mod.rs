@@ -73,7 +73,8 @@ fn caller<T>(context: &OperatorContext, request: &Request<T>) -> Result<CallCont
         .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
     let actor = context.actor(peer.origin());
     let (node, timeout) = (target(request)?, timeout_of(request.metadata().as_ref()));
-    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, timeout })
+    let deadline = timeout.and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
+    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline })
 }
 
 /// Returns the node that a call names in its metadata.
