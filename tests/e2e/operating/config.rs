@@ -59,7 +59,6 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
         let first = write(&cluster, "first.yaml", &document(70))?;
         let dry = cluster.ctl(&["config", "apply", "-f", &first, "--dry-run"])?.success()?;
         ensure!(dry.contains(&format!("+ machine.sysctls.{PARAMETER}: 70")), "{dry}");
-        ensure!(dry.contains("cp-1, cp-2, cp-3"), "not ordered by name: {dry}");
         ensure!(parameter(&cluster, "cp-1")? == DEFAULT, "a dry run changed something");
         cluster.ctl(&["config", "apply", "-f", &first, "-m", "longer paths"])?.success()?;
         until_parameter(&cluster, &all, "70")?;

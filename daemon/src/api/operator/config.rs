@@ -91,8 +91,7 @@ impl OperatorContext {
         let state = self.current().await?;
         let before = find(&state, ConfigVersion::NONE)?;
         let after = parse_new(&state, &apply.files)?;
-        let mut nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
-        nodes.sort_by(|one, other| one.0.cmp(&other.0));
+        let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
@@ -366,7 +365,9 @@ fn changes(
     nodes: &[(NodeName, Role)],
 ) -> Vec<wire::ConfigChanges> {
     let mut found: Vec<wire::ConfigChanges> = Vec::new();
-    for (name, role) in nodes {
+    let mut nodes = nodes.to_vec();
+    nodes.sort_by(|one, other| one.0.cmp(&other.0));
+    for (name, role) in &nodes {
         let settings = [old, new].map(|config| config.settings(name, *role));
         let [before, after] = settings.each_ref().map(NodeSettings::values);
         let [shown_before, shown_after] = settings.map(|settings| settings.redacted().values());
@@ -402,6 +403,14 @@ mod tests {
     use muster_types::FeatureLevel;
 
     use super::*;
+
+    #[test]
+    fn changed_nodes_are_ordered_by_name() {
+        let file = ("a.yaml".to_owned(), "machine: {sysctls: {vm.swappiness: 10}}".to_owned());
+        let new = ClusterConfig::parse(&[file].into()).unwrap();
+        let nodes = ["b", "a"].map(|name| (name.parse().unwrap(), Role::Worker));
+        assert_eq!(changes(&ClusterConfig::default(), &new, &nodes)[0].nodes, ["a", "b"]);
+    }
 
     /// The bug: only a dry run reported a busy port, because the path of that problem has the flag too.
     #[test]
