@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::operator::NodeConfigStatus;
 use muster_messages::operator::disruption::{Kind, RestartNode, RestartUnit};
+use muster_types::text::sanitize;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -35,10 +36,20 @@ enum RolloutError {
          try: musterctl config status, or musterctl restart UNIT"
     )]
     Behind(String),
+    #[error("cannot tell the version of the configuration on {node}: {why}\ntry: musterctl status")]
+    Unreachable { node: String, why: String },
     #[error(
         "the current version is on trial, and its end would restart nothing\ntry: musterctl config confirm"
     )]
     OnTrial,
+}
+
+impl RolloutError {
+    /// Returns the error for a node that has not reported the current version.
+    fn of(status: &NodeConfigStatus) -> Self {
+        let (node, why) = (status.node.clone(), sanitize(&status.unreachable));
+        if why.is_empty() { Self::Behind(node) } else { Self::Unreachable { node, why } }
+    }
 }
 
 impl CommandError for RolloutError {
@@ -79,7 +90,7 @@ async fn converged_nodes(api: &mut ApiClient) -> Result<Vec<NodeConfigStatus>, C
             _ if status.trial.is_some() => return Err(RolloutError::OnTrial.into()),
             None => return Ok(nodes),
             Some(node) if Instant::now() > deadline => {
-                return Err(RolloutError::Behind(node.node.clone()).into());
+                return Err(RolloutError::of(node).into());
             }
             Some(_) => sleep(INTERVAL).await,
         }
@@ -94,5 +105,18 @@ struct Unneeded {
 impl Render for Unneeded {
     fn prose(&self) -> String {
         "Nothing to do: every unit runs with the current configuration.".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_is_not_called_behind() {
+        let mut status = NodeConfigStatus { node: "a".to_owned(), ..Default::default() };
+        assert!(RolloutError::of(&status).to_string().starts_with("a has not applied"));
+        status.unreachable = "no answer".to_owned();
+        assert!(RolloutError::of(&status).to_string().contains("on a: no answer"));
     }
 }
