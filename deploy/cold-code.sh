@@ -15,7 +15,8 @@ if [[ -z $programs ]]; then
 fi
 
 work=$(mktemp -d)
-export MUSTER_CONFIG=$work/contexts
+# Without a context, `cluster destroy` would find the user's own cluster in the state directory.
+export MUSTER_CONFIG=$work/contexts XDG_STATE_HOME=$work
 unset MUSTER_CONTEXT
 trap '"$work/musterctl" cluster destroy &>/dev/null || true; rm -rf "$work"' EXIT
 # musterctl starts the musterd next to it.
