@@ -444,7 +444,9 @@ mod tests {
 
     #[test]
     fn a_node_that_was_not_asked_is_not_proposed_for_removal() {
-        let (name, unreachable) = ("worker-1".to_owned(), NOT_ASKED.to_owned());
+        // Other versions send and compare these words, so they must not change.
+        let unreachable = "not asked in time; raise --timeout".to_owned();
+        let name = "worker-1".to_owned();
         let node = NodeView::from(NodeStatusReply { name, unreachable, ..Default::default() });
         assert_eq!(node.next_step(false), None);
         assert_eq!(node.waits_for(), NOT_ASKED);
