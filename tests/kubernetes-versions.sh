@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs the tests of Kubernetes on other parts than the usual ones, after a build of the workspace:
 #
-#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20.2, built from Debian's source package
+#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20
+#   tests/kubernetes-versions.sh debian     Kubernetes 1.20.2, built from Debian's source package
 #   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
-#   tests/kubernetes-versions.sh build      only builds 1.20.2
 #
-# The programs are kept in ~/.cache/muster. Further arguments select tests.
+# The programs are kept in ~/.cache/muster. Further arguments select tests; `--prepare` runs none.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
@@ -15,7 +15,7 @@ cache=${XDG_CACHE_HOME:-$(echo ~)/.cache}/muster
 programs=$cache/kubernetes-${1-}
 
 # Takes some minutes.
-build_oldest() (
+build_from_debian() (
   deploy/prerequisites.sh golang-go golang-github-modern-go-reflect2-dev dpkg-dev make rsync jq
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
@@ -40,23 +40,31 @@ build_oldest() (
   # Without cloud providers, inlining and debug information it takes less time.
   GOGC=400 go build -tags providerless -gcflags 'all=-l -dwarf=false' -ldflags "${flags[*]}" -o "$work/bin/" \
     ./cmd/kube{let,adm,ctl,-apiserver,-controller-manager,-scheduler,-proxy}
-  # A move to another file system may be interrupted.
-  rm -rf "$programs.new"
   mv "$work/bin" "$programs.new"
-  mv "$programs.new" "$programs"
 )
 
+download_oldest() {
+  # conda-forge has no later one, and only the last one has a pinned checksum.
+  local version=1.20.15
+  [[ ${KUBERNETES_MIRROR:-} != conda-forge ]] || version=1.20.3
+  deploy/kubernetes/download.sh $version "$programs.new" kubeadm
+}
+
+# Runs a function that fills $programs.new, unless the programs are there. It may be interrupted.
+once() {
+  [[ ! -d $programs ]] || return 0
+  rm -rf "$programs.new"
+  "$1"
+  mv "$programs.new" "$programs"
+}
+
 need_root
-if [[ ${1-} == build ]]; then
-  programs=$cache/kubernetes-oldest
-  [[ -d $programs ]] || build_oldest
-  exit
-fi
 unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
 usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
 case ${1-} in
-  oldest) [[ -d $programs ]] || build_oldest ;;
+  oldest) once download_oldest ;;
+  debian) once build_from_debian ;;
   newest)
     unpack_packages testing "$cache/testing" containerd kubectl
     deploy/kubernetes/download.sh "$usual" "$programs" kubeadm
@@ -72,4 +80,5 @@ case ${1-} in
 esac
 export MUSTER_PREPARED=kubernetes-$1
 MUSTER_KUBERNETES=$programs deploy/kubernetes/prepare.sh
+[[ ${2-} != --prepare ]] || exit 0
 in_memory cargo nextest run --locked --workspace --profile ci --no-capture -E 'binary(kubernetes)' "${@:2}"

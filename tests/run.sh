@@ -40,30 +40,30 @@ run_tests() {
     --profile ci -E "$1"
 }
 
+# Begins with the oldest version, unless the user has chosen one.
+upgrade_kubernetes() {
+  if [[ ! ${MUSTER_KUBERNETES:-} ]]; then
+    tests/kubernetes-versions.sh oldest --prepare
+    local -x MUSTER_PREPARED=kubernetes-oldest
+  fi
+  run_tests 'binary(kubernetes) & test(/^upgrade::/)'
+}
+
 step 'floods' run_tests 'test(/^floods::/)'
 
 # Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
 # The other versions come first: their build often uses one processor only.
-in_background target/background.log sh -ec 'tests/other-versions.sh; cargo build --locked --workspace --all-targets'
+in_background target/background.log sh -ec 'tests/other-versions.sh; cargo build --locked --workspace --all-targets
+  tests/download.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
+step 'upgrade of Kubernetes' upgrade_kubernetes
 step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
-step 'build of the other tests and of other versions' finish_background target/background.log
+step 'drivers' tests/drivers.sh
+step 'build of the other tests and of other versions, two defects of the past' finish_background target/background.log
 list_tests
 
-# These tests leave enough time for the build of the oldest Kubernetes.
-[[ ${MUSTER_KUBERNETES:-} ]] || in_background target/background.log tests/kubernetes-versions.sh build
 # Not next to the lab: some have time limits of a second.
 step 'unit, model and store tests' run_tests 'not package(muster-tests)'
 step 'tests of the lab' run_tests 'package(muster-tests) & not (binary(kubernetes) | test(/^floods::/))'
-[[ ${MUSTER_KUBERNETES:-} ]] || step 'build of Kubernetes 1.20.2' finish_background target/background.log
-
-in_background target/background.log sh -ec \
-  'tests/drivers.sh; tests/download.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
-if [[ ${MUSTER_KUBERNETES:-} ]]; then
-  step 'upgrade of Kubernetes' run_tests 'binary(kubernetes) & test(/^upgrade::/)'
-else
-  step 'upgrade of Kubernetes 1.20.2' tests/kubernetes-versions.sh oldest upgrade::
-fi
-step 'drivers, two defects of the past' finish_background target/background.log
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"

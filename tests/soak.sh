@@ -66,7 +66,7 @@ part_kubernetes() {
     in_memory env MUSTER_ROTATION=1 "${tests[@]}" --test kubernetes availability -- --nocapture
   check 'a release with a broken kubelet' \
     in_memory env MUSTER_FALLBACK=1 "${tests[@]}" --test kubernetes upgrade:: -- --nocapture
-  for programs in oldest newest upgrade; do
+  for programs in oldest debian newest upgrade; do
     check "Kubernetes: $programs" env MUSTER_THREE_SERVERS=1 tests/kubernetes-versions.sh $programs
   done
 }
