@@ -30,7 +30,7 @@ impl AddressSampler {
     }
 
     /// Returns the addresses of the next round, in order. Those of workers come last, fresh hints first
-    /// among them.
+    /// among them. A control-plane node alternates between known and unknown addresses: all may have moved.
     pub(super) fn next_round(
         &mut self,
         trust: &ClusterTrust,
@@ -43,8 +43,16 @@ impl AddressSampler {
         let mut control_plane: Vec<_> = trust.control_plane().collect();
         control_plane.shuffle(&mut rand::rng());
         let control_plane = control_plane.into_iter().flat_map(|(_, peer)| &peer.addresses);
-        let mut addresses: Vec<_> =
-            control_plane.chain(hints.difference(&workers)).copied().collect();
+        let known: Vec<_> = control_plane.copied().collect();
+        let mut unknown = hints.difference(&workers).filter(|hint| !known.contains(hint)).copied();
+        let mut addresses = Vec::new();
+        for address in &known {
+            addresses.push(*address);
+            if role == Role::ControlPlane {
+                addresses.extend(unknown.next());
+            }
+        }
+        addresses.extend(unknown);
         let most = if role == Role::Worker { self.size.min(workers.len()) } else { workers.len() };
         let (old, fresh): (Vec<SocketAddr>, Vec<SocketAddr>) =
             workers.intersection(&hints).copied().partition(|hint| self.old_hints.contains(hint));
@@ -147,9 +155,8 @@ mod tests {
         }
     }
 
-    /// The bug: one control-plane node with a wrong clock gave all workers useless certificates, until theirs expired.
-    #[test]
-    fn each_control_plane_node_is_sometimes_asked_first() {
+    /// Members 1 to 3, all of the control plane.
+    fn control_plane() -> ClusterTrust {
         let promote = |(id, peer): (&NodeId, &Arc<DirectoryEntry>)| {
             (
                 *id,
@@ -159,10 +166,28 @@ mod tests {
                 }),
             )
         };
-        let trust = ClusterTrust {
+        ClusterTrust {
             credentials: None,
             directory: cluster().directory.iter().take(3).map(promote).collect(),
+        }
+    }
+
+    /// The bug: after a move of all members, each waited 3 s for every former address before it tried a new one.
+    #[test]
+    fn a_control_plane_node_alternates_between_known_and_unknown_addresses() {
+        let are_known = |role| {
+            let mut sampler = AddressSampler::new(Arc::default());
+            let round = sampler.next_round(&control_plane(), hints([1, 11, 12]), role);
+            round.iter().map(|asked| *asked <= address(3)).collect::<Vec<_>>()
         };
+        assert_eq!(are_known(Role::ControlPlane), [true, false, true, false, true]);
+        assert_eq!(are_known(Role::Worker), [true, true, true, false, false]);
+    }
+
+    /// The bug: one control-plane node with a wrong clock gave all workers useless certificates, until theirs expired.
+    #[test]
+    fn each_control_plane_node_is_sometimes_asked_first() {
+        let trust = control_plane();
         let first =
             |_| AddressSampler::new(Arc::default()).next_round(&trust, hints([]), Role::Worker)[0];
         assert_eq!((0..200).map(first).collect::<BTreeSet<_>>().len(), 3);
