@@ -54,10 +54,12 @@ pub(super) async fn resolve(endpoint: &str) -> Result<Vec<SocketAddr>, String> {
 
 /// Validates an endpoint without a DNS lookup.
 pub(crate) fn parse(text: &str) -> Result<String, String> {
-    if text.len() <= MAX_LEN && parse_parts(text).is_some() {
-        Ok(text.to_owned())
-    } else {
-        Err(invalid(text))
+    match parse_parts(text).filter(|_| text.len() <= MAX_LEN) {
+        Some(ParsedEndpoint::Address(to)) if to.ip().is_unspecified() || to.ip().is_multicast() => {
+            Err(format!("{} is not the address of one machine; name that of a node", to.ip()))
+        }
+        Some(_) => Ok(text.to_owned()),
+        None => Err(invalid(text)),
     }
 }
 
@@ -82,6 +84,14 @@ mod tests {
             ("[::1]:7", "[::1]:7"),
         ] {
             assert_eq!(resolve(text).await.unwrap(), [address.parse().unwrap()], "{text}");
+        }
+    }
+
+    /// The bug: `init --static 0.0.0.0` wrote a file whose nodes ignored that address, and never met.
+    #[test]
+    fn an_address_of_no_single_machine_is_rejected() {
+        for bad in ["0.0.0.0", "0.0.0.0:7", "::", "224.0.0.251", "[ff02::fb]:7"] {
+            assert!(parse(bad).unwrap_err().contains("not the address of one machine"), "{bad}");
         }
     }
 
