@@ -412,7 +412,12 @@ impl LabCluster {
 
     /// Waits until `musterctl health` succeeds.
     pub fn until_healthy(&self) -> Result<()> {
-        until("`musterctl health` to succeed", HEALTHY, || match self.ctl(&["health"]) {
+        self.until_healthy_within(HEALTHY)
+    }
+
+    /// Like [`Self::until_healthy`], with another time limit.
+    pub fn until_healthy_within(&self, limit: Duration) -> Result<()> {
+        until("`musterctl health` to succeed", limit, || match self.ctl(&["health"]) {
             Ok(output) if output.code == Some(0) => Ok(()),
             Ok(output) => Err(format!("{}{}", output.out, output.err)),
             Err(error) => Err(format!("{error:#}")),

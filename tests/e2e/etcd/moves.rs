@@ -1,7 +1,7 @@
 //! All members change their addresses, in the worst ways, while clients write.
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use muster_tests::address_change::AddressChange;
@@ -17,6 +17,9 @@ const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 
 /// Number of new writes that show that etcd has a leader.
 const SOME: usize = 10;
+
+/// Limit from a swap to a healthy cluster. It usually takes about ten seconds.
+const SWAP_RECOVERY: Duration = Duration::from_mins(1);
 
 fn change_addresses(
     cluster: &mut LabCluster,
@@ -74,9 +77,10 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
 
         change_addresses(&mut cluster, &known, &[("cp-1", second), ("cp-2", first)])?;
         let swapped = Instant::now();
-        members[0].assert_followed(&cluster, second, HEALTHY)?;
-        members[1].assert_followed(&cluster, first, HEALTHY)?;
-        cluster.until_healthy()?;
+        let left = || SWAP_RECOVERY.saturating_sub(swapped.elapsed());
+        members[0].assert_followed(&cluster, second, left())?;
+        members[1].assert_followed(&cluster, first, left())?;
+        cluster.until_healthy_within(left())?;
         report(format_args!("healthy {:.1?} after a swap of addresses", swapped.elapsed()));
         cluster.kill("cp-3")?;
         clients.until_more_writes(SOME)?;

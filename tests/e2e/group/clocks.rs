@@ -14,6 +14,9 @@ use serde_json::Value;
 const HOUR: i32 = 3_600;
 const DAY: i32 = 24 * HOUR;
 
+/// The promised time from the right clock to a healthy cluster. It usually takes a few seconds.
+const RECOVERY: Duration = Duration::from_mins(1);
+
 fn set_clocks(cluster: &LabCluster, seconds: i32) -> Result<()> {
     let hosts = cluster.nodes.values().map(|node| &node.host).chain([&cluster.operator]);
     hosts.into_iter().try_for_each(|host| host.set_clock(seconds))
@@ -59,8 +62,9 @@ fn a_cluster_born_while_all_clocks_were_ahead_recovers() {
         })?;
         set_clocks(&cluster, 0)?;
         let corrected = Instant::now();
-        cluster.until_healthy()?;
-        eventually("the token to expire within the hour", || expire_soon(&cluster, &[&token]))?;
+        cluster.until_healthy_within(RECOVERY)?;
+        let left = RECOVERY.saturating_sub(corrected.elapsed());
+        until("the token to expire within the hour", left, || expire_soon(&cluster, &[&token]))?;
         report(format_args!("healthy {:.1?} after the clocks were corrected", corrected.elapsed()));
         Ok(())
     });
@@ -87,7 +91,7 @@ fn a_founder_whose_clock_is_wrong_is_named_and_the_birth_waits_for_it() {
         cluster.node("cp-2").host.set_clock(-8 * HOUR)?;
         is_named("8 h")?;
         cluster.node("cp-2").host.set_clock(0)?;
-        cluster.until_healthy()
+        cluster.until_healthy_within(RECOVERY)
     });
 }
 
@@ -122,7 +126,7 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
             musterd::clock::now_millis().saturating_add(Duration::from_hours(1)).to_rfc3339();
         ensure!(times.iter().all(|time| *time < soon.as_str()) && times.len() > 2, "{times:?}");
         cluster.node(&leader).host.set_clock(0)?;
-        cluster.until_healthy()?;
+        cluster.until_healthy_within(RECOVERY)?;
         expire_soon(&cluster, &[&before, &during])?;
         a_node_whose_clock_is_ahead_takes_part_in_a_trial(&cluster, &witness)
     });
@@ -177,6 +181,6 @@ fn a_worker_whose_clock_is_hours_behind_keeps_its_certificate_and_connects_later
             if is_kept { Ok(()) } else { Err("the worker replaced its certificate".to_owned()) }
         })?;
         cluster.node("worker-1").host.set_clock(0)?;
-        cluster.until_healthy()
+        cluster.until_healthy_within(RECOVERY)
     });
 }

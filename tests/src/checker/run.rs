@@ -245,11 +245,7 @@ impl Run {
     /// Waits until the cluster is healthy, without intervention.
     fn await_health(&mut self, cluster: &LabCluster) -> Result<Duration> {
         let began = Instant::now();
-        until("`musterctl health` to succeed", RECOVERY, || match cluster.ctl(&["health"]) {
-            Ok(said) if said.code == Some(0) => Ok(()),
-            Ok(said) => Err(format!("{}{}", said.out, said.err)),
-            Err(error) => Err(format!("{error:#}")),
-        })?;
+        cluster.until_healthy_within(RECOVERY)?;
         self.note("healthy");
         Ok(began.elapsed())
     }
