@@ -26,7 +26,9 @@ export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
 export PROPTEST_RNG_SEED=2026
 export MUSTER_BIN=$PWD/target/debug
 # The whole workspace at once: see check.sh.
-first=(--bins --test security --test kubernetes)
+first=(--bins)
+for subject in tests/e2e/*/; do first+=(--test "$(basename "$subject")"); done
+lab='package(muster-tests) & kind(test)'
 step 'build and clippy' cargo build --locked --workspace "${first[@]}"
 # With these two lists nextest needs no Cargo, and so does not wait for another build.
 cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
@@ -51,19 +53,22 @@ upgrade_kubernetes() {
 
 step 'floods' run_tests 'test(/^floods::/)'
 
-# Kubernetes leaves the processors idle half of the time. What does not need it is built meanwhile.
-# The other versions come first: their build often uses one processor only.
-in_background target/background.log sh -ec 'tests/other-versions.sh; cargo build --locked --workspace --all-targets
-  tests/download.sh; tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
+# Kubernetes leaves the processors idle half of the time, and the lab a tenth. The other builds use that.
+in_background target/background.log tests/other-versions.sh
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
+step 'drivers' tests/drivers.sh
+step 'download' tests/download.sh
+step 'build of other versions' finish_background target/background.log
+
+in_background target/background.log sh -ec 'cargo build --locked --workspace --all-targets
+  tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
 step 'upgrade of Kubernetes' upgrade_kubernetes
 step 'demo' in_memory deploy/demo.sh --upgrade --check
 step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
-step 'drivers' tests/drivers.sh
-step 'build of the other tests and of other versions, two defects of the past' finish_background target/background.log
-list_tests
+step 'tests of the lab' run_tests "$lab & not (binary(kubernetes) | test(/^floods::/))"
+step 'build of the other tests, two defects of the past' finish_background target/background.log
 
+list_tests
 # Not next to the lab: some have time limits of a second.
-step 'unit, model and store tests' run_tests 'not package(muster-tests)'
-step 'tests of the lab' run_tests 'package(muster-tests) & not (binary(kubernetes) | test(/^floods::/))'
+step 'unit, model and store tests' run_tests "not ($lab)"
 printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
