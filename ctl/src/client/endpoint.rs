@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use muster_pki::token::{Token, TokenError};
 use muster_types::DEFAULT_PORT;
+use muster_types::address::is_one_machine;
 use muster_types::name::is_host_name;
 use muster_types::number::parse_digits;
 
@@ -55,7 +56,7 @@ pub(super) async fn resolve(endpoint: &str) -> Result<Vec<SocketAddr>, String> {
 /// Validates an endpoint without a DNS lookup.
 pub(crate) fn parse(text: &str) -> Result<String, String> {
     match parse_parts(text).filter(|_| text.len() <= MAX_LEN) {
-        Some(ParsedEndpoint::Address(to)) if to.ip().is_unspecified() || to.ip().is_multicast() => {
+        Some(ParsedEndpoint::Address(to)) if !is_one_machine(to.ip()) => {
             Err(format!("{} is not the address of one machine; name that of a node", to.ip()))
         }
         Some(_) => Ok(text.to_owned()),
@@ -90,7 +91,8 @@ mod tests {
     /// The bug: `init --static 0.0.0.0` wrote a file whose nodes ignored that address, and never met.
     #[test]
     fn an_address_of_no_single_machine_is_rejected() {
-        for bad in ["0.0.0.0", "0.0.0.0:7", "::", "224.0.0.251", "[ff02::fb]:7"] {
+        for bad in ["0.0.0.0", "0.0.0.0:7", "::", "255.255.255.255", "224.0.0.251", "[ff02::fb]:7"]
+        {
             assert!(parse(bad).unwrap_err().contains("not the address of one machine"), "{bad}");
         }
     }

@@ -11,6 +11,7 @@ mod token;
 mod wait;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use muster_kubernetes::preflight;
 use muster_pki::authority::ImportError;
 use muster_pki::identity::IdentityKey;
 use muster_types::Role;
+use muster_types::address::is_one_machine;
 use tracing::warn;
 
 pub use addresses::AddressSelection;
@@ -267,6 +269,15 @@ impl CheckedStartup {
         }
         if let Some(problems) = &self.token.problems {
             warn!(problems, "machine.token is not usable; a member does not need it");
+        }
+        // No error: a member with such a file must still start after an upgrade.
+        for entry in &self.config.discovery.static_peers {
+            if entry.parse().is_ok_and(|peer: SocketAddr| !is_one_machine(peer.ip())) {
+                warn!(
+                    entry,
+                    "an entry of machine.discovery.static is ignored; name the address of one node"
+                );
+            }
         }
         if let Some(problem) = &self.etcd_problem {
             warn!(problem, "etcd cannot start yet");

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_types::address::is_one_machine;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -303,7 +304,7 @@ fn merge(
 }
 
 fn is_dialable(address: &SocketAddr) -> bool {
-    address.port() != 0 && !address.ip().is_unspecified() && !address.ip().is_multicast()
+    address.port() != 0 && is_one_machine(address.ip())
 }
 
 /// Reports the results of one source and waits for its next query.

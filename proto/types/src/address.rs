@@ -1,8 +1,13 @@
-//! Addresses of nodes as text in messages.
+//! Addresses of nodes, and their text in messages.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::limits::MAX_ADDRESSES;
+
+/// Returns false for the unspecified address, for broadcast and for multicast.
+pub fn is_one_machine(ip: IpAddr) -> bool {
+    !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST
+}
 
 /// The socket addresses among the first [`MAX_ADDRESSES`] texts. Anything else is left out: one
 /// malformed address must not hide the others.

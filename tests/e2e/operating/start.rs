@@ -21,6 +21,19 @@ fn running(machine: &LoopbackMachine) -> Result<RunningNode> {
     RunningNode::start(machine, || machine.ctl(&["health"])?.success().map(drop))
 }
 
+/// The bug: nodes dropped such an entry without a word, and never met.
+#[test]
+fn a_static_address_of_no_single_machine_is_warned_of() -> Result<()> {
+    let machine = LoopbackMachine::new()?;
+    let entries = json!(["0.0.0.0", "127.0.0.9", "224.0.0.251:7"]);
+    machine.change(|document| document["machine"]["discovery"]["static"] = entries)?;
+    let checked = output_of(machine.musterd()?.arg("--check"))?;
+    let warnings = checked.err.lines().filter(|line| line.contains("discovery.static is ignored"));
+    let named: Vec<_> = warnings.map(|line| line.contains("0.0.0.0:")).collect();
+    ensure!(checked.code == Some(0) && named == [true, false], "{checked:?}");
+    Ok(())
+}
+
 /// Members need no token, and operators remove it from the file. Such a member exited with code 78.
 #[test]
 fn a_member_starts_without_its_token_and_a_new_machine_does_not() -> Result<()> {

@@ -13,6 +13,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::probe_reply::Outcome;
 use muster_messages::operator::probe_request::Kind;
 use muster_services::BoxStream;
+use muster_types::address::is_one_machine;
 use muster_types::limits::MAX_DNS_NAME;
 use muster_types::text::sanitize;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
@@ -134,14 +135,6 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Status> {
         return Err(Status::failed_precondition(why));
     }
     Ok(addresses)
-}
-
-/// Returns false for addresses at which many machines may answer.
-fn is_one_machine(ip: IpAddr) -> bool {
-    ip != IpAddr::V4(Ipv4Addr::BROADCAST)
-        && ip != IpAddr::V4(Ipv4Addr::UNSPECIFIED)
-        && ip != IpAddr::V6(Ipv6Addr::UNSPECIFIED)
-        && !ip.is_multicast()
 }
 
 impl Probe {
