@@ -15,7 +15,7 @@ const HOUR: i32 = 3_600;
 const DAY: i32 = 24 * HOUR;
 
 /// The promised time from the right clock to a healthy cluster. It usually takes a few seconds.
-const RECOVERY: Duration = Duration::from_mins(1);
+pub(super) const RECOVERY: Duration = Duration::from_mins(1);
 
 fn set_clocks(cluster: &LabCluster, seconds: i32) -> Result<()> {
     let hosts = cluster.nodes.values().map(|node| &node.host).chain([&cluster.operator]);

@@ -368,7 +368,7 @@ fn live_with_clocks(lab: &Lab, seconds: i32, side: &str) -> Result<()> {
     for name in ["cp-2", "worker-1"] {
         cluster.node(name).host.set_clock(0)?;
     }
-    cluster.until_healthy()?;
+    cluster.until_healthy_within(super::clocks::RECOVERY)?;
     let tokens = cluster.ctl(&["token", "list", "-o", "json"])?.success()?;
     ensure!(tokens.contains("without-0") && tokens.contains("without-1"), "{tokens}");
     Ok(())
