@@ -43,18 +43,11 @@ build_from_debian() (
   mv "$work/bin" "$programs.new"
 )
 
-download_oldest() {
-  # conda-forge has no later one, and only the last one has a pinned checksum.
-  local version=1.20.15
-  [[ ${KUBERNETES_MIRROR:-} != conda-forge ]] || version=1.20.3
-  deploy/kubernetes/download.sh $version "$programs.new" kubeadm
-}
-
-# Runs a function that fills $programs.new, unless the programs are there. It may be interrupted.
+# Runs a command that fills $programs.new, unless the programs are there. It may be interrupted.
 once() {
   [[ ! -d $programs ]] || return 0
   rm -rf "$programs.new"
-  "$1"
+  "$@"
   mv "$programs.new" "$programs"
 }
 
@@ -63,7 +56,13 @@ unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
 usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
 case ${1-} in
-  oldest) once download_oldest ;;
+  oldest)
+    # Only the last patch version has a pinned checksum, and conda-forge lacks it.
+    version=1.20.15
+    [[ ${KUBERNETES_MIRROR:-} != conda-forge ]] || version=1.20.3
+    programs=$cache/kubernetes-$version
+    once deploy/kubernetes/download.sh $version "$programs.new" kubeadm
+    ;;
   debian) once build_from_debian ;;
   newest)
     unpack_packages testing "$cache/testing" containerd kubectl
@@ -74,7 +73,7 @@ case ${1-} in
     export MUSTER_KUBERNETES_NEXT=$cache/kubernetes-next
     deploy/kubernetes/download.sh "$usual" "$MUSTER_KUBERNETES_NEXT"
     deploy/kubernetes/download.sh 1.33.4 "$programs" kubeadm
-    set -- "$1" upgrade:: "${@:2}"
+    set -- "$@" upgrade::
     ;;
   *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
 esac

@@ -44,10 +44,7 @@ run_tests() {
 
 # Begins with the oldest version, unless the user has chosen one.
 upgrade_kubernetes() {
-  if [[ ! ${MUSTER_KUBERNETES:-} ]]; then
-    tests/kubernetes-versions.sh oldest --prepare
-    local -x MUSTER_PREPARED=kubernetes-oldest
-  fi
+  [[ ${MUSTER_KUBERNETES:-} ]] || local -x MUSTER_PREPARED=kubernetes-oldest
   run_tests 'binary(kubernetes) & test(/^upgrade::/)'
 }
 
@@ -55,6 +52,7 @@ step 'floods' run_tests 'test(/^floods::/)'
 
 # Kubernetes leaves the processors idle half of the time, and the lab a tenth. The other builds use that.
 in_background target/background.log tests/other-versions.sh
+[[ ${MUSTER_KUBERNETES:-} ]] || step 'Kubernetes 1.20' tests/kubernetes-versions.sh oldest --prepare
 step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
 step 'drivers' tests/drivers.sh
 step 'download' tests/download.sh
