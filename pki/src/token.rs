@@ -214,14 +214,14 @@ impl FromStr for Token {
         if found < MIN_SECRET_LEN {
             return Err(TokenError::TooShort { found });
         }
-        if found != SECRET_LEN + CHECKSUM_LEN {
-            return Err(TokenError::Length { found });
-        }
         // Not the id's own error, which quotes the text: the part before the dot may be a secret.
         let id: TokenId = id.parse().map_err(|_| TokenError::Id)?;
         let is_invalid = |c: char| u8::try_from(c).ok().and_then(value).is_none();
         if let Some(position) = secret.chars().position(is_invalid) {
             return Err(TokenError::Alphabet { position: position + 1 });
+        }
+        if found != SECRET_LEN + CHECKSUM_LEN {
+            return Err(TokenError::Length { found });
         }
         let (secret, check) = secret.as_bytes().split_at(SECRET_LEN);
         let expected = checksum(id.as_str().bytes().chain(secret.iter().copied()));

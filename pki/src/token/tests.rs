@@ -54,6 +54,15 @@ fn every_kind_of_damage_has_its_name() {
     assert_eq!(parse_error(&wrong), TokenError::Alphabet { position: 10 });
 }
 
+/// The bug: an invisible character was reported as a wrong length.
+#[test]
+fn a_stray_character_is_reported_with_its_position() {
+    let good = Token::generate().expose();
+    let broken = format!("{}\u{200b}{}", &good[..20], &good[20..]);
+    assert_eq!(parse_error(&broken), TokenError::Alphabet { position: 10 });
+    assert_eq!(parse_error(&format!("{}\"", *good)), TokenError::Alphabet { position: 39 });
+}
+
 #[test]
 fn nothing_printed_holds_the_secret() {
     let token = Token::generate();
