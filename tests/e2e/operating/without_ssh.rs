@@ -114,7 +114,9 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Resul
     let refused = cluster.ctl(&["service", "restart", "etcd", "-n", "role=control-plane"])?;
     ensure!(refused.clone().failure(2)?.contains("etcd will have no majority"), "{refused:?}");
     let phase = |answer: &Value| list(answer, "units")[0]["phase"].clone();
-    let stopped = ask(cluster, &["service", "stop", "etcd", "-n", "cp-3", "--yes"])?;
+    let stopped = cluster.run("service stop etcd -n cp-3 --yes -o json")?;
+    ensure!(stopped.err.contains("2 of 3 members of etcd remain"), "{stopped:?}");
+    let stopped = stopped.json()?;
     ensure!(phase(&stopped) == "stopped", "{stopped}");
     let status = ask(cluster, &["status", "-n", "cp-3"])?;
     ensure!(status.to_string().contains("an operator has stopped it"), "{status}");

@@ -1,8 +1,11 @@
 //! `service start`, `stop` and `restart`.
 
+use std::time::Duration;
+
 use clap::Args;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::{ControlUnitReply, ControlUnitRequest, ListUnitsReply};
+use tokio::time::timeout;
 
 use super::etcd_loss::EtcdLoss;
 use super::view::UnitsView;
@@ -11,10 +14,13 @@ use crate::cli::candidates;
 use crate::cli::confirm::{ConfirmError, confirm};
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
-use crate::output::Printer;
+use crate::output::{Printer, print_notice};
 
 /// Name of the unit whose loss can stop the whole cluster.
 const ETCD: &str = "etcd";
+
+/// Time limit to learn the loss of a stop that is confirmed already. A node waits 3 s for a member that hangs.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Start a stopped unit
 #[derive(Debug, Args)]
@@ -76,6 +82,10 @@ impl Stop {
             if now.margin() < loss.margin() {
                 return Err(ConfirmError::Outdated { loss: now.to_string() }.into());
             }
+        } else if self.unit == ETCD
+            && let Ok(Ok(loss)) = timeout(NOTICE_TIMEOUT, EtcdLoss::ask(api, what)).await
+        {
+            print_notice(&loss.to_string());
         }
         control(api, out, what, (self.unit, Action::Stop)).await
     }
