@@ -158,7 +158,7 @@ pub async fn lesser_problems(
     network: &ClusterNetwork,
     address: IpAddr,
 ) -> Vec<String> {
-    let mut found = Vec::from_iter(secondary_address(network, address, None).err());
+    let mut found = Vec::from_iter(secondary_address(network, address, &[]).err());
     found.extend(link_problems(network, address, &link_addresses()));
     if rustix::process::geteuid().is_root() {
         found.extend(nat_problems(host, network).await);
@@ -287,15 +287,15 @@ pub fn address_problem(network: &ClusterNetwork, address: IpAddr) -> Option<Stri
 }
 
 /// Returns this machine's address of the second family; `None` without dual stack. It is on the interface of the
-/// primary one, and stays `last` as long as the machine has that. A unique local address comes before one of a provider,
-/// whose prefix may change.
+/// primary one, and the first of `preferred` that the machine has. Otherwise a unique local address comes before one of a
+/// provider, whose prefix may change.
 ///
 /// # Errors
 /// The reason why the machine has none, with the remedy.
 pub fn secondary_address(
     network: &ClusterNetwork,
     primary: IpAddr,
-    last: Option<IpAddr>,
+    preferred: &[IpAddr],
 ) -> Result<Option<IpAddr>, String> {
     let Some(is_ipv6) = network.secondary.map(|other| other.pods.is_ipv6()) else {
         return Ok(None);
@@ -305,12 +305,13 @@ pub fn secondary_address(
     let others = all.iter().filter(|own| {
         Some(&own.interface) == interface
             && own.address.is_ipv6() == is_ipv6
-            && (own.kind == AddressKind::Primary || Some(own.address) == last)
+            && (own.kind == AddressKind::Primary || preferred.contains(&own.address))
     });
     let is_unique_local =
         |address: &IpAddr| matches!(address, IpAddr::V6(v6) if v6.is_unique_local());
+    let rank = |one: &IpAddr| preferred.iter().take_while(|other| *other != one).count();
     let address =
-        others.map(|own| own.address).min_by_key(|one| (Some(*one) != last, !is_unique_local(one)));
+        others.map(|own| own.address).min_by_key(|one| (rank(one), !is_unique_local(one)));
     let address = address.ok_or_else(|| {
         format!(
             "dual stack needs an {} address on the interface of {primary}: add one",

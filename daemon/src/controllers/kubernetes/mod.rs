@@ -7,6 +7,7 @@ mod kubelet_restart;
 mod manifests;
 mod network;
 mod nodes;
+mod secondary_address;
 mod source;
 mod unit;
 

@@ -112,9 +112,12 @@ pub(super) async fn keep_pod_network(
                         warn!(?refused, "no route to the pods of nodes that are not on this link");
                     }
                     logged = refused;
-                    let missing =
-                        secondary_address(&spec.network, spec.address, spec.secondary_address)
-                            .err();
+                    let missing = secondary_address(
+                        &spec.network,
+                        spec.address,
+                        spec.secondary_address.as_slice(),
+                    )
+                    .err();
                     let missing = missing.map(|why| format!("the pod network: {why}"));
                     missing.or_else(|| off_link(&known, &plan, &logged))
                 }

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use muster_config::{KubernetesConfig, KubernetesSettings};
@@ -26,6 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::secondary_address::SecondaryAddressPreference;
 use crate::api::node_status::NodeStatusProvider;
 use crate::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
 use crate::raft::RaftGroup;
@@ -48,8 +49,7 @@ pub(super) struct SpecSource {
     settings: Option<KubernetesSettings>,
     issued_for: Names,
     secondary_address: Option<IpAddr>,
-    /// The choice on the disk. It is only a preference: the machine may have started without it.
-    recorded_address: Option<IpAddr>,
+    preference: SecondaryAddressPreference,
     state_dir: PathBuf,
     pub(super) keys: watch::Sender<Option<NodeKeys>>,
 }
@@ -70,7 +70,9 @@ impl SpecSource {
             settings: None,
             issued_for: Names::default(),
             secondary_address: None,
-            recorded_address: last_network::read_secondary_address(&state_dir),
+            preference: SecondaryAddressPreference::new(last_network::read_secondary_address(
+                &state_dir,
+            )),
             state_dir,
             keys: watch::Sender::default(),
         }
@@ -113,12 +115,10 @@ impl SpecSource {
         };
         address_problem(&network, address).map_or(Ok(()), Err)?;
         // Without it the first family still works. The pod network reports that.
-        let last = self.recorded_address;
-        self.secondary_address =
-            secondary_address(&network, address, last).unwrap_or(self.secondary_address);
-        if let Some(now) = self.secondary_address.filter(|now| Some(*now) != last) {
-            info!(before = ?last, %now, "this node has a new address of the second family");
-            self.record_secondary_address(now).await;
+        let preferred: Vec<_> =
+            self.preference.address.into_iter().chain(self.secondary_address).collect();
+        if let Ok(found) = secondary_address(&network, address, &preferred) {
+            self.use_secondary_address(found).await;
         }
         Ok(NodeSpec {
             name: self.node.name.clone(),
@@ -132,12 +132,24 @@ impl SpecSource {
         })
     }
 
-    async fn record_secondary_address(&mut self, address: IpAddr) {
-        self.recorded_address = Some(address);
+    async fn use_secondary_address(&mut self, found: Option<IpAddr>) {
+        let before =
+            std::mem::replace(&mut self.secondary_address, found).or(self.preference.address);
+        let Some(now) = found else { return };
+        if before != found {
+            info!(?before, %now, "this node has a new address of the second family");
+        }
+        let preferred = self.preference.address;
+        let Some(address) = self.preference.step(now, Instant::now()) else { return };
         let dir = self.state_dir.clone();
         let write = move || last_network::write_secondary_address(&dir, address);
-        if let Ok(Err(error)) = spawn_blocking(write).await {
-            warn!(error = chain(&error), %address, "cannot record the address; a restart may choose another");
+        match spawn_blocking(write).await {
+            Ok(Ok(())) => self.preference.stored = Some(address),
+            // Only the first failure is logged.
+            Ok(Err(error)) if preferred != Some(address) => {
+                warn!(error = chain(&error), %address, "cannot record the address yet; a restart may choose another");
+            }
+            Ok(Err(_)) | Err(_) => {}
         }
     }
 
@@ -207,7 +219,7 @@ impl SpecSource {
             return Err(problem);
         }
         if let Some(own) = self.node.status.get(|node| node.local_address) {
-            secondary_address(&self.file.network, own, None)?;
+            secondary_address(&self.file.network, own, &[])?;
         }
         let key = self.file.encryption_key.as_ref().ok_or(
             "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64`",
