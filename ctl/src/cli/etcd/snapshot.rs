@@ -2,9 +2,12 @@
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{EtcdSnapshotChunk, EtcdSnapshotRequest, VersionRequest};
+use muster_messages::operator::{
+    EtcdAlarmsRequest, EtcdSnapshotChunk, EtcdSnapshotRequest, VersionRequest,
+};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -14,11 +17,14 @@ use super::error::EtcdError;
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::files::PendingUserFile;
-use crate::output::{Printer, ProgressDisplay, Render, format_size};
+use crate::output::{Printer, ProgressDisplay, Render, format_size, non_empty, print_notice};
 
 /// Length of the SHA-256 at the end of every snapshot that etcd streams: the hash of all bytes
 /// before it (`etcdserver/api/v3rpc/maintenance.go`). `etcdctl snapshot restore` checks it again.
 const DIGEST_LEN: usize = SHA256_OUTPUT_LEN;
+
+/// Time limit for the list of alarms, which etcd gives only with a majority.
+const ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Save etcd's data to FILE, from one member; `musterd --restore-etcd FILE` starts a new cluster
 /// with it
@@ -46,6 +52,7 @@ impl Snapshot {
         let mut write = |bytes: &[u8]| Ok(pending.write(bytes)?);
         let (node, bytes, sha256) = save(api, &mut write, "nothing was written").await?;
         pending.commit()?;
+        warn_of_corruption(api).await;
         Ok(out.show(&Saved { node, file: self.file, bytes, sha256 })?)
     }
 }
@@ -61,6 +68,7 @@ async fn to_standard_output(
     let mut write = |bytes: &[u8]| out.raw(bytes).map_err(EtcdError::StandardOutput);
     let left = "what was written to standard output is incomplete";
     let (node, bytes, sha256) = save(api, &mut write, left).await?;
+    warn_of_corruption(api).await;
     let saved = Saved { node, file: PathBuf::from("standard output"), bytes, sha256 };
     out.note(&saved.prose());
     Ok(())
@@ -91,6 +99,24 @@ async fn save(
     progress.finish();
     let (bytes, sha256) = received?;
     Ok((node, bytes, sha256))
+}
+
+/// Warns of CORRUPT alarms. The snapshot is kept: it may be all that is left.
+async fn warn_of_corruption(api: &ApiClient) {
+    let mut api = api.clone();
+    api.set_timeout(api.timeout().min(ALARMS_TIMEOUT));
+    let (what, request) = ("list etcd's alarms", EtcdAlarmsRequest {});
+    let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+        client.etcd_alarms(request).await
+    });
+    let alarms = reply.await.map(|reply| reply.alarms).unwrap_or_default();
+    for alarm in alarms.into_iter().filter(|alarm| alarm.alarm == "CORRUPT") {
+        let member = non_empty(alarm.node).unwrap_or(alarm.member_id);
+        print_notice(&format!(
+            "etcd has a CORRUPT alarm for {member}, so this snapshot may have wrong data\n\
+             try: keep the older snapshots; musterctl etcd alarms"
+        ));
+    }
 }
 
 /// Names the target before the endpoint that was tried last: every endpoint has asked the same etcd.
