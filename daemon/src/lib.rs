@@ -17,6 +17,7 @@ pub mod convert;
 pub mod core_dump;
 pub mod disruptions;
 pub mod etcd_clients;
+mod etcd_comparison;
 pub mod etcd_snapshot;
 pub mod fatal;
 pub mod fleet_lock;

@@ -11,6 +11,7 @@ pub mod cluster_id_on_disk;
 pub mod ctl;
 pub mod dns;
 pub mod documented_steps;
+mod etcd_alarm;
 pub mod exclusive;
 pub mod first_seconds;
 pub mod lab;

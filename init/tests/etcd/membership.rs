@@ -75,7 +75,7 @@ async fn a_learner_enters_is_promoted_and_every_refusal_has_its_kind() -> Result
     let refused = nodes[0].member()?.move_leader(founder).await;
     assert_eq!(kind(refused), Some(CallErrorKind::NotLeader));
     nodes[0].member()?.defragment().await?;
-    let hashes = [nodes[0].member()?.hash().await?, nodes[1].member()?.hash().await?];
+    let hashes = [nodes[0].member()?.hash(None).await?, nodes[1].member()?.hash(None).await?];
     assert_eq!(hashes[0], hashes[1]);
     end_all(nodes).await
 }

@@ -325,36 +325,6 @@ fn an_etcd_without_space_is_reported_and_continues_once_there_is_some() {
     });
 }
 
-/// Raises the alarm of a full database for etcd's member on `cp-2`, as etcd itself does at 8 GiB.
-/// Uses etcd's API, because `etcdctl` has no command for it.
-fn raise_nospace(cluster: &LabCluster) -> Result<()> {
-    let members = cluster.ctl(&["etcd", "members", "-o", "json"])?.json()?;
-    let members = members["members"].as_array().cloned().unwrap_or_default();
-    let member = members.iter().find(|m| m["name"] == "cp-2").context("no member on cp-2")?;
-    let id = member["id"].as_str().context("no id")?;
-    let id = u64::from_str_radix(id, 16).with_context(|| format!("the id {id}"))?;
-    let body = format!(r#"{{"action":"ACTIVATE","memberID":"{id}","alarm":"NOSPACE"}}"#);
-    let request = format!(
-        "POST /v3/maintenance/alarm HTTP/1.1\\r\\nHost: etcd\\r\\nConnection: close\\r\\n\
-         Content-Length: {}\\r\\n\\r\\n{body}",
-        body.len()
-    );
-    let address = cluster.node("cp-2").host.address();
-    let line = format!(
-        "{{ printf '{request}'; sleep 2; }} | timeout 20 openssl s_client -quiet \
-         -connect {address}:2379 \
-         -CAfile \"$ETCDCTL_CACERT\" -cert \"$ETCDCTL_CERT\" -key \"$ETCDCTL_KEY\""
-    );
-    let output = cluster.etcdctl_shell(&line)?;
-    ensure!(
-        output.out.contains("200 OK"),
-        "etcd did not take the alarm: {}{}",
-        output.out,
-        output.err
-    );
-    Ok(())
-}
-
 #[test]
 fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
     scenario("etcd-nospace", |lab| {
@@ -362,7 +332,7 @@ fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.etcd_put("before", "yes")?;
-        raise_nospace(&cluster)?;
+        cluster.raise_etcd_alarm("cp-2", "NOSPACE")?;
         let put = cluster.etcdctl(&["put", "more", "no"])?;
         ensure!(put.err.contains("database space exceeded"), "etcd takes writes: {put:?}");
         let value = cluster.etcd_get("before")?;

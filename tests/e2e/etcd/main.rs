@@ -3,6 +3,7 @@
 
 mod audited;
 mod confirmations;
+mod differing_data;
 mod moved_founder;
 mod moves;
 mod operators;

@@ -17,6 +17,7 @@ use crate::api::node_calls::NodeCalls;
 use crate::api::status::unavailable;
 use crate::clock::cluster_now;
 use crate::etcd_clients::{CreateEtcdClientError, EtcdClients};
+use crate::etcd_comparison::EtcdDataComparison;
 use crate::raft::RaftGroup;
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
@@ -34,6 +35,7 @@ pub struct OperatorContext {
     liveness: watch::Receiver<LivenessView>,
     pub(super) endpoint: Endpoint,
     etcd: Mutex<EtcdClients>,
+    pub(super) etcd_comparison: EtcdDataComparison,
 }
 
 /// The author of a call, and the node that the call names.
@@ -72,7 +74,8 @@ impl OperatorContext {
         node_calls: Arc<NodeCalls>,
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
-        Self { group, endpoint, node_calls, liveness, etcd: Mutex::default() }
+        let (etcd, etcd_comparison) = Default::default();
+        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison }
     }
 
     /// Returns the author of an operator's commands, with its address if every member can read it.

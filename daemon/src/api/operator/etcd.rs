@@ -11,6 +11,7 @@ use muster_init::units::etcd::client::{
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
 use muster_services::BoxStream;
+use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rotation::RotatedKey;
 use muster_types::etcd::{EtcdMember, EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
@@ -29,6 +30,9 @@ const MAX_TTL: Duration = Duration::from_hours(24 * 30);
 
 /// Lifetime of a client certificate if the operator requests none.
 const DEFAULT_TTL: Duration = Duration::from_hours(1);
+
+/// Time for which `health` waits for a comparison of the data. A later call gets the result of a longer one.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl OperatorContext {
     fn etcd(&self, state: &ClusterState) -> Result<EtcdClient, Status> {
@@ -105,6 +109,26 @@ impl OperatorContext {
             asked.push(timeout(limit, self.one_list(state, node)));
         }
         join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Returns the differences among the data of the voters. Asks those that have answered in `members`.
+    pub(super) async fn differing_etcd_data(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+        members: &[wire::EtcdMemberStatus],
+    ) -> Option<Vec<String>> {
+        let (mut voters, mut answering) = (BTreeMap::new(), Vec::new());
+        for (node, record) in state.etcd().nodes() {
+            let EtcdMemberPhase::Voter { member_id } = record.phase else { continue };
+            let name = self.name(node);
+            if members.iter().any(|member| member.node == name && member.unreachable.is_empty()) {
+                answering.push(node);
+            }
+            voters.insert(member_id, name);
+        }
+        let clients = || answering.iter().flat_map(|node| self.etcd_of(state, node)).collect();
+        self.etcd_comparison.findings(&voters, clients, caller.shorten(COMPARISON_TIMEOUT)).await
     }
 
     async fn one_list(

@@ -30,6 +30,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time limit for etcd to answer a check: less than an operator waits for the whole reply.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(4);
 
+const SAME_DATA: &str = "etcd's members have the same data";
+
 /// Names of the checks of paths.
 const OPEN_PORTS: &str = "control-plane nodes reach each other's ports";
 const OPEN_TO_WORKERS: &str = "workers reach the control plane's ports";
@@ -86,13 +88,14 @@ impl OperatorContext {
             check("etcd has no alarm", "etcd alarms", alarms),
             check("etcd's members list the same members", "etcd status", differing_lists(&views)),
         ];
+        let members = etcd.as_ref().map_or(&[][..], |reply| &reply.members);
+        let data = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+        checks.extend(data.map(|found| check(SAME_DATA, "etcd snapshot FILE -n NODE", Ok(found))));
         checks.extend(UNITS.iter().filter_map(|row| unit_check(row, &state, &nodes)));
         checks.extend(consistency(&state, &nodes, confirmed(diverged(&state))));
         let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
         let answers = |name: String| {
-            etcd.iter()
-                .flat_map(|reply| &reply.members)
-                .any(|member| member.node == name && member.unreachable.is_empty())
+            members.iter().any(|member| member.node == name && member.unreachable.is_empty())
         };
         let etcd_silent =
             state.control_plane_ids().into_iter().filter(|id| !answers(self.name(id))).collect();

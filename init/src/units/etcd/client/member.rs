@@ -47,7 +47,20 @@ pub struct MemberStatus {
     pub raft_term: u64,
     pub raft_index: u64,
     pub raft_applied_index: u64,
+    /// Its newest revision.
+    pub revision: i64,
     pub errors: Vec<String>,
+}
+
+/// Hash of a member's keys and values. Members with the same `revision` and `compacted` have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyValueHash {
+    /// CRC-32C.
+    pub hash: u32,
+    /// Newest revision that it covers.
+    pub revision: i64,
+    /// Revision of the member's last compaction; -1 before the first.
+    pub compacted: i64,
 }
 
 /// An alarm and the member that raised it.
@@ -262,6 +275,7 @@ impl MemberClient {
             raft_term: reply.raft_term,
             raft_index: reply.raft_index,
             raft_applied_index: reply.raft_applied_index,
+            revision: header.revision,
             errors: reply.errors,
         })
     }
@@ -290,13 +304,14 @@ impl MemberClient {
         self.call("Defragment", self.deadlines.heavy, call).await.map(drop)
     }
 
-    /// Returns a hash of all data up to the newest revision, and that revision. Members at the same
-    /// revision and compaction have the same hash.
-    pub async fn hash(&self) -> Result<(u32, i64), EtcdCallError> {
+    /// Hashes all data up to a revision; `None` is the newest. The member serves no read and applies no
+    /// write meanwhile. Fails for a revision that it has compacted, or does not have yet.
+    pub async fn hash(&self, revision: Option<i64>) -> Result<KeyValueHash, EtcdCallError> {
         let mut maintenance = self.maintenance();
-        let call = maintenance.hash_kv(wire::HashKvRequest { revision: 0 });
+        let call = maintenance.hash_kv(wire::HashKvRequest { revision: revision.unwrap_or(0) });
         let reply = self.call("HashKV", self.deadlines.heavy, call).await?;
-        Ok((reply.hash, reply.header.unwrap_or_default().revision))
+        let revision = revision.unwrap_or(reply.header.unwrap_or_default().revision);
+        Ok(KeyValueHash { hash: reply.hash, revision, compacted: reply.compact_revision })
     }
 
     /// Transfers leadership to another voter. Only the leader can: others return

@@ -13,7 +13,8 @@ pub use cluster::EtcdClient;
 pub use connect::{EtcdTls, EtcdTlsError};
 pub use error::{CallErrorKind, EtcdCallError};
 pub use member::{
-    AlarmKind, EtcdCallTimeouts, MemberClient, MemberHealth, MemberStatus, RaisedEtcdAlarm,
+    AlarmKind, EtcdCallTimeouts, KeyValueHash, MemberClient, MemberHealth, MemberStatus,
+    RaisedEtcdAlarm,
 };
 
 /// Generated from Muster's subset of etcd's API.

@@ -1,0 +1,72 @@
+//! A member of etcd whose data differ from the others', and the CORRUPT alarm.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+
+const VALUE: &str = "a value that occurs once";
+
+/// Flips a bit of [`VALUE`] in the database of a stopped node. The database has no checksum of it.
+fn flip_a_bit(cluster: &LabCluster, node: &str) -> Result<()> {
+    let generations = fs::read_dir(cluster.node(node).host.dir().join("state/etcd"))?;
+    let mut databases = generations.flatten().map(|entry| entry.path().join("member/snap/db"));
+    let path = databases.find(|path| path.exists()).context("no database")?;
+    let mut bytes = fs::read(&path)?;
+    let places: Vec<_> =
+        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(VALUE.as_bytes())).collect();
+    ensure!(!places.is_empty(), "{} lacks the value", path.display());
+    for at in places {
+        bytes[at] ^= 2;
+    }
+    Ok(fs::write(path, bytes)?)
+}
+
+/// The bug: one member served another value than the others, and the cluster was called healthy.
+#[test]
+fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
+    scenario("etcd-differs", |lab| {
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-2", "cp-3"]))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        // etcd 3.5 keeps the hash of a compaction until its restart, which once hid the difference.
+        let put = cluster.etcdctl(&["put", "key", VALUE, "-w", "json"])?.json()?;
+        let revision = put["header"]["revision"].to_string();
+        cluster.etcdctl(&["compact", "--physical", &revision])?.success()?;
+        let address = cluster.node("cp-2").host.address();
+        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
+        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "cp-2 lacks the value");
+        cluster.stop("cp-2")?;
+        flip_a_bit(&cluster, "cp-2")?;
+        cluster.start("cp-2")?;
+        eventually("the finding", || {
+            let health = cluster.ctl_at("cp-2", &["health"])?;
+            let is_named = health.out.contains("cp-2 differ from those of cp-1 and cp-3");
+            ensure!(is_named && health.code == Some(3), "{health:?}");
+            Ok(())
+        })?;
+        cluster.etcd_put("served", "still")?;
+
+        let snapshot = |name: &str| {
+            let file = lab.dir().join(name).display().to_string();
+            let output = cluster.ctl(&["etcd", "snapshot", &file, "-n", "cp-1"])?;
+            output.clone().success().map(|_| output.err)
+        };
+        ensure!(!snapshot("before.db")?.contains("CORRUPT"), "a warning without an alarm");
+        cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
+        let warning = snapshot("during.db")?;
+        ensure!(warning.contains("CORRUPT alarm for cp-2"), "{warning}");
+        cluster.run("etcd alarms --disarm-corrupt cp-2")?.success()?;
+
+        cluster.stop("cp-2")?;
+        for step in muster_tests::documented_steps::commands_under("A node's files are damaged")? {
+            cluster.run_documented_step(&step, "cp-2").with_context(|| step.clone())?;
+        }
+        cluster.until_complete()?;
+        cluster.until_shown("health", "etcd's members have the same data")?;
+        cluster.until_healthy()?;
+        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "the value is wrong");
+        Ok(())
+    });
+}
