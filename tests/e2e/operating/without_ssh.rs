@@ -129,6 +129,9 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Resul
         );
         Ok(())
     })?;
+    let restarted = cluster.run("service restart etcd -n cp-1 --yes")?;
+    ensure!(restarted.err.contains("etcd will have no majority (1 of 3"), "{restarted:?}");
+    restarted.success()?;
     let started = ask(cluster, &["service", "etcd", "start", "-n", "cp-3"])?;
     ensure!(phase(&started) == "running", "{started}");
     cluster.until_healthy()?;

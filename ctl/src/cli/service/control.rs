@@ -19,7 +19,7 @@ use crate::output::{Printer, print_notice};
 /// Name of the unit whose loss can stop the whole cluster.
 const ETCD: &str = "etcd";
 
-/// Time limit to learn the loss of a stop that is confirmed already. A node waits 3 s for a member that hangs.
+/// Time limit to learn a loss that is confirmed already. A node waits 3 s for a member that hangs.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Start a stopped unit
@@ -83,7 +83,7 @@ impl Stop {
                 return Err(ConfirmError::Outdated { loss: now.to_string() }.into());
             }
         } else if self.unit == ETCD
-            && let Ok(Ok(loss)) = timeout(NOTICE_TIMEOUT, EtcdLoss::ask(api, what)).await
+            && let Some(loss) = confirmed_loss(api, what).await
         {
             print_notice(&loss.to_string());
         }
@@ -104,9 +104,19 @@ impl Restart {
                 let question = format!("{loss}\nRestart etcd on {}?", loss.nodes());
                 confirm(false, &loss.to_string(), &question)?;
             }
+        } else if self.unit == ETCD
+            && let Some(loss) = confirmed_loss(api, what).await
+            && !loss.leaves_majority()
+        {
+            print_notice(&loss.to_string());
         }
         control(api, out, what, (self.unit, Action::Restart)).await
     }
+}
+
+/// Returns the loss that `--yes` has confirmed; `None` if it is not known in time. That does not prevent the action.
+async fn confirmed_loss(api: &mut ApiClient, what: &'static str) -> Option<EtcdLoss> {
+    timeout(NOTICE_TIMEOUT, EtcdLoss::ask(api, what)).await.ok()?.ok()
 }
 
 /// Orders an action at each selected node, and shows the unit as it is then.
