@@ -100,7 +100,8 @@ async fn a_member_without_a_quorum_tells_no_current_list() -> Result<()> {
     })
     .await?;
     assert_eq!(alone.members().await?.len(), 2, "it remembers");
-    let kind = alone.current_members().await.map_err(|error| error.kind);
+    // The bug: the error was that of the last endpoint, which only refuses the connection.
+    let kind = client.current_members().await.map_err(|error| error.kind);
     assert!(matches!(kind, Err(CallErrorKind::NoLeader | CallErrorKind::Deadline)), "{kind:?}");
     end_all(nodes).await
 }

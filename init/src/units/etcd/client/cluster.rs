@@ -19,15 +19,15 @@ pub struct EtcdClient {
 /// Tries one call on each member until one answers.
 macro_rules! try_each {
     ($self:ident, $member:ident => $call:expr) => {{
-        let mut last = None;
+        let mut errors = Vec::new();
         for $member in &$self.members {
             match $call.await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if error.may_succeed_elsewhere() => last = Some(error),
+                Err(error) if error.may_succeed_elsewhere() => errors.push(error),
                 Err(error) => return Err(error),
             }
         }
-        Err(last.expect("a client has endpoints"))
+        Err(EtcdCallError::most_relevant(errors).expect("a client has endpoints"))
     }};
 }
 
@@ -109,7 +109,7 @@ impl EtcdClient {
 
     /// Transfers leadership to `to`, through the current leader. Does nothing if it already leads.
     pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), EtcdCallError> {
-        let mut last = None;
+        let mut errors = Vec::new();
         for member in &self.members {
             let moved = match member.status().await {
                 Ok(status) if status.leader == Some(to) => return Ok(()),
@@ -120,10 +120,10 @@ impl EtcdClient {
             match moved {
                 Ok(()) => return Ok(()),
                 Err(error) if error.kind == CallErrorKind::BadTransferee => return Err(error),
-                Err(error) => last = Some(error),
+                Err(error) => errors.push(error),
             }
         }
-        Err(last.unwrap_or_else(|| {
+        Err(EtcdCallError::most_relevant(errors).unwrap_or_else(|| {
             let endpoint = self.members[0].endpoint();
             EtcdCallError::no_leader(endpoint, "MoveLeader")
         }))
