@@ -68,6 +68,7 @@ pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;
 pub use template::ConfigTemplate;
+pub use tree::invisible_cause;
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

@@ -6,6 +6,7 @@ use muster_types::kubernetes::{ManifestObject, ObjectName};
 use saphyr_parser::{Event, Parser};
 
 use super::limits::MAX_MANIFEST_OBJECTS;
+use super::tree::invisible_cause;
 
 /// Splits a manifest into its objects. Documents without content are left out.
 ///
@@ -51,7 +52,8 @@ fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String
     for event in Parser::new_from_str(text) {
         let at = |line: usize| first_line + line.saturating_sub(1);
         let (event, span) = event.map_err(|error| {
-            format!("is not YAML at its line {}: {}", at(error.marker().line()), error.info())
+            let (line, cause) = (at(error.marker().line()), invisible_cause(text, first_line));
+            format!("is not YAML at its line {line}: {}{cause}", error.info())
         })?;
         let value = match event {
             Event::DocumentStart(_) if found.is_some() => {
@@ -164,6 +166,7 @@ metadata:
     fn a_problem_has_its_line_and_nothing_of_the_text() {
         for (text, expected) in [
             ("a: [hunter2", "is not YAML at its line"),
+            ("kind: A\ndata:\u{a0}hunter2\nb: c", "; line 18 has a no-break space"),
             ("hunter2", "line 17 that has no valid apiVersion"),
             ("{apiVersion: v1, kind: Pod, metadata: {generateName: a}}", "no valid metadata.name"),
             ("{apiVersion: v1, kind: Pod, metadata: {name: ../hunter2}}", "no valid metadata.name"),

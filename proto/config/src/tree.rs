@@ -229,7 +229,7 @@ pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
                 problems.add(
                     line,
                     "",
-                    format!("is not YAML: {}{}", error.info(), invisible_cause(text)),
+                    format!("is not YAML: {}{}", error.info(), invisible_cause(text, 1)),
                 );
                 return None;
             }
@@ -238,13 +238,16 @@ pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
     Some(builder.root.unwrap_or_else(|| YamlNode::null(1)))
 }
 
-/// Names a probable cause of a syntax error that an editor does not show. Empty if there is none.
-fn invisible_cause(text: &str) -> String {
+/// Names a probable cause of a syntax error that an editor does not show, as a suffix of the error's message. Empty if
+/// there is none. `first_line` is the line of the file at which `text` begins.
+pub fn invisible_cause(text: &str, first_line: usize) -> String {
     if text.contains('\0') {
         return "; it has NUL bytes, as UTF-16 does: save it as UTF-8".to_owned();
     }
     let found = text.lines().position(|line| line.contains('\u{a0}'));
-    found.map_or_else(String::new, |at| format!("; line {} has a no-break space (U+00A0)", at + 1))
+    found.map_or_else(String::new, |at| {
+        format!("; line {} has a no-break space (U+00A0)", first_line + at)
+    })
 }
 
 /// A list or mapping that is not complete yet.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use muster_config::{CLUSTER_CONFIG, ClusterConfig, managed_elsewhere};
+use muster_config::{CLUSTER_CONFIG, ClusterConfig, invisible_cause, managed_elsewhere};
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_types::error::chain;
 use muster_types::text::sanitize;
@@ -75,7 +75,8 @@ pub(super) fn nest(mut root: Value, fields: &Fields) -> Value {
 fn parse(text: &str) -> Result<Vec<Value>, String> {
     let options = serde_saphyr::options! { legacy_octal_numbers: true, strict_booleans: true };
     serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| {
-        format!("is not YAML, at line {}", error.location().map_or(1, |at| at.line()))
+        let line = error.location().map_or(1, |at| at.line());
+        format!("is not YAML, at line {line}{}", invisible_cause(text, 1))
     })
 }
 

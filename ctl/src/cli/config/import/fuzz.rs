@@ -67,3 +67,10 @@ fn each_field_is_converted_or_reported() {
     assert_eq!(settings.sysctls.len(), 1);
     assert_eq!(settings.kubernetes.mirrors.keys().collect::<Vec<_>>(), ["*", "docker.io"]);
 }
+
+#[test]
+fn a_syntax_error_names_an_invisible_character() {
+    let text = SEED.replace("type: worker", "type:\u{a0}worker");
+    let error = Machine::convert("file", &text, UNIX_EPOCH).map(drop).unwrap_err();
+    assert!(error.ends_with("; line 2 has a no-break space (U+00A0)"), "{error}");
+}
