@@ -17,7 +17,7 @@ use super::rollout::Start;
 use super::{key_file, parse};
 use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::{format_relative, now, rfc3339};
-use crate::output::{Printer, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table, unanswered};
 
 /// Inspect certificates, and rotate authorities
 #[derive(Debug, Subcommand)]
@@ -195,8 +195,7 @@ impl Render for PkiView {
         let leaves = self.nodes.iter().flat_map(|node| {
             let missing = node.unreachable.iter().map(|why| {
                 let none = || "-".to_owned();
-                let why = format!("unreachable: {why}");
-                [node.node.clone(), none(), none(), none(), none(), none(), why]
+                [node.node.clone(), none(), none(), none(), none(), none(), unanswered(why)]
             });
             let present = node.leaves.iter().map(|leaf| {
                 [

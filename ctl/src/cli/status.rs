@@ -16,7 +16,7 @@ use super::watch::Watch;
 use crate::client::{
     ApiClient, CallError, CallIdempotency, FailedAttempt, NodeAnswers, UnformedNode,
 };
-use crate::output::{Printer, Render, non_empty, or_dash, table};
+use crate::output::{Printer, Render, non_empty, or_dash, table, unanswered};
 
 /// Nodes for which the next command is shown.
 const MAX_NEXT_STEPS: usize = 3;
@@ -213,8 +213,7 @@ impl NodeView {
     pub(super) fn waits_for(&self) -> String {
         match (self.ready, &self.unreachable, &self.waiting_for) {
             (true, _, _) => "nothing".to_owned(),
-            (false, Some(why), _) if why == NOT_ASKED => why.clone(),
-            (false, Some(why), _) => format!("unreachable: {why}"),
+            (false, Some(why), _) => unanswered(why),
             (false, None, waiting) => or_dash(waiting.clone().unwrap_or_default()),
         }
     }

@@ -1,6 +1,7 @@
 //! Tables without borders: easy to read, and easy to process with `cut` or `awk`.
 
 use comfy_table::{ContentArrangement, Table, presets};
+use muster_types::wire::NOT_ASKED;
 
 /// Renders columns under upper-case heads. Columns are only as wide as their content; lines are
 /// never wrapped.
@@ -36,6 +37,11 @@ pub(crate) fn non_empty(text: String) -> Option<String> {
 pub(crate) fn or_dash(text: impl Into<String>) -> String {
     let text = text.into();
     if text.is_empty() { "-".to_owned() } else { text }
+}
+
+/// Returns the cell of a node without an answer. One that was not asked may be reachable.
+pub(crate) fn unanswered(why: &str) -> String {
+    if why == NOT_ASKED { why.to_owned() } else { format!("unreachable: {why}") }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
+use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
@@ -62,7 +63,7 @@ struct NodeView {
     node: String,
     version: u64,
     digest: String,
-    /// `applied`, `restart-pending`, `behind`, `problems` or `unreachable`.
+    /// `applied`, `restart-pending`, `behind`, `problems`, `unreachable` or `not-asked`.
     state: &'static str,
     problems: Vec<String>,
     /// Units that run with the flags of an earlier version.
@@ -84,7 +85,9 @@ impl NodeView {
         } = status;
         // A node lists its outdated units among the problems too.
         problems.retain(|problem| !outdated_units.contains(&problem.path));
-        let state = if !unreachable.is_empty() {
+        let state = if unreachable == NOT_ASKED {
+            "not-asked"
+        } else if !unreachable.is_empty() {
             "unreachable"
         } else if version != current {
             "behind"
@@ -150,6 +153,15 @@ mod tests {
     use muster_messages::operator::ConfigProblem;
 
     use super::*;
+
+    #[test]
+    fn a_member_that_was_not_asked_is_not_unreachable() {
+        let states = [NOT_ASKED, "no answer"].map(|why| {
+            let status = NodeConfigStatus { unreachable: why.to_owned(), ..Default::default() };
+            NodeView::new(status, 2).state
+        });
+        assert_eq!(states, ["not-asked", "unreachable"]);
+    }
 
     /// The bug: the state was `problems` after every correct change of `extraArgs`.
     #[test]
