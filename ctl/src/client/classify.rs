@@ -5,7 +5,7 @@ use std::{io, iter};
 
 use muster_types::error::chain;
 use muster_types::wire::{NOT_BEGUN_METADATA, SILENT_NODE_METADATA};
-use tonic::{Code, ConnectError, Status};
+use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 
@@ -15,6 +15,11 @@ fn was_never_sent(status: &Status) -> bool {
     iter::successors(status.source(), |&error| error.source()).any(|error| {
         error.is::<ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
+}
+
+/// Returns true if the deadline has ended the call. tonic's code for that is also the code of a closed connection.
+fn is_timeout(status: &Status) -> bool {
+    status.code() == Code::DeadlineExceeded || status.message() == TimeoutExpired(()).to_string()
 }
 
 /// Describes a broken connection. The TLS library's words for one that ended have a link to its own
@@ -53,11 +58,12 @@ pub(super) fn classify(
     if status.source().is_some() || is_cut_off {
         let why = status.source().map_or_else(|| status.message().to_owned(), describe_break);
         return if kind == CallIdempotency::Idempotent || was_never_sent(status) {
-            NextStep::TryNext(FailedAttempt {
-                endpoint,
-                why,
-                failure: AttemptFailureKind::NoAnswer,
-            })
+            let failure = if is_timeout(status) {
+                AttemptFailureKind::TimedOut
+            } else {
+                AttemptFailureKind::NoAnswer
+            };
+            NextStep::TryNext(FailedAttempt { endpoint, why, failure })
         } else {
             NextStep::Fail(CallError::OutcomeUnknown { what, endpoint, why })
         };
@@ -144,7 +150,8 @@ mod tests {
             let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
             assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
             let step = classify(&status, CallIdempotency::Idempotent, "do it", "cp-1");
-            assert!(matches!(step, NextStep::TryNext(_)));
+            let NextStep::TryNext(attempt) = step else { panic!("another node may answer") };
+            assert_eq!(attempt.failure, AttemptFailureKind::TimedOut);
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) enum AttemptFailureKind {
     Closed,
     /// The peer answers, but does not prove that it belongs to the pinned cluster.
     Untrusted,
+    /// A member has accepted the connection, and the time has ended during the call.
+    TimedOut,
     /// The node rejects this operator's key or token.
     Rejected,
 }
@@ -214,7 +216,15 @@ fn describe_attempts(attempts: &[FailedAttempt], given: bool) -> String {
     let each: Vec<String> =
         attempts.iter().map(|attempt| format!("{}: {}", attempt.endpoint, attempt.why)).collect();
     let each = each.join("; ");
-    if attempts.iter().any(|attempt| attempt.failure == AttemptFailureKind::Untrusted) {
+    let any_is = |failure| attempts.iter().any(|attempt| attempt.failure == failure);
+    if any_is(AttemptFailureKind::TimedOut) {
+        return format!(
+            "a node was reached, but the call did not finish in time: {each}\n\
+             possible causes: it is busy, waits for a member that is down, or has just failed\n\
+             try: a longer --timeout, or another node with `-e ADDRESS`"
+        );
+    }
+    if any_is(AttemptFailureKind::Untrusted) {
         let members = if given {
             "`musterctl members` without -e, which lists the members"
         } else {

@@ -106,6 +106,20 @@ fn every_failed_attempt_is_reported() {
     assert!(!error.contains("UDP"), "the first contact is over: {error}");
 }
 
+/// The bug: the error said that no node had answered, and that `musterd` might not be running.
+#[test]
+fn a_slow_call_is_not_blamed_on_the_connection() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    assert_eq!(user.run_at(&[node.address], &["members"]).code, 0);
+    cluster.script(|script| script.never_answered = Some("members".to_owned()));
+    let output = user.run_at(&[node.address], &["members", "--timeout", "3s"]);
+    let error = output.failure(4);
+    assert!(error.contains("did not finish in time") && error.contains("--timeout"), "{error}");
+    assert!(!error.contains("not running"), "{error}");
+}
+
 #[test]
 fn a_key_that_the_cluster_does_not_know_is_refused() {
     let user = TestUser::new();
