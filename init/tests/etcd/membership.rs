@@ -63,15 +63,13 @@ async fn a_learner_enters_is_promoted_and_every_refusal_has_its_kind() -> Result
         .await?;
 
     nodes.push(second);
-    let client = cluster.client(&nodes)?;
-    client.move_leader(learner.id).await?;
+    nodes[0].member()?.move_leader(learner.id).await?;
     let moved = until("a new leader", async || {
         let leader = nodes[0].member()?.status().await?.leader;
         ensure!(leader == Some(learner.id), "{leader:?}");
         Ok(())
     });
     moved.await?;
-    client.move_leader(learner.id).await?;
     let refused = nodes[0].member()?.move_leader(founder).await;
     assert_eq!(kind(refused), Some(CallErrorKind::NotLeader));
     nodes[0].member()?.defragment().await?;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use muster_types::etcd::{EtcdMember, EtcdMemberId};
 
 use super::connect::EtcdTls;
-use super::error::{CallErrorKind, EtcdCallError};
+use super::error::EtcdCallError;
 use super::member::{EtcdCallTimeouts, MemberClient, RaisedEtcdAlarm};
 
 /// Client that uses the first member that answers. A call may be executed twice. etcd reports a
-/// repeated add, promote or remove ([`CallErrorKind::MemberExists`], [`CallErrorKind::NotLearner`],
-/// [`CallErrorKind::MemberNotFound`]), and the caller treats it as done.
+/// repeated add, promote or remove ([`super::CallErrorKind::MemberExists`], [`super::CallErrorKind::NotLearner`],
+/// [`super::CallErrorKind::MemberNotFound`]), and the caller treats it as done.
 #[derive(Debug, Clone)]
 pub struct EtcdClient {
     members: Vec<MemberClient>,
@@ -105,27 +105,5 @@ impl EtcdClient {
     /// [`MemberClient::disarm`] through the first member that answers.
     pub async fn disarm(&self, alarm: RaisedEtcdAlarm) -> Result<(), EtcdCallError> {
         try_each!(self, member => member.disarm(alarm))
-    }
-
-    /// Transfers leadership to `to`, through the current leader. Does nothing if it already leads.
-    pub async fn move_leader(&self, to: EtcdMemberId) -> Result<(), EtcdCallError> {
-        let mut errors = Vec::new();
-        for member in &self.members {
-            let moved = match member.status().await {
-                Ok(status) if status.leader == Some(to) => return Ok(()),
-                Ok(status) if status.leader != Some(status.id) => continue,
-                Ok(_) => member.move_leader(to).await,
-                Err(error) => Err(error),
-            };
-            match moved {
-                Ok(()) => return Ok(()),
-                Err(error) if error.kind == CallErrorKind::BadTransferee => return Err(error),
-                Err(error) => errors.push(error),
-            }
-        }
-        Err(EtcdCallError::most_relevant(errors).unwrap_or_else(|| {
-            let endpoint = self.members[0].endpoint();
-            EtcdCallError::no_leader(endpoint, "MoveLeader")
-        }))
     }
 }

@@ -72,11 +72,6 @@ impl EtcdCallError {
         Self { endpoint, call, kind: CallErrorKind::Deadline, reason }
     }
 
-    pub(super) fn no_leader(endpoint: SocketAddr, call: &'static str) -> Self {
-        let reason = "none of the endpoints is the leader".to_owned();
-        Self { endpoint, call, kind: CallErrorKind::NoLeader, reason }
-    }
-
     pub(super) fn reconnected(endpoint: SocketAddr, call: &'static str) -> Self {
         let reason = "the connection was lost between the read and the list".to_owned();
         Self { endpoint, call, kind: CallErrorKind::Unreachable, reason }
