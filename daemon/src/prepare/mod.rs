@@ -268,7 +268,7 @@ impl CheckedStartup {
             warn!(name = %self.config.name, ignored, "a member keeps its name");
         }
         if let Some(problems) = &self.token.problems {
-            warn!(problems, "machine.token is not usable; this member needs it only after a reset");
+            warn!(problems, "machine.token is not usable; this member needs it only to join again");
         }
         // No error: a member with such a file must still start after an upgrade.
         for entry in &self.config.discovery.static_peers {

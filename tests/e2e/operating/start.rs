@@ -64,7 +64,7 @@ fn a_member_starts_without_its_token_and_a_new_machine_does_not() -> Result<()> 
         running(&machine)?.stop()?;
         let log = fs::read_to_string(machine.log())?;
         ensure!(log.contains("WARN") && log.contains("machine.token"), "no warning: {log}");
-        ensure!(log.contains("needs it only after a reset"), "the remedy has no purpose: {log}");
+        ensure!(log.contains("needs it only to join again"), "the remedy has no purpose: {log}");
         ensure!(token()? == id, "the token's id is lost");
     }
     Ok(())
