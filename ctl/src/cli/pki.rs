@@ -225,6 +225,8 @@ impl Render for PkiView {
 mod tests {
     use std::time::Duration;
 
+    use muster_types::wire::NOT_ASKED;
+
     use super::*;
     use crate::output::testing::all_formats;
 
@@ -262,5 +264,13 @@ mod tests {
         };
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
         insta::assert_snapshot!(all_formats(&PkiView::of(reply, now)));
+    }
+
+    #[test]
+    fn a_member_that_was_not_asked_is_not_unreachable() {
+        let node = NodeLeaves { unreachable: NOT_ASKED.to_owned(), ..Default::default() };
+        let reply = ShowPkiReply { nodes: vec![node], ..Default::default() };
+        let text = PkiView::of(reply, SystemTime::UNIX_EPOCH).text();
+        assert!(text.contains(NOT_ASKED) && !text.contains("unreachable"), "{text}");
     }
 }
