@@ -4,7 +4,7 @@
 //! content.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -62,11 +62,26 @@ const NOT_UTF8: &str = "it is not UTF-8, perhaps UTF-16; save it as UTF-8";
 
 /// Reads a text file of at most `max` bytes.
 pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
+    let file = File::open(path).map_err(|error| FileError::Read(path.to_owned(), error))?;
+    let size = file.metadata().ok().and_then(|found| usize::try_from(found.len()).ok());
+    read_from(file, size, path, max)
+}
+
+/// Like [`read`], for the standard input.
+pub(crate) fn read_stdin(max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
+    read_from(io::stdin(), None, Path::new("the standard input"), max)
+}
+
+/// Reads a text whose `size` in bytes may be known. `path` is its name in errors.
+fn read_from(
+    file: impl Read,
+    size: Option<usize>,
+    path: &Path,
+    max: usize,
+) -> Result<zeroize::Zeroizing<String>, FileError> {
     let failed = |e| FileError::Read(path.to_owned(), e);
     let limit = u64::try_from(max).unwrap_or(u64::MAX).saturating_add(1);
-    let file = File::open(path).map_err(failed)?;
     // A buffer that grows leaves copies of a secret behind. A pipe has no size.
-    let size = file.metadata().ok().and_then(|found| usize::try_from(found.len()).ok());
     let capacity = size.filter(|size| *size > 0).unwrap_or(64 << 10).min(max);
     let mut text = zeroize::Zeroizing::new(String::with_capacity(capacity));
     file.take(limit).read_to_string(&mut text).map_err(|error| match error.kind() {

@@ -126,3 +126,25 @@ fn the_version_needs_no_cluster() {
         format!("client: \"{version}\"\nserver: null\nservers: []\nfeatureLevels: null\n")
     );
 }
+
+/// The bug: a patch was cut at the limit without a word, and its first part was applied.
+#[test]
+fn the_standard_input_is_checked_like_a_file() {
+    let user = TestUser::new();
+    user.init();
+    let long =
+        format!("machine:\n  sysctls:\n    vm.a: 1\n{}    vm.b: 2\n", "#\n".repeat(128 << 10));
+    for (input, expected) in [
+        (long.as_bytes(), "the standard input is too large"),
+        (b"\xff\xfem\0", "the standard input: it is not UTF-8"),
+    ] {
+        std::fs::write(user.path("input"), input).unwrap();
+        for command in ["patch", "apply"] {
+            let mut command = user.command(&["config", command, "-f", "-"]);
+            let output =
+                command.stdin(std::fs::File::open(user.path("input")).unwrap()).output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains(expected), "{error}");
+        }
+    }
+}

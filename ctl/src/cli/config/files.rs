@@ -1,7 +1,7 @@
 //! The files of a configuration on this machine: one file, a directory, or standard input.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_config::{ClusterConfig, ConfigFilesError, MAX_BYTES};
@@ -14,6 +14,9 @@ use crate::files::{self, FileError};
 
 /// Name of a configuration that is not a directory, so that the same text is always the same version.
 pub(super) const SINGLE_FILE: &str = "cluster.yaml";
+
+/// Path that stands for the standard input.
+pub(super) const STDIN: &str = "-";
 
 /// Error of reading the files.
 #[derive(Debug, thiserror::Error)]
@@ -28,8 +31,6 @@ pub(crate) enum ConfigInputError {
         .0.display()
     )]
     NoFiles(PathBuf),
-    #[error("cannot read the standard input")]
-    Input(#[source] io::Error),
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),
     #[error(
@@ -66,13 +67,7 @@ pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError>
 }
 
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
-    if path == Path::new("-") {
-        let mut text = String::new();
-        let input = io::stdin().take(MAX_BYTES as u64 + 1).read_to_string(&mut text);
-        input.map_err(ConfigInputError::Input)?;
-        return Ok([(SINGLE_FILE.to_owned(), text)].into());
-    }
-    if !path.is_dir() {
+    if path == Path::new(STDIN) || !path.is_dir() {
         return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
     }
     let failed = |error| ConfigInputError::Directory(path.to_owned(), error);
@@ -88,8 +83,14 @@ fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
     if files.is_empty() { Err(ConfigInputError::NoFiles(path.to_owned())) } else { Ok(files) }
 }
 
-fn read_text(path: &Path) -> Result<String, FileError> {
-    files::read(path, MAX_BYTES).map(|text| text.to_string())
+/// Reads one file; `-` is the standard input.
+pub(super) fn read_text(path: &Path) -> Result<String, FileError> {
+    let text = if path == Path::new(STDIN) {
+        files::read_stdin(MAX_BYTES)
+    } else {
+        files::read(path, MAX_BYTES)
+    };
+    text.map(|text| text.to_string())
 }
 
 pub(super) fn from_messages(files: Vec<ConfigFile>) -> ConfigFiles {

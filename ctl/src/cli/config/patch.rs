@@ -1,17 +1,15 @@
 //! `config patch`: merges some values into the current version.
 
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{ClusterConfig, ConfigError, MAX_BYTES, merge_patch};
+use muster_config::{ClusterConfig, ConfigError, merge_patch};
 
 use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
-use super::files::{self, ConfigInputError};
+use super::files::{self, ConfigInputError, STDIN, read_text};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
-use crate::files::read;
 use crate::output::Printer;
 
 /// Change some values of the configuration, and keep the others and the comments
@@ -52,10 +50,10 @@ impl Patch {
         let Self { values, file, options } = self;
         let patch = match (values, file) {
             (Some(values), _) => match values.strip_prefix('@') {
-                Some(file) => read_patch(Path::new(file))?,
+                Some(file) => read_text(Path::new(file))?,
                 None => values,
             },
-            (None, file) => read_patch(&file.unwrap_or_else(|| "-".into()))?,
+            (None, file) => read_text(&file.unwrap_or_else(|| STDIN.into()))?,
         };
         let what = "read the configuration";
         let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
@@ -68,14 +66,4 @@ impl Patch {
         }
         apply(api, patched, &options).await?.show(out)
     }
-}
-
-fn read_patch(path: &Path) -> Result<String, ConfigInputError> {
-    if path != Path::new("-") {
-        return Ok(read(path, MAX_BYTES)?.to_string());
-    }
-    let mut text = String::new();
-    let input = io::stdin().take(MAX_BYTES as u64).read_to_string(&mut text);
-    input.map_err(ConfigInputError::Input)?;
-    Ok(text)
 }
