@@ -148,3 +148,12 @@ fn the_standard_input_is_checked_like_a_file() {
         }
     }
 }
+
+/// The bug: `false | musterctl config apply -f -` removed all settings.
+#[test]
+fn an_empty_standard_input_is_no_configuration() {
+    let user = TestUser::new();
+    user.init();
+    let output = user.run(&["config", "apply", "-f", "-"]);
+    assert!(output.failure(1).contains("the standard input is empty"), "{output:?}");
+}

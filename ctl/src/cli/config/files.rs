@@ -31,6 +31,11 @@ pub(crate) enum ConfigInputError {
         .0.display()
     )]
     NoFiles(PathBuf),
+    #[error(
+        "the standard input is empty; nothing was changed\n\
+         try: for a configuration without settings, an empty file cluster.yaml"
+    )]
+    EmptyInput,
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),
     #[error(
@@ -68,7 +73,12 @@ pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError>
 
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
     if path == Path::new(STDIN) || !path.is_dir() {
-        return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
+        let text = read_text(path)?;
+        // A failed command before the pipe must not remove all settings.
+        if path == Path::new(STDIN) && text.trim().is_empty() {
+            return Err(ConfigInputError::EmptyInput);
+        }
+        return Ok([(SINGLE_FILE.to_owned(), text)].into());
     }
     let failed = |error| ConfigInputError::Directory(path.to_owned(), error);
     let mut files = ConfigFiles::new();
