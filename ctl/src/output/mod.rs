@@ -232,7 +232,7 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// Writes bytes unchanged, for `completion`.
+    /// Writes bytes unchanged.
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.out.write_all(bytes)?;
         self.out.flush()

@@ -201,7 +201,8 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        let confirmed = write(&cluster, "confirmed.yaml", &document(80))?;
+        let written = format!("#\tA tab, and a blank line at the end.\n{}\n", document(80));
+        let confirmed = write(&cluster, "confirmed.yaml", &written)?;
         let tried = write(&cluster, "tried.yaml", &document(81))?;
         let all = ["cp-1", "cp-2", "cp-3", "worker-1"];
         cluster.ctl(&["config", "apply", "-f", &confirmed, "--try", "10m"])?.success()?;
@@ -216,6 +217,8 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         cluster.ctl(&["apply", "-f", &tried, "--dry-run", "--if-version", "2"])?.success()?;
         let status = cluster.run("config status -o json")?.json()?;
         ensure!(status["version"] == 2 && status["revertedInMs"].is_u64(), "{status}");
+        let shown = cluster.run("config get --show-secrets")?.out;
+        ensure!(shown == written, "it cannot be applied again: {shown:?}");
         cluster.ctl(&["config", "confirm"])?.success()?;
         until_parameter(&cluster, &all, "80")?;
 

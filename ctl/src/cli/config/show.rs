@@ -13,7 +13,7 @@ use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallIdempotency};
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, is_terminal};
 
 /// Show the configuration, or with --node the settings of one node
 #[derive(Debug, Args)]
@@ -70,6 +70,14 @@ impl Get {
         let secrets = Secrets::of_option(self.show_secrets);
         let revision = fetch(api, what, version, secrets).await?;
         let (version, files) = (revision.version, files::from_messages(revision.files));
+        // Only a terminal needs protection from the text. Elsewhere a tab must stay a tab, for `config apply`.
+        if self.show_secrets
+            && out.is_table()
+            && !is_terminal()
+            && let [text] = files.values().collect::<Vec<_>>()[..]
+        {
+            return Ok(out.raw(text.as_bytes())?);
+        }
         Ok(out.show(&ConfigView { is_redacted: !self.show_secrets, version, files })?)
     }
 }
