@@ -210,6 +210,7 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
             &["apply", "-f", &tried][..],
             &["apply", "-f", &tried, "--dry-run"],
             &["config", "patch", "-f", &tried],
+            &["apply", "-f", &confirmed],
         ] {
             let refused = cluster.ctl(other)?.failure(1)?;
             ensure!(refused.contains("is on trial"), "{refused}");
@@ -217,6 +218,9 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         cluster.ctl(&["apply", "-f", &tried, "--dry-run", "--if-version", "2"])?.success()?;
         let status = cluster.run("config status -o json")?.json()?;
         ensure!(status["version"] == 2 && status["revertedInMs"].is_u64(), "{status}");
+        let again =
+            cluster.ctl(&["apply", "-f", &confirmed, "--try", "1h", "-o", "json"])?.json()?;
+        ensure!(again["confirmWithinMs"].as_u64().is_some_and(|ms| ms <= 600_000), "{again}");
         let shown = cluster.run("config get --show-secrets")?.out;
         ensure!(shown == written, "it cannot be applied again: {shown:?}");
         cluster.ctl(&["config", "confirm"])?.success()?;

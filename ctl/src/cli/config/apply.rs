@@ -161,13 +161,23 @@ pub(super) async fn apply(
             }
             (reply, _) => reply?,
         };
+    let confirm_within_ms = if changed || options.dry_run {
+        options.trial.filter(|_| changed).map(whole_millis)
+    } else {
+        // The same files neither confirm a trial nor extend it.
+        let current = fetch(api, "read the configuration", version, Secrets::Redacted).await?;
+        if current.trial.is_some() && options.trial.is_none() {
+            return Err(ApplyError::StillOnTrial(version));
+        }
+        current.trial.map(|trial| trial.left_ms)
+    };
     Ok(Applied {
         unchecked: problems.iter().filter_map(|node| non_empty(node.unreachable.clone())).collect(),
         problems: problems.into_iter().flat_map(describe_problems).collect(),
         version,
         changed,
         dry_run: options.dry_run,
-        confirm_within_ms: options.trial.filter(|_| changed).map(whole_millis),
+        confirm_within_ms,
         changes: changes.into_iter().map(ChangesView::from).collect(),
         unused_patches,
     })
@@ -185,6 +195,11 @@ pub(super) enum ApplyError {
          try: musterctl config confirm, or repeat this with --try"
     )]
     OnTrial(u64),
+    #[error(
+        "version {0} has these files already, but it is on trial and will be reverted\n\
+         try: musterctl config confirm {0}"
+    )]
+    StillOnTrial(u64),
     #[error("the trial is over, and version {0} has reverted it\ntry: musterctl config history")]
     Reverted(u64),
     #[error("not every node could make these settings")]
@@ -195,9 +210,11 @@ impl CommandError for ApplyError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Call(error) => error.exit_code(),
-            Self::Conflict { .. } | Self::OnTrial(_) | Self::Reverted(_) | Self::Problems => {
-                ExitCode::Failed
-            }
+            Self::Conflict { .. }
+            | Self::OnTrial(_)
+            | Self::StillOnTrial(_)
+            | Self::Reverted(_)
+            | Self::Problems => ExitCode::Failed,
         }
     }
 }
