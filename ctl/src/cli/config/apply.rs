@@ -231,6 +231,19 @@ impl ApplyOptions {
         }
         Ok(Self { if_version: self.if_version.or(Some(base.version)), ..self })
     }
+
+    /// Returns the options as words for a shell, each after a space.
+    pub(super) fn command_line(&self) -> String {
+        let Self { if_version, dry_run, trial, message } = self;
+        let message = non_empty(message.replace('\'', r"'\''"));
+        let words = [
+            if_version.map(|version| format!(" --if-version {version}")),
+            dry_run.then(|| " --dry-run".to_owned()),
+            trial.map(|trial| format!(" --try {}s", whole_millis(trial).div_ceil(1000))),
+            message.map(|message| format!(" --message='{message}'")),
+        ];
+        words.into_iter().flatten().collect()
+    }
 }
 
 /// Adds the differences to a refusal, if another version than `base` is current.

@@ -50,10 +50,8 @@ enum EditError {
     Start { editor: String, why: io::Error },
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
-    #[error(
-        "{error}\nnothing was changed; your text is kept in {path}\ntry: musterctl config apply -f {path} --if-version {base}"
-    )]
-    Kept { error: String, path: String, base: u64, exit_code: ExitCode },
+    #[error("{error}\nyour text is kept in {path}\ntry: musterctl config apply -f {path}{options}")]
+    Kept { error: String, path: String, options: String, exit_code: ExitCode },
 }
 
 impl CommandError for EditError {
@@ -86,7 +84,7 @@ impl Edit {
         // A mistake must not cost the text.
         let kept = |directory: tempfile::TempDir, error: String, exit_code| {
             let path = directory.keep().display().to_string();
-            EditError::Kept { error, path, base: current.version, exit_code }
+            EditError::Kept { error, path, options: options.command_line(), exit_code }
         };
         let edited = match files::read_checked(directory.path()) {
             Ok(edited) => edited,
@@ -142,6 +140,19 @@ mod tests {
     fn other_users_cannot_read_the_edited_files() {
         let directory = private_directory().unwrap();
         assert_eq!(directory.path().metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
+
+    /// The bug: the suggested command lacked `--try`, and so made the change for good.
+    #[test]
+    fn the_command_for_a_kept_text_has_the_options_of_the_edit() {
+        let options = ApplyOptions {
+            if_version: Some(3),
+            dry_run: true,
+            trial: Some(std::time::Duration::from_mins(5)),
+            message: "Ann's".to_owned(),
+        };
+        let expected = r" --if-version 3 --dry-run --try 300s --message='Ann'\''s'";
+        assert_eq!(options.command_line(), expected);
     }
 
     #[test]
