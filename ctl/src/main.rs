@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(advice) => return fail(advice, cli::ExitCode::Usage, is_json),
     };
-    let cli = match Cli::read(arguments) {
+    let cli = match Cli::read(&arguments) {
         Ok(cli) => cli,
         Err(error) if is_json && error.use_stderr() => {
             return fail(error.to_string().trim_end(), cli::ExitCode::Usage, true);

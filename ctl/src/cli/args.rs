@@ -1,8 +1,10 @@
 //! Options of every command. Parses arguments and decides nothing.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::Args;
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args};
 
 use super::{candidates, parse};
 use crate::client::{NodeArgument, parse_endpoint};
@@ -44,4 +46,26 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse::duration,
         allow_hyphen_values = true, help_heading = "Global")]
     pub(crate) timeout: Option<Duration>,
+}
+
+/// Rejects a list that is given both before and after a word of the command. clap keeps only the later values.
+pub(super) fn reject_dropped_values(
+    line: &[OsString],
+    matches: &ArgMatches,
+) -> Result<(), clap::Error> {
+    let lists =
+        [("nodes", "-n", &["--node"][..]), ("endpoints", "-e", &["--endpoint", "--endpoints"])];
+    for (id, short, long) in lists {
+        let words = line.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
+        let names = words.filter_map(|word| word.split('=').next());
+        let is_it = |name: &&str| name.starts_with(short) || long.contains(name);
+        if names.filter(is_it).count() > matches.get_raw_occurrences(id).map_or(0, Iterator::count)
+        {
+            let message = format!(
+                "{short} is given before and after a word of the command\ntry: one {short} with a list, separated by commas\n"
+            );
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
+    }
+    Ok(())
 }

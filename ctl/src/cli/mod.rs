@@ -103,8 +103,10 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// Parses a command line.
-    pub(crate) fn read(line: Vec<OsString>) -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&with_examples(Self::command()).try_get_matches_from(line)?)
+    pub(crate) fn read(line: &[OsString]) -> Result<Self, clap::Error> {
+        let matches = with_examples(Self::command()).try_get_matches_from(line)?;
+        args::reject_dropped_values(line, &matches)?;
+        Self::from_arg_matches(&matches)
     }
 }
 

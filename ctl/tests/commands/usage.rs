@@ -157,3 +157,17 @@ fn an_empty_standard_input_is_no_configuration() {
     let output = user.run(&["config", "apply", "-f", "-"]);
     assert!(output.failure(1).contains("the standard input is empty"), "{output:?}");
 }
+
+/// The bug: only the later node was rebooted, and the command succeeded.
+#[test]
+fn a_list_before_and_after_the_command_is_rejected() {
+    let user = TestUser::new();
+    let run = |line: &str| user.run(&line.split(' ').collect::<Vec<_>>());
+    for line in ["-n a reboot -n b", "service --nodes=a stop x -nb", "-e a members --endpoints b"] {
+        assert!(run(line).failure(2).contains("is given before and after"), "{line}");
+    }
+    for line in ["-n a -n b,c reboot", "-e a logs -n a etcd --node b", "debug a --image b -- ls -n"]
+    {
+        assert!(!run(line).failure(78).contains("is given before and after"), "{line}");
+    }
+}
