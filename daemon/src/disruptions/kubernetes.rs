@@ -37,9 +37,10 @@ const CANDIDATE: &str = "candidate";
 /// stay, until the installed ones are as new.
 pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<(), String> {
     let former = former_programs::directory(&paths.state_dir);
-    let read = move || Some((programs(&paths)?, former_programs::stage(&paths.state_dir)));
+    let read = move || (programs(&paths), former_programs::stage(&paths.state_dir));
     let select = async {
-        let Some(((directory, is_running), stage)) = spawn_blocking(read).await? else {
+        let (programs, stage) = spawn_blocking(read).await?;
+        let Some((directory, is_running)) = programs.map_err(io::Error::other)? else {
             return release::select(None).await;
         };
         release::select(Some(&directory)).await?;
@@ -55,25 +56,47 @@ pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Re
 
 /// Keeps the present programs for the units after this stage, before a release is installed. Blocks.
 pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), String> {
-    let in_use = programs(paths).filter(|(_, is_running)| *is_running || release::is_selected());
+    let in_use = programs(paths)?.filter(|(_, is_running)| *is_running || release::is_selected());
     let in_use = in_use.as_ref().map(|(directory, _)| directory.as_path());
     former_programs::keep(&paths.state_dir, in_use, stage)
         .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
 }
 
 /// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
-fn programs(paths: &NodePaths) -> Option<(PathBuf, bool)> {
-    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
-    let status = slots.status().ok()?;
+fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>, String> {
+    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED);
+    slots.map_or(Ok(None), |slots| programs_in(&slots, &paths.state_dir))
+}
+
+/// Like [`programs`]. An unreadable record is an error, because the installed programs may be older than the last ones.
+fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, bool)>, String> {
+    let unknown = |why: String| {
+        format!(
+            "cannot find the last release with Kubernetes: {why}; if the file is damaged, install the \
+             cluster's version of Kubernetes on this machine, then remove the file"
+        )
+    };
+    let path = state_dir.join(KEPT);
+    let kept = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| unknown(format!("cannot read {}: {error}", path.display()))),
+    };
+    let status = match slots.status() {
+        Ok(status) => status,
+        // No release has brought other programs.
+        Err(_) if kept.as_ref().is_ok_and(Vec::is_empty) => return Ok(None),
+        Err(error) => return Err(unknown(chain(&error))),
+    };
     let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
     if status.slot != BootSlot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
-        return Some((directory(status.slot)?, true));
+        return Ok(directory(status.slot).map(|directory| (directory, true)));
     }
-    let kept = fs::read_to_string(paths.state_dir.join(KEPT)).ok()?;
+    let kept = kept?;
     let is_kept = |slot: &BootSlot| {
-        status.others.iter().any(|other| kept.starts_with(&encode(*slot, &other.digest)))
+        status.others.iter().any(|other| kept.starts_with(encode(*slot, &other.digest).as_bytes()))
     };
-    Some((directory([BootSlot::A, BootSlot::B].into_iter().find(is_kept)?)?, false))
+    let slot = [BootSlot::A, BootSlot::B].into_iter().find(is_kept);
+    Ok(slot.and_then(directory).map(|directory| (directory, false)))
 }
 
 /// Returns the text of [`KEPT`]. A reader compares the start of the file with it.
@@ -219,7 +242,27 @@ fn refusal(program: &str, error: &io::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use muster_boot::InitEnvironment;
+
     use super::*;
+
+    /// The bug: the units then ran the installed programs, which are those from before all upgrades.
+    #[test]
+    fn a_damaged_boot_record_does_not_downgrade_kubernetes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, record) = (temporary.path(), temporary.path().join("slots/boot.json"));
+        let (state_dir, installed) = (root.to_owned(), root.join("musterd"));
+        let environment = InitEnvironment { state_dir, slot: BootSlot::Installed, installed };
+        let slots = BootSlots::open(environment, root, VERSION, SUPPORTED).unwrap();
+        fs::create_dir(root.join("slots")).unwrap();
+        fs::write(&record, "damaged").unwrap();
+        assert_eq!(programs_in(&slots, root), Ok(None), "no release had Kubernetes");
+        fs::write(root.join(KEPT), encode(BootSlot::A, &Digest::from_bytes([7; 32]))).unwrap();
+        let error = programs_in(&slots, root).unwrap_err();
+        assert!(error.contains("boot.json") && error.contains("remove the file"), "{error}");
+        fs::remove_file(record).unwrap();
+        assert_eq!(programs_in(&slots, root), Ok(None));
+    }
 
     #[test]
     fn the_record_of_the_last_release_with_kubernetes_keeps_its_encoding() {
