@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Args};
+use clap::{Arg, ArgMatches, Args, Command};
 
 use super::{candidates, parse};
 use crate::client::{NodeArgument, parse_endpoint};
@@ -51,21 +51,38 @@ pub(crate) struct Global {
 /// Rejects a list that is given both before and after a word of the command. clap keeps only the later values.
 pub(super) fn reject_dropped_values(
     line: &[OsString],
+    command: &Command,
     matches: &ArgMatches,
 ) -> Result<(), clap::Error> {
+    let switches = short_switches(command, matches);
     let lists =
-        [("nodes", "-n", &["--node"][..]), ("endpoints", "-e", &["--endpoint", "--endpoints"])];
+        [("nodes", 'n', &["--node"][..]), ("endpoints", 'e', &["--endpoint", "--endpoints"])];
     for (id, short, long) in lists {
         let words = line.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
         let names = words.filter_map(|word| word.split('=').next());
-        let is_it = |name: &&str| name.starts_with(short) || long.contains(name);
+        // A short option may follow switches in one word: `-fn cp-1`.
+        let is_short = |letters: &str| letters.trim_start_matches(&switches[..]).starts_with(short);
+        let is_it =
+            |name: &&str| name.strip_prefix('-').is_some_and(is_short) || long.contains(name);
         if names.filter(is_it).count() > matches.get_raw_occurrences(id).map_or(0, Iterator::count)
         {
             let message = format!(
-                "{short} is given before and after a word of the command\ntry: one {short} with a list, separated by commas\n"
+                "-{short} is given before and after a word of the command\n\
+                 try: one -{short} with a list, separated by commas\n"
             );
             return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
         }
     }
     Ok(())
+}
+
+/// Returns the short options without a value of the command that was chosen.
+fn short_switches(command: &Command, matches: &ArgMatches) -> Vec<char> {
+    if let Some((name, below)) = matches.subcommand()
+        && let Some(command) = command.find_subcommand(name)
+    {
+        return short_switches(command, below);
+    }
+    let switches = command.get_arguments().filter(|argument| !argument.get_action().takes_values());
+    switches.filter_map(Arg::get_short).collect()
 }

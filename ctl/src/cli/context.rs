@@ -59,7 +59,7 @@ pub(crate) enum ContextCommand {
     #[command(after_help = "Examples:\n  musterctl context endpoints 10.0.0.11 10.0.0.12")]
     Endpoints {
         #[arg(value_name = "ADDRESS[:PORT]", required = true, value_parser = parse_endpoint)]
-        endpoints: Vec<String>,
+        addresses: Vec<String>,
     },
     /// Delete a context and its operator key
     #[command(after_help = "Examples:\n  musterctl context remove lab")]
@@ -104,9 +104,9 @@ impl ContextCommand {
                 out.note(&format!("Added the context {name}, now the current one."));
                 report_context_switch(&name, previous.as_deref());
             }
-            Self::Endpoints { endpoints } => {
+            Self::Endpoints { addresses } => {
                 let mut context = store.open(selected)?;
-                context.set_endpoints(endpoints)?;
+                context.set_endpoints(addresses)?;
                 out.note(&format!("Set the endpoints of {}.", context.name));
             }
             Self::Remove { name, yes } => {

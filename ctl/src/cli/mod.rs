@@ -104,8 +104,9 @@ pub(crate) struct Cli {
 impl Cli {
     /// Parses a command line.
     pub(crate) fn read(line: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = with_examples(Self::command()).try_get_matches_from(line)?;
-        args::reject_dropped_values(line, &matches)?;
+        let mut command = with_examples(Self::command());
+        let matches = command.try_get_matches_from_mut(line)?;
+        args::reject_dropped_values(line, &command, &matches)?;
         Self::from_arg_matches(&matches)
     }
 }

@@ -163,11 +163,21 @@ fn an_empty_standard_input_is_no_configuration() {
 fn a_list_before_and_after_the_command_is_rejected() {
     let user = TestUser::new();
     let run = |line: &str| user.run(&line.split(' ').collect::<Vec<_>>());
-    for line in ["-n a reboot -n b", "service --nodes=a stop x -nb", "-e a members --endpoints b"] {
+    for line in [
+        "-n a reboot -n b",
+        "-n a logs -fn b etcd",
+        "service --nodes=a stop x -nb",
+        "-e a members --endpoints b",
+    ] {
         assert!(run(line).failure(2).contains("is given before and after"), "{line}");
     }
-    for line in ["-n a -n b,c reboot", "-e a logs -n a etcd --node b", "debug a --image b -- ls -n"]
-    {
+    for line in [
+        "-n a -n b,c reboot",
+        "config apply -fnone.yaml",
+        "-e a -e b context endpoints c",
+        "-e a logs -n a etcd --node b",
+        "debug a --image b -- ls -n",
+    ] {
         assert!(!run(line).failure(78).contains("is given before and after"), "{line}");
     }
 }
