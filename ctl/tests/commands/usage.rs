@@ -1,5 +1,7 @@
 //! Command lines: what is accepted, and the message for what is not.
 
+use std::io::Write as _;
+
 use muster_pki::token::Token;
 
 use crate::support::TestUser;
@@ -154,8 +156,14 @@ fn the_standard_input_is_checked_like_a_file() {
 fn an_empty_standard_input_is_no_configuration() {
     let user = TestUser::new();
     user.init();
-    let output = user.run(&["config", "apply", "-f", "-"]);
-    assert!(output.failure(1).contains("the standard input is empty"), "{output:?}");
+    for (path, text) in [("-", ""), ("-", "---\nnull\n"), ("/dev/stdin", "\n")] {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(text.as_bytes()).unwrap();
+        drop(writer);
+        let output = user.command(&["config", "apply", "-f", path]).stdin(reader).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("the input is empty"), "{error}");
+    }
 }
 
 /// The bug: only the later node was rebooted, and the command succeeded.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_config::{ClusterConfig, ConfigFilesError, MAX_BYTES};
@@ -32,7 +33,7 @@ pub(crate) enum ConfigInputError {
     )]
     NoFiles(PathBuf),
     #[error(
-        "the standard input is empty; nothing was changed\n\
+        "the input is empty, perhaps because the command before the pipe has failed\n\
          try: for a configuration without settings, an empty file cluster.yaml"
     )]
     EmptyInput,
@@ -74,8 +75,10 @@ pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError>
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
     if path == Path::new(STDIN) || !path.is_dir() {
         let text = read_text(path)?;
-        // A failed command before the pipe must not remove all settings.
-        if path == Path::new(STDIN) && text.trim().is_empty() {
+        // A failed command before a pipe must not remove all settings. jq and yq print `null` for a missing key.
+        let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
+        let is_empty = text.split_whitespace().all(|word| ["---", "null"].contains(&word));
+        if is_empty && (is_pipe || path == Path::new(STDIN)) {
             return Err(ConfigInputError::EmptyInput);
         }
         return Ok([(SINGLE_FILE.to_owned(), text)].into());
