@@ -70,15 +70,12 @@ impl Get {
         let secrets = Secrets::of_option(self.show_secrets);
         let revision = fetch(api, what, version, secrets).await?;
         let (version, files) = (revision.version, files::from_messages(revision.files));
+        let view = ConfigView { is_redacted: !self.show_secrets, version, files };
         // Only a terminal needs protection from the text. Elsewhere a tab must stay a tab, for `config apply`.
-        if self.show_secrets
-            && out.is_table()
-            && !is_terminal()
-            && let [text] = files.values().collect::<Vec<_>>()[..]
-        {
-            return Ok(out.raw(text.as_bytes())?);
+        if self.show_secrets && out.is_table() && !is_terminal() && !view.files.is_empty() {
+            return Ok(out.raw(view.as_written().as_bytes())?);
         }
-        Ok(out.show(&ConfigView { is_redacted: !self.show_secrets, version, files })?)
+        Ok(out.show(&view)?)
     }
 }
 
@@ -90,13 +87,20 @@ struct ConfigView {
     files: ConfigFiles,
 }
 
+impl ConfigView {
+    /// Returns the only file, or each file after a comment with its name.
+    fn as_written(&self) -> String {
+        if self.files.len() == 1 {
+            return self.files.values().map(String::as_str).collect();
+        }
+        let file = |(name, text): (&String, &String)| format!("# {name}\n{}\n", text.trim_end());
+        self.files.iter().map(file).collect::<Vec<_>>().join("\n")
+    }
+}
+
 impl Render for ConfigView {
     fn text(&self) -> String {
-        if self.files.len() == 1 {
-            return self.files.values().map(|text| text.trim_end()).collect();
-        }
-        let file = |(name, text): (&String, &String)| format!("# {name}\n{}", text.trim_end());
-        self.files.iter().map(file).collect::<Vec<_>>().join("\n\n")
+        self.as_written().trim_end().to_owned()
     }
 
     fn prose(&self) -> String {
