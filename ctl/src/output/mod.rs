@@ -19,7 +19,7 @@ use terminal_size::{Height, Width, terminal_size_of};
 pub(crate) use self::progress::ProgressDisplay;
 pub(crate) use self::redact::redact_tokens;
 pub(crate) use self::size::format_size;
-pub(crate) use self::table::{non_empty, or_dash, table, unanswered, wide_table};
+pub(crate) use self::table::{non_empty, or_dash, shell_word, table, unanswered, wide_table};
 
 /// Returns true if standard output is a terminal.
 pub(crate) fn is_terminal() -> bool {

@@ -1,5 +1,7 @@
 //! Tables without borders: easy to read, and easy to process with `cut` or `awk`.
 
+use std::fmt::Display;
+
 use comfy_table::{ContentArrangement, Table, presets};
 use muster_types::wire::NOT_ASKED;
 
@@ -42,6 +44,11 @@ pub(crate) fn or_dash(text: impl Into<String>) -> String {
 /// Returns the cell of a node without an answer. One that was not asked may be reachable.
 pub(crate) fn unanswered(why: &str) -> String {
     if why == NOT_ASKED { why.to_owned() } else { format!("unreachable: {why}") }
+}
+
+/// Returns a text as one word of a shell.
+pub(crate) fn shell_word(text: impl Display) -> String {
+    format!("'{}'", text.to_string().replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

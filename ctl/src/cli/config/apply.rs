@@ -19,7 +19,7 @@ use super::files;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
 use crate::client::{ApiClient, CallError, CallIdempotency};
-use crate::output::{Printer, Render, non_empty};
+use crate::output::{Printer, Render, non_empty, shell_word};
 
 /// Make a file, or a directory of files, the configuration of the cluster
 #[derive(Debug, Args)]
@@ -232,17 +232,21 @@ impl ApplyOptions {
         Ok(Self { if_version: self.if_version.or(Some(base.version)), ..self })
     }
 
-    /// Returns the options as words for a shell, each after a space.
-    pub(super) fn command_line(&self) -> String {
+    /// Returns the command that applies `path` with these options. It names the context: the current one may be another.
+    pub(super) fn command_line(&self, context: &str, path: &str) -> String {
         let Self { if_version, dry_run, trial, message } = self;
-        let message = non_empty(message.replace('\'', r"'\''"));
-        let words = [
+        let options = [
             if_version.map(|version| format!(" --if-version {version}")),
             dry_run.then(|| " --dry-run".to_owned()),
             trial.map(|trial| format!(" --try {}s", whole_millis(trial).div_ceil(1000))),
-            message.map(|message| format!(" --message='{message}'")),
+            (!message.is_empty()).then(|| format!(" --message={}", shell_word(message))),
         ];
-        words.into_iter().flatten().collect()
+        let options: String = options.into_iter().flatten().collect();
+        format!(
+            "musterctl config apply -f {} --context {}{options}",
+            shell_word(path),
+            shell_word(context)
+        )
     }
 }
 

@@ -50,8 +50,8 @@ enum EditError {
     Start { editor: String, why: io::Error },
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
-    #[error("{error}\nyour text is kept in {path}\ntry: musterctl config apply -f {path}{options}")]
-    Kept { error: String, path: String, options: String, exit_code: ExitCode },
+    #[error("{error}\nyour text is kept in {path}\ntry: {command}")]
+    Kept { error: String, path: String, command: String, exit_code: ExitCode },
 }
 
 impl CommandError for EditError {
@@ -82,9 +82,11 @@ impl Edit {
         edit(&paths)?;
 
         // A mistake must not cost the text.
+        let context = api.context().name.clone();
         let kept = |directory: tempfile::TempDir, error: String, exit_code| {
             let path = directory.keep().display().to_string();
-            EditError::Kept { error, path, options: options.command_line(), exit_code }
+            let command = options.command_line(&context, &path);
+            EditError::Kept { error, path, command, exit_code }
         };
         let edited = match files::read_checked(directory.path()) {
             Ok(edited) => edited,
@@ -151,8 +153,9 @@ mod tests {
             trial: Some(std::time::Duration::from_mins(5)),
             message: "Ann's".to_owned(),
         };
-        let expected = r" --if-version 3 --dry-run --try 300s --message='Ann'\''s'";
-        assert_eq!(options.command_line(), expected);
+        let expected = "musterctl config apply -f '/a b' --context 'demo' --if-version 3 --dry-run --try 300s \
+                        --message='Ann'\\''s'";
+        assert_eq!(options.command_line("demo", "/a b"), expected);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::cli::parse;
 use crate::client::{ApiClient, CallIdempotency};
 use crate::clock::rfc3339;
 use crate::files::{self, FileError};
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, shell_word};
 
 /// Largest `ca.crt` of an earlier run, in bytes.
 const MAX_AUTHORITY: usize = 64 << 10;
@@ -136,9 +136,9 @@ impl OutputFiles {
         for (name, value) in [
             ("ETCDCTL_API", "3".to_owned()),
             ("ETCDCTL_ENDPOINTS", format!("'{}'", endpoints.join(","))),
-            ("ETCDCTL_CACERT", quoted(&self.authority)),
-            ("ETCDCTL_CERT", quoted(&self.certificate)),
-            ("ETCDCTL_KEY", quoted(&self.key)),
+            ("ETCDCTL_CACERT", shell_word(self.authority.display())),
+            ("ETCDCTL_CERT", shell_word(self.certificate.display())),
+            ("ETCDCTL_KEY", shell_word(self.key.display())),
         ] {
             writeln!(text, "export {name}={value}").ok();
         }
@@ -161,14 +161,9 @@ impl Render for Written {
              endpoint health --cluster",
             self.expires.clone().unwrap_or_else(|| "further notice".to_owned()),
             self.directory.display(),
-            quoted(&self.environment)
+            shell_word(self.environment.display())
         )
     }
-}
-
-/// Returns a path as one word of a shell.
-fn quoted(path: &Path) -> String {
-    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
