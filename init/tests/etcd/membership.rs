@@ -101,6 +101,11 @@ async fn a_member_without_a_quorum_tells_no_current_list() -> Result<()> {
     // The bug: the error was that of the last endpoint, which only refuses the connection.
     let kind = client.current_members().await.map_err(|error| error.kind);
     assert!(matches!(kind, Err(CallErrorKind::NoLeader | CallErrorKind::Deadline)), "{kind:?}");
+    let error = client.alarms().await.unwrap_err();
+    assert!(
+        error.kind == CallErrorKind::NoLeader || error.to_string().contains("majority"),
+        "{error}"
+    );
     end_all(nodes).await
 }
 

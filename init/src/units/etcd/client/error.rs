@@ -107,12 +107,16 @@ impl EtcdCallError {
     /// Returns the error that says most about the cluster, of one call to several members. A voter's answer comes
     /// first, then a call that may have been executed. A learner rejects the call in a healthy cluster too.
     pub(super) fn most_relevant(errors: Vec<Self>) -> Option<Self> {
-        errors.into_iter().min_by_key(|error| match error.kind {
+        let mut error = errors.into_iter().min_by_key(|error| match error.kind {
             CallErrorKind::NotSupportedByLearner => 3,
             CallErrorKind::Unreachable => 2,
             CallErrorKind::Deadline => 1,
             _ => 0,
-        })
+        })?;
+        if error.kind == CallErrorKind::Deadline {
+            error.reason += "; no member has served the call, so etcd may lack a majority";
+        }
+        Some(error)
     }
 
     /// Reports whether the call may succeed on another member.
