@@ -14,7 +14,7 @@ use crate::digest::Digest;
 use crate::record::{BootRecord, BootSlot};
 use crate::record_file::{MAX_RECORD, ParseError, encode, parse};
 
-/// Error of reading or writing the boot record.
+/// Error of reading or writing the boot record, or of reading the feature level.
 #[derive(Debug, thiserror::Error)]
 pub enum SlotError {
     #[error("cannot read {}", path.display())]
@@ -118,7 +118,7 @@ impl SlotDirectory {
     /// Changes the record under its lock. Writes it if it differs, before this returns. Without a record,
     /// `change` gets the empty one, and must leave it so.
     pub fn update<T>(&self, change: impl FnOnce(&mut BootRecord) -> T) -> Result<T, SlotError> {
-        if !self.record().exists() {
+        if matches!(self.record().try_exists(), Ok(false)) {
             return Ok(change(&mut BootRecord::default()));
         }
         let lock = self.lock()?;

@@ -16,7 +16,7 @@ use crate::environment::InitEnvironment;
 use crate::record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SlotContent, SwitchRefusal, TrialLimits,
 };
-use crate::state_format::{self, read_feature_level};
+use crate::state_format::read_feature_level;
 
 /// Reason why this node cannot switch releases.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -158,11 +158,7 @@ impl BootSlots {
     pub fn switch(&self, release: &Digest, limits: TrialLimits) -> Result<(), SwitchError> {
         let lock = self.directory.lock()?;
         let mut record = self.directory.read()?;
-        let state_dir = &self.environment.state_dir;
-        let data_level = read_feature_level(state_dir).map_err(|source| SwitchError::Read {
-            path: state_dir.join(state_format::FILE),
-            source,
-        })?;
+        let data_level = read_feature_level(&self.environment.state_dir)?;
         let running = self.environment.slot;
         record.switch(release, limits, (running, data_level))?;
         self.verify(&record)?;

@@ -2,13 +2,15 @@
 //! less cannot read the directory.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use muster_types::FeatureLevel;
 
+use crate::directory::SlotError;
+
 /// Name of the file.
-pub(crate) const FILE: &str = "format";
+const FILE: &str = "format";
 
 /// Beginning of its line with the feature level. The line is absent at the first level.
 pub const FEATURE_LEVEL: &str = "feature-level ";
@@ -20,10 +22,11 @@ pub fn feature_level(text: &str) -> FeatureLevel {
 }
 
 /// Reads the feature level of a state directory. One without the file is new.
-pub fn read_feature_level(state_dir: &Path) -> io::Result<FeatureLevel> {
-    match fs::read_to_string(state_dir.join(FILE)) {
+pub fn read_feature_level(state_dir: &Path) -> Result<FeatureLevel, SlotError> {
+    let path = state_dir.join(FILE);
+    match fs::read_to_string(&path) {
         Ok(text) => Ok(feature_level(&text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(FeatureLevel::FIRST),
-        Err(error) => Err(error),
+        Err(source) => Err(SlotError::Read { path, source }),
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -90,10 +90,14 @@ impl TestMachine {
 
     /// Starts `muster-init`.
     pub(crate) fn start(&self) -> InitProcess {
+        self.start_with_stderr(Stdio::inherit())
+    }
+
+    pub(crate) fn start_with_stderr(&self, stderr: Stdio) -> InitProcess {
         let _lock = WRITE_OR_START.lock().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster-init"));
         command.arg("--state-dir").arg(self.path("state")).arg("--").arg(self.path(MUSTERD));
-        command.arg("an argument");
+        command.arg("an argument").stderr(stderr);
         InitProcess(command.spawn().unwrap())
     }
 

@@ -114,6 +114,27 @@ fn a_good_release_that_the_disk_has_damaged_is_replaced() {
     assert!(machine.until_fallback().reason.contains("is damaged"));
 }
 
+/// The bug: one failed read of its program or of the record replaced the good release by an older one.
+#[test]
+fn a_read_error_that_passes_is_no_damage() {
+    for name in ["slots/a/musterd", "slots/boot.json", "format"] {
+        let machine = TestMachine::with_installed(GOOD);
+        machine.switch_to(GOOD, LONG);
+        machine.slots(BootSlot::A).confirm().unwrap();
+        fs::write(machine.path("state/format"), "1\n").unwrap();
+        let (path, log) = (machine.path("state").join(name), machine.path("log"));
+        // A loop of links stands for an I/O error.
+        fs::rename(&path, machine.path("aside")).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        let init = machine.start_with_stderr(fs::File::create(&log).unwrap().into());
+        let is_reported = || fs::read_to_string(&log).unwrap().contains(name);
+        until("a failed read", || is_reported() || !machine.starts().is_empty());
+        assert!(is_reported(), "{name}");
+        fs::rename(machine.path("aside"), &path).unwrap();
+        init.stop_after(&machine, &["a"]);
+    }
+}
+
 /// The deadline had been taken from the clock of the start.
 #[test]
 fn a_release_that_is_confirmed_in_time_outlives_its_deadline() {

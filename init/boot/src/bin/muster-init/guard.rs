@@ -1,6 +1,7 @@
 //! Runs `musterd` as the boot record says, until it ends without a successor.
 
-use std::io;
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +19,9 @@ use crate::signals::SignalHandlers;
 
 /// Pause before the next start after a failed one: a port or a disk may need a moment.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// Reads of a file that fails, with that pause. After the last one it counts as damaged.
+const READ_ATTEMPTS: u32 = 10;
 
 /// The guard of one `musterd`.
 #[derive(Debug)]
@@ -70,19 +74,23 @@ impl BootGuard {
             Ok(action) => action,
             Err(error) => {
                 report(&chain(&error));
-                let slot = self.slots.read().map(|record| record.good()).unwrap_or_default();
+                let slot = read_with_retries(|| self.slots.read())
+                    .map(|record| record.good())
+                    .unwrap_or_default();
                 if must_run { BootAction::Run { slot, limit: None } } else { BootAction::Exit }
             }
         }
     }
 
     fn facts(&self) -> BootFacts {
+        // Read only if it is compared: the file is large.
+        let is_known =
+            read_with_retries(|| self.slots.read()).is_ok_and(|record| record.knows_installed());
+        let installed = is_known.then(|| Digest::of_file(&self.args.program).ok()).flatten();
+        let data_level =
+            read_with_retries(|| state_format::read_feature_level(&self.args.state_dir));
         #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
         let now = SystemTime::now().into();
-        // Read only if it is compared: the file is large.
-        let is_known = self.slots.read().is_ok_and(|record| record.knows_installed());
-        let installed = is_known.then(|| Digest::of_file(&self.args.program).ok()).flatten();
-        let data_level = state_format::read_feature_level(&self.args.state_dir);
         BootFacts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
     }
 
@@ -90,7 +98,7 @@ impl BootGuard {
         let program = match slot {
             BootSlot::Installed => self.args.program.clone(),
             slot => {
-                if let Err(error) = self.slots.check_musterd(slot) {
+                if let Err(error) = read_with_retries(|| self.slots.check_musterd(slot)) {
                     return Ok(ChildExit::unusable(slot, chain(&error)));
                 }
                 self.slots.program(slot, MUSTERD)
@@ -108,5 +116,30 @@ impl BootGuard {
         // An unreadable record is no reason to kill a program that may be confirmed.
         let is_confirmed = || !slots.read().is_ok_and(|record| record.is_on_trial(slot));
         child::run(&mut command, (slot, limit), &mut self.signals, is_confirmed)
+    }
+}
+
+/// Repeats a read whose error may pass. A decision that rests on it is stored, and may downgrade the node.
+fn read_with_retries<T, E: Error + 'static>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
+    for _ in 1..READ_ATTEMPTS {
+        match read() {
+            Err(error) if may_pass(&error) => {
+                report(&format!("{}; reading it again", chain(&error)));
+                std::thread::sleep(PAUSE);
+            }
+            result => return result,
+        }
+    }
+    read()
+}
+
+/// Returns true for an error of the system, unless the file is missing or forbidden.
+fn may_pass(error: &(dyn Error + 'static)) -> bool {
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => {
+            error.raw_os_error().is_some()
+                && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
+        }
+        None => error.source().is_some_and(may_pass),
     }
 }
