@@ -145,8 +145,10 @@ impl Launcher {
     /// Rejects an API server that is too far from the last one of this node. Until one has served here, it and the
     /// controllers are compared with another node's: a new machine may have an image from before several upgrades.
     async fn check_version(&self, own: ProgramVersion) -> Result<(), String> {
-        let recorded = fs::read_to_string(self.host.state_dir.join(VERSION_FILE));
-        let last = recorded.ok().as_deref().and_then(parse_version_file);
+        let last = match read_version_file(&self.host.state_dir.join(VERSION_FILE)) {
+            Err(why) if self.version_file().is_some() => return Err(why),
+            read => read.unwrap_or_default(),
+        };
         let limit = match (self.unit.name.as_str(), last, self.balancer.has_ready_server()) {
             (API_SERVER, Some(last), _) => return check_upgrade(last, own),
             (API_SERVER | CONTROLLER_MANAGER | SCHEDULER, None, true) => VERSION_TIMEOUT,
@@ -224,6 +226,18 @@ fn directories<'a>(values: impl Iterator<Item = &'a String>) -> impl Iterator<It
     paths.filter_map(|path| if path.is_dir() { Some(path) } else { path.parent() }).map(Into::into)
 }
 
+/// Returns the last version that has served; `None` if none has. After a failed read that is unknown.
+fn read_version_file(path: &Path) -> Result<Option<ProgramVersion>, String> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(parse_version_file(&String::from_utf8_lossy(&bytes))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!(
+            "cannot read the last version from {}: {error}; remove the file if it is damaged",
+            path.display()
+        )),
+    }
+}
+
 /// Reads the first line. Later ones are for newer versions.
 fn parse_version_file(text: &str) -> Option<ProgramVersion> {
     text.lines().next()?.parse().ok()
@@ -240,5 +254,13 @@ mod tests {
             muster_compat::check("node/kubernetes-version.txt", format!("{version}\n").as_bytes());
         let newer = String::from_utf8(sample).unwrap() + "a new line\n";
         assert_eq!(parse_version_file(&newer), Some(version));
+    }
+
+    /// The bug: the only API server could then skip a minor version.
+    #[test]
+    fn an_unreadable_version_file_is_not_a_missing_one() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(read_version_file(&directory.path().join(VERSION_FILE)), Ok(None));
+        assert!(read_version_file(directory.path()).is_err());
     }
 }
