@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_files::WriteError;
@@ -19,6 +20,9 @@ use muster_types::kubernetes::kubelet_reserve;
 use rustix::fs::statvfs;
 
 pub use stored::StoredRelease;
+
+/// Loads that an unreadable release makes fail. The next one deletes it.
+const MAX_FAILED_LOADS: u32 = 6;
 
 /// Failure to keep or use a release.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +56,15 @@ impl ReleaseError {
     fn on(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_owned(), source }
     }
+
+    /// Returns true if the disk has failed, rather than returned something that is no release.
+    fn may_pass(&self) -> bool {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        match self {
+            Self::Io { source, .. } => !matches!(source.kind(), NotFound | NotADirectory),
+            other => matches!(other, Self::Write(_)),
+        }
+    }
 }
 
 /// Handle to the releases of this node.
@@ -67,6 +80,7 @@ struct Shared {
     releases: Mutex<Option<BTreeMap<Digest, Arc<StoredRelease>>>>,
     /// Held while a release is created, so that two do not count the same free space.
     creating: Mutex<()>,
+    failed_loads: AtomicU32,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,11 +92,12 @@ impl ReleaseStore {
     /// leave free.
     pub fn new(directory: PathBuf, reserve: u64) -> Self {
         let (releases, creating) = (Mutex::new(None), Mutex::new(()));
-        Self(Arc::new(Shared { directory, reserve, releases, creating }))
+        let failed_loads = AtomicU32::new(0);
+        Self(Arc::new(Shared { directory, reserve, releases, creating, failed_loads }))
     }
 
     /// Reads the releases and verifies their chunks. Deletes what is no release, such as an interrupted
-    /// creation.
+    /// creation. An unreadable release fails the first calls instead: no other node may have it.
     pub fn load(&self) -> Result<(), ReleaseError> {
         let directory = &self.0.directory;
         muster_files::create_private_directory(directory)?;
@@ -92,9 +107,16 @@ impl ReleaseStore {
             let path = entry.map_err(&failed)?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let digest = name.parse::<Digest>().ok();
-            match digest.and_then(|digest| StoredRelease::open(&path, digest).ok()) {
-                Some(release) => drop(releases.insert(release.digest(), Arc::new(release))),
-                None => delete(&path)?,
+            match digest.map(|digest| StoredRelease::open(&path, digest)) {
+                Some(Ok(release)) => drop(releases.insert(release.digest(), Arc::new(release))),
+                Some(Err(error))
+                    if error.may_pass()
+                        && self.0.failed_loads.fetch_add(1, Ordering::Relaxed)
+                            < MAX_FAILED_LOADS =>
+                {
+                    return Err(error);
+                }
+                Some(Err(_)) | None => delete(&path)?,
             }
         }
         *lock(&self.0.releases) = Some(releases);

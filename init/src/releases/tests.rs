@@ -91,6 +91,30 @@ fn a_chunk_that_the_disk_damaged_is_missing() {
     assert!(release.is_complete() && release.program("etcd", &trusted).is_ok());
 }
 
+/// The bug: one failed read deleted the release.
+#[test]
+fn an_unreadable_release_is_deleted_only_if_it_stays_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let (signed, root) = (build().signed, directory.path().join("releases"));
+    store(directory.path()).create(&signed).unwrap();
+    let head = root.join(signed.digest().to_string()).join("head.tar");
+    let (aside, store) = (directory.path().join("aside"), ReleaseStore::new(root.clone(), 0));
+    // A loop of links stands for an I/O error.
+    let make_unreadable = || {
+        fs::rename(&head, &aside).unwrap();
+        std::os::unix::fs::symlink(&head, &head).unwrap();
+    };
+    make_unreadable();
+    assert!(store.load().is_err());
+    fs::rename(&aside, &head).unwrap();
+    store.load().unwrap();
+    assert!(store.get(&signed.digest()).is_some());
+
+    make_unreadable();
+    assert!((0..MAX_FAILED_LOADS).any(|_| store.load().is_ok()));
+    assert_eq!(fs::read_dir(root).unwrap().count(), 0);
+}
+
 #[test]
 fn a_release_that_does_not_fit_on_the_disk_is_not_begun() {
     let directory = tempfile::tempdir().unwrap();
