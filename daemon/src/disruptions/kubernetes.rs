@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus};
+use muster_files::{PRIVATE_MODE, replace_if_changed};
 use muster_init::units::ProgramVersion;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::spec::NodeSpec;
@@ -17,6 +18,7 @@ use muster_types::error::chain;
 use muster_types::kubernetes::{CommandLineFlags, KUBELET, PROGRAMS, UpgradeStage};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use super::former_programs;
 use crate::node_paths::NodePaths;
@@ -69,6 +71,7 @@ fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>, String> {
 }
 
 /// Like [`programs`]. An unreadable record is an error, because the installed programs may be older than the last ones.
+/// Repeats [`record_good`], which a kill or a full disk may have prevented.
 fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, bool)>, String> {
     let unknown = |why: String| {
         format!(
@@ -88,7 +91,13 @@ fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, b
         Err(error) => return Err(unknown(chain(&error))),
     };
     let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
-    if status.slot != BootSlot::Installed || matches!(status.phase, BootPhase::OnTrial { .. }) {
+    // A switch has chosen this slot. An administrator's replacement leaves no previous release.
+    let is_chosen = status.slot != BootSlot::Installed
+        || (status.good == status.slot && status.previous.is_some());
+    if is_chosen && status.phase == BootPhase::Good {
+        record_good(state_dir, slots, &status);
+    }
+    if is_chosen || matches!(status.phase, BootPhase::OnTrial { .. }) {
         return Ok(directory(status.slot).map(|directory| (directory, true)));
     }
     let kept = kept?;
@@ -159,20 +168,17 @@ pub async fn version_after_rollback(
     Some(units::version_in(&host, directory).await)
 }
 
-/// Records whether the release that has just become the good one has Kubernetes. Blocks.
-pub(super) fn record_good(
-    paths: &NodePaths,
-    slots: &BootSlots,
-    status: &BootStatus,
-) -> Result<(), String> {
-    let path = paths.state_dir.join(KEPT);
+/// Records whether the running release, which is the good one, has Kubernetes. Logs a failure. Blocks.
+pub(super) fn record_good(state_dir: &Path, slots: &BootSlots, status: &BootStatus) {
+    let path = state_dir.join(KEPT);
     let text = match status.digest.filter(|_| slots.program(status.slot, KUBELET).is_some()) {
         Some(digest) => encode(status.slot, &digest),
         None if path.exists() => String::new(),
-        None => return Ok(()),
+        None => return,
     };
-    muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
-        .map_err(|error| chain(&error))
+    if let Err(error) = replace_if_changed(&path, text.as_bytes(), PRIVATE_MODE) {
+        warn!(reason = chain(&error), "cannot record the release of Kubernetes");
+    }
 }
 
 /// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes, if this
@@ -242,18 +248,38 @@ fn refusal(program: &str, error: &io::Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use muster_boot::InitEnvironment;
+    use muster_boot::TrialLimits;
 
+    use super::super::test_slots;
     use super::*;
+
+    /// The bug: after a kill between the confirmation and the record, the node ran the Kubernetes that it had left.
+    #[test]
+    fn a_switch_holds_although_its_kubernetes_was_not_recorded() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, digest) = (temporary.path(), Digest::from_bytes([7; 32]));
+        let [installed, upgraded] =
+            [BootSlot::Installed, BootSlot::A].map(|slot| test_slots::open(root, slot));
+        let kept = || fs::read_to_string(root.join(KEPT)).unwrap();
+        test_slots::begin_trial(root, digest);
+        upgraded.confirm().unwrap();
+        assert_eq!(programs_in(&upgraded, root), Ok(Some((root.join("slots/a"), true))));
+        assert_eq!(kept(), encode(BootSlot::A, &digest));
+        // `muster-init` could not read the record, and has started the installed program.
+        assert_eq!(programs_in(&installed, root), Ok(Some((root.join("slots/a"), false))));
+
+        let (_, previous) = upgraded.status().unwrap().previous.unwrap();
+        upgraded.switch(&previous.digest, TrialLimits::default()).unwrap();
+        installed.confirm().unwrap();
+        assert_eq!((programs_in(&installed, root), kept()), (Ok(None), String::new()));
+    }
 
     /// The bug: the units then ran the installed programs, which are those from before all upgrades.
     #[test]
     fn a_damaged_boot_record_does_not_downgrade_kubernetes() {
         let temporary = tempfile::tempdir().unwrap();
         let (root, record) = (temporary.path(), temporary.path().join("slots/boot.json"));
-        let (state_dir, installed) = (root.to_owned(), root.join("musterd"));
-        let environment = InitEnvironment { state_dir, slot: BootSlot::Installed, installed };
-        let slots = BootSlots::open(environment, root, VERSION, SUPPORTED).unwrap();
+        let slots = test_slots::open(root, BootSlot::Installed);
         fs::create_dir(root.join("slots")).unwrap();
         fs::write(&record, "damaged").unwrap();
         assert_eq!(programs_in(&slots, root), Ok(None), "no release had Kubernetes");

@@ -8,6 +8,8 @@ pub mod kubernetes;
 mod reboot;
 mod retry;
 mod stages;
+#[cfg(test)]
+mod test_slots;
 pub mod updater;
 pub mod upgrade;
 

@@ -226,9 +226,7 @@ impl NodeUpgrader {
             }
             Action::Confirm => {
                 slots.confirm().map_err(|error| chain(&error))?;
-                if let Err(why) = super::kubernetes::record_good(&self.paths, &slots, &status) {
-                    warn!(reason = why, "cannot record the release of Kubernetes");
-                }
+                super::kubernetes::record_good(&self.paths.state_dir, &slots, &status);
                 info!(version = VERSION, "the cluster accepts this node with the new release");
             }
             Action::Install | Action::Restart | Action::Report(_) => {}

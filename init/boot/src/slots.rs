@@ -61,6 +61,8 @@ pub enum BootPhase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootStatus {
     pub slot: BootSlot,
+    /// The last good one. Another one runs on trial, or if `muster-init` could not read the record.
+    pub good: BootSlot,
     /// The running release. Of an installed program, the digest is that of `musterd`, and absent until a
     /// release was switched to.
     pub version: VersionText,
@@ -137,6 +139,7 @@ impl BootSlots {
         let content = record.content.get(&running);
         Ok(BootStatus {
             slot: running,
+            good: record.good,
             version: content.map_or(&self.version, |content| &content.release.version).clone(),
             digest: content.map(|content| content.release.digest),
             phase,

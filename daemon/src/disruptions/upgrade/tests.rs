@@ -21,6 +21,7 @@ fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> BootStatus {
     let InstalledRelease { version, digest, .. } = release(running);
     BootStatus {
         slot: BootSlot::A,
+        good: BootSlot::A,
         version,
         digest: Some(digest),
         phase,
