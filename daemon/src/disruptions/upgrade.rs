@@ -182,27 +182,26 @@ impl NodeUpgrader {
             return DisruptionProgress::Working;
         }
         let (this, copy) = (self.clone(), order.clone());
-        let looked = spawn_blocking(move || this.decide_and_record(&copy, readiness));
+        let looked =
+            spawn_blocking(move || this.decide_and_record(&this.slots()?, &copy, readiness));
         match looked.await {
             Ok(Ok(Action::Report(progress))) => progress,
             Ok(Ok(Action::Confirm)) => DisruptionProgress::Done,
-            Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) => {
-                self.restart.send_replace(true);
-                DisruptionProgress::Working
-            }
             Ok(Ok(Action::Install)) => self.install(order),
             Ok(Err(why)) => DisruptionProgress::Failed(why),
-            Err(_) => DisruptionProgress::Working,
+            Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) | Err(_) => {
+                DisruptionProgress::Working
+            }
         }
     }
 
-    /// Decides the next action, and writes its part on disk. Blocks.
+    /// Decides the next action, writes its part on disk, and orders its restart. Blocks.
     fn decide_and_record(
         &self,
+        slots: &BootSlots,
         order: &UpgradeOrder,
         readiness: TrialReadiness,
     ) -> Result<Action, String> {
-        let slots = self.slots()?;
         let status = slots.status().map_err(|error| chain(&error))?;
         let path = self.paths.state_dir.join(SECOND_START);
         let attempt = encode_second_start(order.attempt);
@@ -226,10 +225,14 @@ impl NodeUpgrader {
             }
             Action::Confirm => {
                 slots.confirm().map_err(|error| chain(&error))?;
-                super::kubernetes::record_good(&self.paths.state_dir, &slots, &status);
+                super::kubernetes::record_good(&self.paths.state_dir, slots, &status);
                 info!(version = VERSION, "the cluster accepts this node with the new release");
             }
             Action::Install | Action::Restart | Action::Report(_) => {}
+        }
+        // Not left to the caller, whose call may have ended during the write.
+        if matches!(action, Action::Restart | Action::StartAgain | Action::Reject(_)) {
+            self.restart.send_replace(true);
         }
         Ok(action)
     }

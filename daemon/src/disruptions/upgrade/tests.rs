@@ -4,6 +4,7 @@ use futures::FutureExt as _;
 use muster_boot::FailedRelease;
 use muster_types::UnixMillis;
 
+use super::super::test_slots;
 use super::*;
 
 fn release(number: u8) -> InstalledRelease {
@@ -118,4 +119,18 @@ fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it()
 #[test]
 fn the_record_of_a_second_start_keeps_its_encoding() {
     muster_compat::check("node/second-start.txt", encode_second_start((9, 12)).as_bytes());
+}
+
+/// The bug: a call that ended during the write left the record without the restart. The release then counted as proven.
+#[test]
+fn the_second_start_is_ordered_together_with_its_record() {
+    let root = tempfile::tempdir().unwrap();
+    let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    test_slots::begin_trial(root.path(), order.release);
+    let paths = NodePaths { state_dir: root.path().to_owned(), ..NodePaths::default() };
+    let (restart, is_ordered) = watch::channel(false);
+    let upgrader = NodeUpgrader::new(Arc::new(paths), NodeReleases::new(root.path()), restart);
+    let slots = test_slots::open(root.path(), BootSlot::A);
+    let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
+    assert_eq!((action, *is_ordered.borrow()), (Ok(Action::StartAgain), true));
 }
