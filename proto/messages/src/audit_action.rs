@@ -43,7 +43,7 @@ with_call_actions! {
     DenyCall "deny-call" "an operator made a call that it may not make, or asked for an invalid change";
     CreateToken "create-token" "a join token was created";
     RevokeToken "revoke-token" "a join token was revoked";
-    RemoveNode "remove-node" "a node was removed";
+    RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     Recover "recover" "the cluster was continued without its majority";
     ApplyConfig "apply-config" "a new version of the configuration was made";
     ConfirmConfig "confirm-config" "a version on trial was confirmed";

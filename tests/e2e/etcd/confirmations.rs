@@ -80,6 +80,14 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
         cluster.until_healthy()?;
         let members = cluster.run("etcd members")?.success()?;
         ensure!(!members.contains("cp-3"), "{members}");
+        // The bug: a call that ended after the change of etcd left no entry.
+        let audit = cluster.run("audit --action remove-node")?.success()?;
+        let outcomes: Vec<_> = audit
+            .lines()
+            .filter_map(|line| line.split("node cp-3").nth(1))
+            .map(str::trim)
+            .collect();
+        ensure!(outcomes.ends_with(&["begun", "ok"]), "{audit}");
         ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
         Ok(())
     });

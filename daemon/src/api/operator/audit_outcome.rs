@@ -40,6 +40,15 @@ impl BegunAction {
         result
     }
 
+    /// Like [`Self::finish`], for an action that ends with a command. The entry of that command is its success.
+    pub(super) async fn finish_if_failed<T>(
+        mut self,
+        result: Result<T, Status>,
+    ) -> Result<T, Status> {
+        self.record.take_if(|_| result.is_ok());
+        self.finish(result).await
+    }
+
     /// Records the result when the stream ends.
     pub(super) fn finish_with<T: Send + 'static>(self, replies: BoxStream<T>) -> BoxStream<T> {
         let replies = stream::try_unfold((self, replies), async |(action, mut replies)| {

@@ -8,7 +8,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
 use muster_state::command::RemoveMember;
 use muster_state::{
-    ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
+    AuditAction, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
     failure_tolerance,
 };
 use muster_types::etcd::EtcdMemberId;
@@ -37,21 +37,45 @@ impl OperatorContext {
     ) -> Result<wire::RemoveNodeReply, Status> {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let name = self
-            .remove(&state, RemoveMember { node, by: caller.actor, force: request.force })
-            .await?;
+        let remove = RemoveMember { node, by: caller.actor, force: request.force };
+        let plan = self.decide_removal(&state, &remove).await?;
+        let mut steps = plan.steps.iter();
+        // Only the last step has an audit entry of its own, and the call may end before it.
+        let name = if steps.any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. })) {
+            let subject = format!("node {}", plan.name);
+            let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
+            action.finish_if_failed(self.perform_removal(&state, &remove, plan).await).await?
+        } else {
+            self.perform_removal(&state, &remove, plan).await?
+        };
         Ok(wire::RemoveNodeReply { name: name.to_string(), id: node.to_string() })
     }
 
-    /// Removes a node, for an operator or for a reset. Returns its name.
+    /// Removes a node for a reset. Returns its name.
     pub async fn remove(
         &self,
         state: &ClusterState,
         remove: RemoveMember,
     ) -> Result<NodeName, Status> {
+        let plan = self.decide_removal(state, &remove).await?;
+        self.perform_removal(state, &remove, plan).await
+    }
+
+    async fn decide_removal(
+        &self,
+        state: &ClusterState,
+        remove: &RemoveMember,
+    ) -> Result<RemovalPlan, Status> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
-        // The decision comes before the first change.
-        let plan = decide_removal(state, &evidence, &remove).map_err(refusal_status)?;
+        decide_removal(state, &evidence, remove).map_err(refusal_status)
+    }
+
+    async fn perform_removal(
+        &self,
+        state: &ClusterState,
+        remove: &RemoveMember,
+        plan: RemovalPlan,
+    ) -> Result<NodeName, Status> {
         for step in plan.steps {
             match step {
                 RemovalStep::RemoveEtcdMember { member_id } => {
