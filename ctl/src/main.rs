@@ -10,6 +10,7 @@ mod context;
 mod files;
 mod local;
 mod output;
+mod signals;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::ctl::output_of;
+use muster_tests::ctl::{binary, output_of};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use serde_json::{Value, json};
 
@@ -225,6 +225,7 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         ensure!(shown == written, "it cannot be applied again: {shown:?}");
         cluster.ctl(&["config", "confirm"])?.success()?;
         until_parameter(&cluster, &all, "80")?;
+        an_interrupted_edit_leaves_no_files(&cluster)?;
 
         cluster.ctl(&["config", "apply", "-f", &tried, "--try", "20s"])?.success()?;
         until_parameter(&cluster, &all, "81")?;
@@ -256,6 +257,28 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         );
         a_change_that_isolates_a_node_ends_although_all_lose_power(&mut cluster)
     });
+}
+
+/// The bug: a closed terminal left the secrets in the temporary directory.
+fn an_interrupted_edit_leaves_no_files(cluster: &LabCluster) -> Result<()> {
+    let (home, endpoint) = (cluster.operator.dir(), cluster.node("cp-1").host.ip().to_string());
+    let temporary = home.join("edit");
+    std::fs::create_dir(&temporary)?;
+    let until_end = "while test -e \"$1\" && kill -0 $PPID; do sleep 0.05; done";
+    for (signal, then, expected) in
+        [("HUP", until_end, "interrupted by SIGHUP"), ("INT", "exit 3", "ended with")]
+    {
+        let editor = write(cluster, "editor.sh", &format!("kill -{signal} $PPID; {then}"))?;
+        let mut edit = cluster.operator.command("env");
+        edit.arg("--default-signal")
+            .arg(binary("musterctl")?)
+            .args(["config", "edit", "-e", &endpoint]);
+        edit.env("MUSTER_CONFIG", home.join("contexts")).env("TMPDIR", &temporary);
+        let error = output_of(edit.env("VISUAL", format!("sh {editor}")))?.failure(1)?;
+        ensure!(error.contains(expected), "{error}");
+        ensure!(std::fs::read_dir(&temporary)?.count() == 0, "SIG{signal} has left files");
+    }
+    Ok(())
 }
 
 /// The node that has taken the call stays off.

@@ -1,7 +1,6 @@
 //! Runs the nodes of a local cluster until it is healthy. If it does not become so, or the command is
 //! interrupted, the processes that were started are stopped.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +9,6 @@ use muster_messages::operator::{KubernetesNode, KubernetesStatusRequest, Member}
 use muster_types::Role;
 use muster_types::error::chain;
 use muster_types::text::sanitize_within;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::error::LocalError;
@@ -21,6 +19,7 @@ use crate::context::ContextStore;
 use crate::files;
 use crate::local::{ClusterRecord, LocalClusterNode, NodePrograms, ProcessIdentity, last_log_line};
 use crate::output::ProgressDisplay;
+use crate::signals::TerminationSignals;
 
 /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
 const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
@@ -54,10 +53,10 @@ pub(super) async fn run_until_healthy(
     (store, deadline): (&ContextStore, Instant),
 ) -> Result<usize, LocalError> {
     let (mut progress, mut started) = (ProgressDisplay::new(), Vec::new());
+    let mut signals = TerminationSignals::install();
     let outcome = tokio::select! {
-        // The first poll installs the handlers, before any process is started.
         biased;
-        signal = termination() => Err(format!("interrupted by {signal}")),
+        signal = signals.next() => Err(format!("interrupted by {signal}")),
         outcome = bring_up(
             programs,
             directory,
@@ -77,38 +76,6 @@ pub(super) async fn run_until_healthy(
         });
     }
     Ok(number)
-}
-
-/// Waits for a signal that ends a program, and returns its name. A signal that was ignored when this
-/// program started stays ignored, as `nohup` demands.
-async fn termination() -> &'static str {
-    let (mut terminate, mut hangup) =
-        (handler(SignalKind::terminate()), handler(SignalKind::hangup()));
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => "SIGINT",
-        () = received(&mut terminate) => "SIGTERM",
-        () = received(&mut hangup) => "SIGHUP",
-    }
-}
-
-fn handler(kind: SignalKind) -> Option<Signal> {
-    if is_ignored(kind) { None } else { signal(kind).ok() }
-}
-
-async fn received(signal: &mut Option<Signal>) {
-    match signal {
-        Some(signal) => drop(signal.recv().await),
-        None => std::future::pending().await,
-    }
-}
-
-/// Returns true if this process ignores the signal: `SigIgn` in `proc_pid_status(5)`.
-fn is_ignored(kind: SignalKind) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
-    u32::try_from(kind.as_raw_value() - 1)
-        .is_ok_and(|bit| mask.checked_shr(bit).unwrap_or(0) & 1 == 1)
 }
 
 /// Log files of all nodes, as a glob pattern.

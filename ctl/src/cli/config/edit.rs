@@ -3,11 +3,11 @@
 use std::fs::Permissions;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 
 use clap::Args;
 use muster_config::ClusterConfig;
 use muster_types::ConfigFiles;
+use tokio::process::Command;
 
 use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
@@ -15,6 +15,7 @@ use super::files;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
 use crate::output::Printer;
+use crate::signals::{SIGINT, TerminationSignals};
 
 /// First lines of a configuration without files.
 const FIRST: &str = "\
@@ -50,6 +51,8 @@ enum EditError {
     Start { editor: String, why: io::Error },
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
+    #[error("interrupted by {0}; nothing was changed")]
+    Interrupted(&'static str),
     #[error("{error}\nyour text is kept in {path}\ntry: {command}")]
     Kept { error: String, path: String, command: String, exit_code: ExitCode },
 }
@@ -59,7 +62,9 @@ impl CommandError for EditError {
         match self {
             Self::Kept { exit_code, .. } => *exit_code,
             Self::NoTerminal => ExitCode::Usage,
-            Self::Write(_) | Self::Start { .. } | Self::Failed { .. } => ExitCode::Failed,
+            Self::Write(_) | Self::Start { .. } | Self::Failed { .. } | Self::Interrupted(_) => {
+                ExitCode::Failed
+            }
         }
     }
 }
@@ -74,12 +79,14 @@ impl Edit {
         let options = self.options.based_on(&current)?;
         let before = files::from_messages(current.files);
         let texts = if before.is_empty() { template() } else { before.clone() };
+        // Their default action would leave the secrets in the directory.
+        let mut signals = TerminationSignals::install();
         let directory = private_directory().map_err(EditError::Write)?;
         let paths: Vec<_> = texts.keys().map(|name| directory.path().join(name)).collect();
         for (path, text) in paths.iter().zip(texts.values()) {
             std::fs::write(path, text).map_err(EditError::Write)?;
         }
-        edit(&paths)?;
+        edit(&paths, &mut signals).await?;
 
         // A mistake must not cost the text.
         let context = api.context().name.clone();
@@ -93,7 +100,15 @@ impl Edit {
             Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
         };
         debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
-        match apply(api, files_to_apply(before, edited), &options).await {
+        let applied = tokio::select! {
+            biased;
+            signal = signals.next() => {
+                let error = format!("interrupted by {signal}; `musterctl config history` shows whether it was applied");
+                return Err(kept(directory, error, ExitCode::Failed).into());
+            }
+            applied = apply(api, files_to_apply(before, edited), &options) => applied,
+        };
+        match applied {
             Ok(applied) => applied.show(out),
             Err(error) => Err(kept(directory, error.to_string(), error.exit_code()).into()),
         }
@@ -109,8 +124,11 @@ fn files_to_apply(before: ConfigFiles, edited: ConfigFiles) -> ConfigFiles {
     if before.is_empty() && edited == template() { before } else { edited }
 }
 
-/// Runs the user's editor on the files. `$EDITOR` may have arguments.
-fn edit(paths: &[std::path::PathBuf]) -> Result<(), EditError> {
+/// Runs the user's editor on the files. `$EDITOR` may have arguments. The meaning of Ctrl-C is left to it.
+async fn edit(
+    paths: &[std::path::PathBuf],
+    signals: &mut TerminationSignals,
+) -> Result<(), EditError> {
     let set = |name| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
     let editor = match set("VISUAL").or_else(|| set("EDITOR")) {
         Some(editor) => editor,
@@ -119,7 +137,17 @@ fn edit(paths: &[std::path::PathBuf]) -> Result<(), EditError> {
     };
     let mut words = editor.split_whitespace();
     let program = words.next().unwrap_or("vi");
-    match Command::new(program).args(words).args(paths).status() {
+    let mut ended = std::pin::pin!(Command::new(program).args(words).args(paths).status());
+    let ended = loop {
+        tokio::select! {
+            biased;
+            signal = signals.next() => if signal != SIGINT {
+                return Err(EditError::Interrupted(signal));
+            },
+            ended = &mut ended => break ended,
+        }
+    };
+    match ended {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(EditError::Failed { editor, status }),
         Err(why) => Err(EditError::Start { editor, why }),
