@@ -123,6 +123,18 @@ fn destroy_stops_what_was_started_and_nothing_else() {
 }
 
 #[test]
+fn an_interrupted_destroy_can_be_repeated() {
+    let user = TestUser::new();
+    let musterd = user.fake_musterd("exit 78");
+    user.run_with(&[("MUSTERD", musterd.as_str())], &["cluster", "create", "--dir", "c"])
+        .failure(3);
+    std::fs::remove_dir_all(user.path("c")).unwrap();
+    std::fs::create_dir(user.path("c")).unwrap();
+    assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
+    assert!(!user.path("c").exists() && !user.path("config/contexts/demo").exists());
+}
+
+#[test]
 fn destroy_refuses_what_is_not_its_own_below_a_node_too() {
     let user = TestUser::new();
     let musterd = user.fake_musterd("exec sleep 300");

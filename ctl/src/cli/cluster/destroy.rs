@@ -38,7 +38,13 @@ impl Destroy {
                 stopped
             }
             // Removed by hand, including its processes. Only the context is left.
-            Err(ClusterRecordError::File(error)) if error.is_missing() && !directory.exists() => 0,
+            // An interrupted removal may also have left the empty directory.
+            Err(ClusterRecordError::File(error))
+                if error.is_missing()
+                    && (!directory.exists() || std::fs::remove_dir(&directory).is_ok()) =>
+            {
+                0
+            }
             Err(error) => return Err(LocalError::from(error).into()),
         };
         match remove_context(store, &name) {
