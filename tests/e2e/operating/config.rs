@@ -215,7 +215,9 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
             let refused = cluster.ctl(other)?.failure(1)?;
             ensure!(refused.contains("is on trial"), "{refused}");
         }
-        cluster.ctl(&["apply", "-f", &tried, "--dry-run", "--if-version", "2"])?.success()?;
+        let dry = cluster.ctl(&["apply", "-f", &tried, "--dry-run", "--if-version", "2"])?;
+        ensure!(dry.err.contains("unless you run `musterctl config confirm 2`"), "{dry:?}");
+        dry.success()?;
         let status = cluster.run("config status -o json")?.json()?;
         ensure!(status["version"] == 2 && status["revertedInMs"].is_u64(), "{status}");
         let again =

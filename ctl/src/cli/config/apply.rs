@@ -161,12 +161,12 @@ pub(super) async fn apply(
             }
             (reply, _) => reply?,
         };
-    let confirm_within_ms = if changed || options.dry_run {
-        options.trial.filter(|_| changed).map(whole_millis)
+    let confirm_within_ms = if changed && !options.dry_run {
+        options.trial.map(whole_millis)
     } else {
-        // The same files neither confirm a trial nor extend it.
+        // Neither a dry run nor the same files confirm a trial or extend it.
         let current = fetch(api, "read the configuration", version, Secrets::Redacted).await?;
-        if current.trial.is_some() && options.trial.is_none() {
+        if current.trial.is_some() && options.trial.is_none() && !options.dry_run {
             return Err(ApplyError::StillOnTrial(version));
         }
         current.trial.map(|trial| trial.left_ms)
@@ -395,7 +395,7 @@ impl Render for Applied {
         if let Some(time) = confirm_within_ms {
             let time = crate::clock::format_span(*time);
             lines.push(format!(
-                "It is reverted in {time} unless you run `musterctl config confirm {version}`."
+                "Version {version} is reverted in {time} unless you run `musterctl config confirm {version}`."
             ));
         }
         lines.join("\n")
