@@ -111,8 +111,9 @@ fn every_command_of_the_readme_works(cluster: &LabCluster) -> Result<()> {
 fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Result<()> {
     let refused = cluster.ctl(&["service", "stop", "etcd", "-n", "cp-3"])?.failure(2)?;
     ensure!(refused.contains("2 of 3 members of etcd remain"), "{refused}");
-    let refused = cluster.ctl(&["service", "restart", "etcd", "-n", "role=control-plane"])?;
-    ensure!(refused.clone().failure(2)?.contains("etcd will have no majority"), "{refused:?}");
+    // The bug: it restarted one of them, and failed for the others.
+    let refused = cluster.run("service restart etcd -n role=control-plane")?.failure(2)?;
+    ensure!(refused.contains("musterctl restart etcd -n cp-1,cp-2,cp-3"), "{refused}");
     let phase = |answer: &Value| list(answer, "units")[0]["phase"].clone();
     let stopped = cluster.run("service stop etcd -n cp-3 --yes -o json")?;
     ensure!(stopped.err.contains("2 of 3 members of etcd remain"), "{stopped:?}");
@@ -129,6 +130,8 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Resul
         );
         Ok(())
     })?;
+    let refused = cluster.run("service restart etcd -n cp-1,cp-2")?.failure(2)?;
+    ensure!(refused.contains("etcd will have no majority"), "{refused}");
     let restarted = cluster.run("service restart etcd -n cp-1 --yes")?;
     ensure!(restarted.err.contains("etcd will have no majority (1 of 3"), "{restarted:?}");
     restarted.success()?;

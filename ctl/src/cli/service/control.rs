@@ -12,7 +12,7 @@ use super::view::UnitsView;
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::confirm::{ConfirmError, confirm};
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
 use crate::output::{Printer, print_notice};
 
@@ -57,6 +57,20 @@ pub(crate) struct Restart {
     yes: bool,
 }
 
+/// Refusal of a restart that the cluster would allow to only one of these nodes.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "all members of etcd answer, so they restart one at a time; nothing was changed\n\
+     try: this command for each node, or musterctl restart etcd -n {0}"
+)]
+struct SeveralMembers(String);
+
+impl CommandError for SeveralMembers {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
 impl Start {
     pub(super) async fn run(
         self,
@@ -98,17 +112,21 @@ impl Restart {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "restart the unit";
-        if self.unit == ETCD && !self.yes {
-            let loss = EtcdLoss::ask(api, what).await?;
-            if !loss.leaves_majority() {
+        let loss = match (self.unit == ETCD, self.yes) {
+            (false, _) => None,
+            (true, false) => Some(EtcdLoss::ask(api, what).await?),
+            (true, true) => confirmed_loss(api, what).await,
+        };
+        if let Some(members) = loss.as_ref().and_then(EtcdLoss::several_of_a_healthy_etcd) {
+            return Err(SeveralMembers(members.join(",")).into());
+        }
+        match loss.filter(|loss| !loss.leaves_majority()) {
+            Some(loss) if self.yes => print_notice(&loss.to_string()),
+            Some(loss) => {
                 let question = format!("{loss}\nRestart etcd on {}?", loss.nodes());
                 confirm(false, &loss.to_string(), &question)?;
             }
-        } else if self.unit == ETCD
-            && let Some(loss) = confirmed_loss(api, what).await
-            && !loss.leaves_majority()
-        {
-            print_notice(&loss.to_string());
+            None => {}
         }
         control(api, out, what, (self.unit, Action::Restart)).await
     }

@@ -14,6 +14,8 @@ pub(super) struct EtcdLoss {
     voters: usize,
     /// Voters that answer now and remain.
     remaining: usize,
+    /// Nodes of the members that stop, if every member answers.
+    healthy: Option<Vec<String>>,
 }
 
 impl EtcdLoss {
@@ -38,7 +40,15 @@ impl EtcdLoss {
             member.unreachable.is_empty() && !stopping.contains(&member.node)
         };
         let remaining = voters.clone().filter(remains).count();
-        Self { voters: voters.count(), remaining, stopping }
+        let has_member = |node: &&String| members.iter().any(|member| member.node == **node);
+        let is_healthy = members.iter().all(|member| member.unreachable.is_empty());
+        let healthy = is_healthy.then(|| stopping.iter().filter(has_member).cloned().collect());
+        Self { voters: voters.count(), remaining, stopping, healthy }
+    }
+
+    /// Returns the nodes of the members that stop, if they are several and every member answers.
+    pub(super) fn several_of_a_healthy_etcd(&self) -> Option<&[String]> {
+        self.healthy.as_deref().filter(|nodes| nodes.len() > 1)
     }
 
     pub(super) fn nodes(&self) -> String {
