@@ -38,6 +38,28 @@ const BUILT_IN: [(&str, &str); 10] = [
 /// Values by their path in a document of Muster.
 pub(super) type Fields = BTreeMap<String, Value>;
 
+/// The file that is converted, and the time.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    text: &'a str,
+    now: SystemTime,
+}
+
+impl Source<'_> {
+    /// Returns true if the file has this value in another form, such as `1.10`, `010`, `True` or none. Talos keeps its text.
+    fn changes_text(self, key: &str, value: &Value) -> bool {
+        let text = value.to_string();
+        let follows = |after: &str| {
+            let after = after.trim_start_matches(['"', '\'', ':', ' ', '\t']);
+            after.split([' ', '\t', '\r', '\n', ',', '}']).next() == Some(&text)
+        };
+        value.is_f64()
+            || value.is_null()
+            || ((value.is_number() || value.is_boolean())
+                && !self.text.split(key).skip(1).any(follows))
+    }
+}
+
 /// A converted document.
 pub(super) struct Machine {
     pub(super) file: String,
@@ -92,6 +114,7 @@ impl Machine {
             Some("worker" | "join") => Role::Worker,
             _ => return Err("machine.type must be controlplane or worker".to_owned()),
         };
+        let source = Source { text, now };
         let [birth, shared, own] = Default::default();
         let mut machine = Self {
             file: file.to_owned(),
@@ -105,12 +128,12 @@ impl Machine {
             authorities: Vec::new(),
         };
         for (key, value) in root.as_object().into_iter().flatten() {
-            machine.visit(key, value, now)?;
+            machine.visit(key, value, source)?;
         }
         for other in others {
             match other["kind"].as_str().unwrap_or_default() {
                 "HostnameConfig" if other["hostname"].is_string() => {
-                    machine.visit("machine.network.hostname", &other["hostname"], now)?;
+                    machine.visit("machine.network.hostname", &other["hostname"], source)?;
                 }
                 kind => machine.report(kind, Err("Muster has no such document".to_owned())),
             }
@@ -119,7 +142,7 @@ impl Machine {
     }
 
     /// Converts a field or a section. Fails for one without which the cluster would be another one.
-    fn visit(&mut self, path: &str, value: &Value, now: SystemTime) -> Result<(), String> {
+    fn visit(&mut self, path: &str, value: &Value, source: Source<'_>) -> Result<(), String> {
         let text = value.as_str().unwrap_or_default();
         let result = match path {
             _ if value.is_null() || *value == json!([]) || *value == json!({}) => return Ok(()),
@@ -142,7 +165,7 @@ impl Machine {
                 }
                 let checked =
                     Authority::import(AuthorityKind::ALL[at], certificate, key).and_then(|read| {
-                        read.check_lifetime(now)?;
+                        read.check_lifetime(source.now)?;
                         read.check_distinct(&self.authorities)?;
                         self.authorities.push(read);
                         Ok(())
@@ -183,13 +206,13 @@ impl Machine {
                     format!("{CERT_SANS}; nodes need no shared address, and Muster provides none")
                 })
             }
-            _ => return self.visit_other(path, value, now),
+            _ => return self.visit_other(path, value, source),
         };
         self.report(path, result);
         Ok(())
     }
 
-    fn visit_other(&mut self, path: &str, value: &Value, now: SystemTime) -> Result<(), String> {
+    fn visit_other(&mut self, path: &str, value: &Value, source: Source<'_>) -> Result<(), String> {
         let is_setting = !path.starts_with("patches")
             && CLUSTER_CONFIG.fields().any(|entry| entry.path() == path);
         match (value, managed_elsewhere(path).filter(|_| path.starts_with("machine."))) {
@@ -203,8 +226,8 @@ impl Machine {
             }
             (Value::Object(table), _) if is_setting => {
                 for (key, value) in table {
-                    let result = if value.is_f64() {
-                        Err("put the number in quotes".to_owned())
+                    let result = if source.changes_text(key, value) {
+                        Err("put the value in quotes".to_owned())
                     } else {
                         self.set(path, json!({key: value}))
                     };
@@ -224,7 +247,7 @@ impl Machine {
             }
             (Value::Object(section), _) if built_in(path).is_none() => {
                 for (key, value) in section {
-                    self.visit(&format!("{path}.{key}"), value, now)?;
+                    self.visit(&format!("{path}.{key}"), value, source)?;
                 }
             }
             _ if path.rsplit('.').next() == Some("image") => self

@@ -74,3 +74,11 @@ fn a_syntax_error_names_an_invisible_character() {
     let error = Machine::convert("file", &text, UNIX_EPOCH).map(drop).unwrap_err();
     assert!(error.ends_with("; line 2 has a no-break space (U+00A0)"), "{error}");
 }
+
+/// The bug: the label `010` became `8`.
+#[test]
+fn a_number_is_converted_only_as_it_is_written() {
+    let text = "machine: {type: worker, nodeLabels: {a: 010, b: 0x1f, c: 1.10, 'd': 8, e: '010', f: True, g: }}";
+    let machine = Machine::convert("file", text, UNIX_EPOCH).unwrap();
+    assert_eq!(machine.own["machine.nodeLabels"], serde_json::json!({"d": 8, "e": "010"}));
+}
