@@ -10,7 +10,7 @@ use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::dns::TestDnsServer;
-use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, report, scenario};
+use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, report, scenario};
 use serde_json::json;
 
 const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
@@ -86,7 +86,13 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         clients.until_more_writes(SOME)?;
 
         let new = [201, 202, 203].map(|last| Ipv4Addr::new(10, 78, 0, last));
-        change_addresses(&mut cluster, &known, &[("cp-1", new[0]), ("cp-3", new[2])])?;
+        change_addresses(&mut cluster, &known, &[("cp-3", new[2])])?;
+        if matches!(after_cut, DiscoveryMethod::Mdns) {
+            change_addresses(&mut cluster, &known, &[("cp-1", third)])?;
+            members[0].assert_followed(&cluster, third, HEALTHY)?;
+            a_member_does_not_answer_for_the_former_owner_of_its_address(&cluster)?;
+        }
+        change_addresses(&mut cluster, &known, &[("cp-1", new[0])])?;
         cluster.kill("cp-1")?;
         cluster.kill("cp-2")?;
         change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;
@@ -117,4 +123,19 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         ensure!(violations.is_empty(), "{violations:?}");
         Ok(())
     });
+}
+
+/// The bug: the dead cp-3 counted as a voter that answers, so the stop of cp-2 was said to leave a majority.
+fn a_member_does_not_answer_for_the_former_owner_of_its_address(
+    cluster: &LabCluster,
+) -> Result<()> {
+    eventually("cp-1 to answer at the address of cp-3", || {
+        let status = cluster.run("etcd status")?;
+        ensure!(status.out.contains("the etcd of cp-1 answers at"), "{status:?}");
+        let refused = cluster.run("service stop etcd -n cp-2")?.failure(2)?;
+        ensure!(refused.contains("no majority (1 of 3 members)"), "{refused}");
+        let refused = cluster.run("etcd defrag -n cp-3")?;
+        ensure!(refused.err.contains("the last address of cp-3"), "{refused:?}");
+        Ok(())
+    })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use muster_init::units::etcd::client::{
-    CallErrorKind, EtcdCallError, EtcdClient, MemberClient, snapshot,
+    CallErrorKind, EtcdCallError, EtcdClient, MemberClient, MemberStatus, snapshot,
 };
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
@@ -33,6 +33,25 @@ const DEFAULT_TTL: Duration = Duration::from_hours(1);
 
 /// Time for which `health` waits for a comparison of the data. A later call gets the result of a longer one.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the status of a node's etcd. Fails if another node has taken its address, and answers in its place.
+async fn own_status(
+    state: &ClusterState,
+    node: &NodeId,
+    member: &MemberClient,
+) -> Result<MemberStatus, Status> {
+    let status = member.status().await.map_err(|e| call_status(&e))?;
+    let mut owners = state.etcd().nodes().filter(|(_, it)| it.phase.member_id() == Some(status.id));
+    match owners.find(|(owner, _)| *owner != node) {
+        None => Ok(status),
+        Some((other, _)) => Err(Status::unavailable(format!(
+            "the etcd of {} answers at {}, the last address of {}",
+            state.name_or_id(other),
+            member.endpoint().ip(),
+            state.name_or_id(node)
+        ))),
+    }
+}
 
 impl OperatorContext {
     fn etcd(&self, state: &ClusterState) -> Result<EtcdClient, Status> {
@@ -147,7 +166,7 @@ impl OperatorContext {
         node: &NodeId,
     ) -> Result<wire::EtcdMemberStatus, Status> {
         let member = self.with_etcd(|clients| clients.member(state, node, clock::now()))?;
-        let status = member.status().await.map_err(|e| call_status(&e))?;
+        let status = own_status(state, node, &member).await?;
         Ok(wire::EtcdMemberStatus {
             id: status.id.to_string(),
             version: status.version,
@@ -235,8 +254,9 @@ impl OperatorContext {
         caller: &CallContext,
     ) -> Result<(NodeId, MemberClient, u64), Status> {
         let node = self.target(caller)?;
-        let member = self.etcd_of(&self.group.state(), &node)?;
-        let before = member.status().await.map_err(|e| call_status(&e))?.db_size;
+        let state = self.group.state();
+        let member = self.etcd_of(&state, &node)?;
+        let before = own_status(&state, &node, &member).await?.db_size;
         Ok((node, member, before))
     }
 
@@ -249,7 +269,7 @@ impl OperatorContext {
         let state = self.group.state();
         let member = self.etcd_of(&state, &node)?;
         let listed = self.etcd(&state)?.members().await.map_err(|e| call_status(&e))?;
-        let status = member.status().await.map_err(|e| call_status(&e))?;
+        let status = own_status(&state, &node, &member).await?;
         if status.leader != Some(status.id) {
             let names = names(&listed);
             let leader = status.leader.and_then(|id| names.get(&id).cloned()).unwrap_or_default();
@@ -287,7 +307,7 @@ impl OperatorContext {
             let node = etcd_clients::node_of(state, other)?;
             let member =
                 self.with_etcd(|clients| clients.member(state, &node, clock::now())).ok()?;
-            let status = member.status().await.ok()?;
+            let status = own_status(state, &node, &member).await.ok()?;
             (status.leader == Some(leader)).then_some(other)
         });
         join_all(asked).await.into_iter().flatten().collect()

@@ -138,13 +138,12 @@ async fn observe(
 ) -> Result<(Vec<EtcdMember>, BTreeSet<EtcdMemberId>), EtcdCallError> {
     let listed = client.current_members().await?;
     let healths = client.member_clients().iter().map(async |member| {
-        let answered = member.health().await.is_ok();
-        answered.then(|| muster_types::etcd::url(member.endpoint()))
+        member.health().await.ok()?;
+        // The address of a member that is down may be that of another one by now.
+        Some(member.status().await.ok()?.id)
     });
-    let answered: BTreeSet<String> = join_all(healths).await.into_iter().flatten().collect();
-    let is_healthy =
-        |member: &&EtcdMember| member.client_urls.iter().any(|url| answered.contains(url));
-    let ids = listed.iter().filter(is_healthy).map(|member| member.id).collect();
+    let answered: BTreeSet<_> = join_all(healths).await.into_iter().flatten().collect();
+    let ids = listed.iter().map(|member| member.id).filter(|id| answered.contains(id)).collect();
     Ok((listed, ids))
 }
 
