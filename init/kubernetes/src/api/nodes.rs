@@ -152,7 +152,8 @@ pub struct DesiredNode {
 impl DesiredNode {
     /// Returns the merge patch that a Node needs, if any. It applies to this version of the object only.
     ///
-    /// A kubelet can forge the annotations of its Node. So a label is removed only if `was_configured`.
+    /// A kubelet can forge the annotations of its Node. So a label is removed only if `was_configured`, or if
+    /// it is [`CONTROL_PLANE`].
     pub fn patch(&self, node: &Value, was_configured: impl Fn(&str) -> bool) -> Option<Value> {
         let mut patch = Value::Null;
         let (metadata, spec) = (&node["metadata"], &node["spec"]);
@@ -160,7 +161,7 @@ impl DesiredNode {
         for name in owned
             .split_terminator(',')
             .take(MAX_LABELS)
-            .filter(|name| was_configured(name))
+            .filter(|name| *name == CONTROL_PLANE || was_configured(name))
             .chain(self.labels.keys().map(String::as_str))
         {
             let desired = json!(self.labels.get(name));
@@ -263,5 +264,14 @@ mod tests {
             "spec": {"unschedulable": false, "taints": other},
         });
         assert_eq!(DesiredNode::default().patch(&node, |_| true), Some(undone));
+    }
+
+    /// The bug: a worker that took the name of a removed control-plane node, and so its Node, kept that label.
+    #[test]
+    fn the_label_of_the_control_plane_follows_the_role() {
+        let labels = [(CONTROL_PLANE.to_owned(), String::new())].into();
+        let node = DesiredNode { labels, ..DesiredNode::default() }.patch(&json!({}), |_| false);
+        let patch = DesiredNode::default().patch(&node.unwrap(), |_| false).unwrap();
+        assert_eq!(patch["metadata"]["labels"], json!({CONTROL_PLANE: null}));
     }
 }
