@@ -242,6 +242,6 @@ fn the_statuses_of_ten_thousand_large_members_fit_into_a_reply() {
         leaves: vec![certificate; 6],
         ..wire::NodeStatusReply::default()
     };
-    let entry = wire::StatusReply { nodes: vec![status], refused: Vec::new() }.encoded_len();
+    let entry = wire::StatusReply { nodes: vec![status], ..Default::default() }.encoded_len();
     assert!(entry * MAX_MEMBERS <= MAX_OPERATOR_REPLY, "{entry} bytes for each node");
 }

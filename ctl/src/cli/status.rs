@@ -52,9 +52,9 @@ async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandF
     let fetched =
         if api.has_target_node() { fetch_selected(api).await } else { fetch_all(api).await };
     match fetched {
-        Ok((cluster, answered, refused)) => {
-            show_answers(answered, out, |nodes| StatusView::of(cluster, nodes, refused))
-        }
+        Ok((cluster, answered, refused, paused_rollout)) => show_answers(answered, out, |nodes| {
+            StatusView { paused_rollout, ..StatusView::of(cluster, nodes, refused) }
+        }),
         Err(CallError::NoCluster { nodes, attempts }) => {
             Ok(out.show(&StatusView::without_cluster(nodes, attempts))?)
         }
@@ -62,34 +62,42 @@ async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandF
     }
 }
 
-/// The cluster, the status of its nodes, and the machines that it has refused.
-type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, Vec<AuditEntry>);
+/// The cluster, the status of its nodes, the machines that it has refused, and the id of a paused rollout.
+type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, Vec<AuditEntry>, Option<u64>);
 
 /// Asks the nodes that `--node` selects for their status.
 async fn fetch_selected(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let answered = api.node_status("ask the node for its status").await?;
-    Ok((api.list_members().await?, answered, Vec::new()))
+    Ok((api.list_members().await?, answered, Vec::new(), None))
 }
 
 /// Asks a node for the status of all.
 async fn fetch_all(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let what = "ask the nodes for their status";
-    let StatusReply { nodes, refused } = api
+    let StatusReply { nodes, refused, paused_rollout } = api
         .call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
             client.status(request).await
         })
         .await?;
     let answers = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-    Ok((api.list_members().await?, NodeAnswers { answers, failures: Vec::new() }, refused))
+    let answered = NodeAnswers { answers, failures: Vec::new() };
+    Ok((
+        api.list_members().await?,
+        answered,
+        refused,
+        (paused_rollout != 0).then_some(paused_rollout),
+    ))
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StatusView {
     cluster_name: Option<String>,
     cluster_id: Option<String>,
     nodes: Vec<NodeView>,
     refused: Vec<EntryView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused_rollout: Option<u64>,
     /// No majority has confirmed the list of members.
     #[serde(skip)]
     is_stale: bool,
@@ -260,6 +268,7 @@ impl StatusView {
             cluster_name: non_empty(cluster.cluster_name),
             cluster_id: non_empty(cluster.cluster_id),
             nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
+            paused_rollout: None,
             is_stale: cluster.stale,
         }
     }
@@ -287,13 +296,7 @@ impl StatusView {
                 .into_iter()
                 .map(|a| node(None, None, Some(format!("{}: {}", a.endpoint, a.why)), None)),
         );
-        Self {
-            cluster_name: None,
-            cluster_id: None,
-            nodes: all,
-            refused: Vec::new(),
-            is_stale: false,
-        }
+        Self { nodes: all, ..Self::default() }
     }
 }
 
@@ -334,8 +337,11 @@ impl Render for StatusView {
         match (&self.cluster_name, &self.cluster_id) {
             (Some(name), Some(id)) => {
                 let next = self.nodes.iter().filter_map(|node| node.next_step(self.is_stale));
+                let paused =
+                    |id| format!("Rollout {id} is paused; see `musterctl rollout status`.");
                 [format!("Cluster {name} ({id})")]
                     .into_iter()
+                    .chain(self.paused_rollout.map(paused))
                     .chain(self.nodes.iter().filter_map(NodeView::switch))
                     .chain(self.nodes.iter().flat_map(NodeView::warning_lines).take(MAX_WARNINGS))
                     .chain(next.take(MAX_NEXT_STEPS))
@@ -379,6 +385,7 @@ mod tests {
         };
         let view = StatusView {
             is_stale: false,
+            paused_rollout: None,
             cluster_name: Some("demo".to_owned()),
             cluster_id: Some("x".repeat(52)),
             nodes: vec![node.into(), gone.into()],
@@ -405,6 +412,7 @@ mod tests {
         };
         let view = StatusView {
             is_stale: false,
+            paused_rollout: None,
             cluster_name: Some("demo".to_owned()),
             cluster_id: Some("x".to_owned()),
             nodes: vec![node.into()],

@@ -269,7 +269,10 @@ mod tests {
         async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
             let node =
                 NodeStatusReply { waiting_for: "w".repeat(1000), ..NodeStatusReply::default() };
-            Ok(Response::new(StatusReply { nodes: vec![node; MAX_MEMBERS], refused: Vec::new() }))
+            Ok(Response::new(StatusReply {
+                nodes: vec![node; MAX_MEMBERS],
+                ..StatusReply::default()
+            }))
         }
     }
 

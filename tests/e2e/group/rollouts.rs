@@ -242,6 +242,11 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
         ensure!(paused.contains("before cp-1 is disrupted"), "{paused}");
         ensure!(paused.contains("503 Service Unavailable: 12 % of errors"), "{paused}");
         ensure!(starts(&cluster, "cp-1")? == 1, "it was restarted");
+        eventually("status to show the pause", || {
+            let status = cluster.run("status")?;
+            ensure!(status.err.contains("is paused"), "{status:?}");
+            Ok(())
+        })?;
         is_ready.store(true, Ordering::SeqCst);
         cluster.ctl(&["rollout", "resume"])?.success()?;
         cluster.ctl(&["rollout", "status", "--watch"])?.success()?;

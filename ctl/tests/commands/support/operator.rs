@@ -136,7 +136,7 @@ impl Operator for ScriptedOperator {
     async fn status(&self, request: Request<wire::StatusRequest>) -> Reply<StatusReply> {
         self.record_call("status", &request).await?;
         let node = NodeStatusReply { name: "cp-1".to_owned(), ready: true, ..Default::default() };
-        Ok(Response::new(StatusReply { nodes: vec![node], refused: Vec::new() }))
+        Ok(Response::new(StatusReply { nodes: vec![node], ..StatusReply::default() }))
     }
 
     async fn node_status(

@@ -14,6 +14,7 @@ use super::context::{CallContext, refusal_status};
 use crate::clock;
 use muster_state::Command;
 use muster_state::command::RaiseFeatureLevel;
+use muster_state::rollout::RolloutPhase;
 use muster_state::view::feature_levels;
 
 use crate::version::VERSION;
@@ -78,7 +79,8 @@ impl OperatorContext {
             members.extend(id.map(|id| (id, status)));
         }
         self.add_last_lines(&caller.key, members).await;
-        Ok(wire::StatusReply { nodes, refused })
+        let paused = state.rollout().filter(|one| matches!(one.phase, RolloutPhase::Paused(_)));
+        Ok(wire::StatusReply { nodes, refused, paused_rollout: paused.map_or(0, |one| one.id.0) })
     }
 
     /// Returns the statuses of all members, ordered by name. One without an answer within `limit` is unreachable.
