@@ -17,6 +17,7 @@ use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, scenario, until};
 use muster_types::wire::NODE_METADATA;
 use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -233,6 +234,49 @@ fn bob_gets_access_and_loses_it(cluster: &LabCluster) -> Result<()> {
     Ok(())
 }
 
+/// Makes the calls as an admin that loses its role when `demote` is called.
+fn while_demoted(
+    cluster: &LabCluster,
+    name: &'static str,
+    calls: impl AsyncFnOnce(Channel, &dyn Fn() -> Result<()>) -> Result<()> + Send,
+) -> Result<()> {
+    let key = add(cluster, &Caller { name, ..CALLERS[0] })?;
+    let credentials = OperatorCredentials::of(cluster)?.with_key(key);
+    // That node has applied a change when it has listed the operators.
+    let at_target = |line: &[&str]| {
+        cluster.ctl_at(TARGET, line)?.success()?;
+        cluster.ctl_at(TARGET, &["operator", "list"])?.success().map(drop)
+    };
+    at_target(&["version"])?;
+    inside(&cluster.operator, async || {
+        let channel = credentials.channel(cluster.node(TARGET).host.address()).await?;
+        calls(channel, &|| at_target(&["operator", "change", name, "--role", "reader"])).await
+    })
+}
+
+/// The bug: access was checked only at the headers, so a former admin got a certificate for etcd.
+fn a_request_that_is_held_back_needs_the_access_at_its_end(cluster: &LabCluster) -> Result<()> {
+    while_demoted(cluster, "holds-back", async |channel, demote| {
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        let mut client = Grpc::new(channel.clone());
+        client.ready().await?;
+        let path = PathAndQuery::from_static(OperatorMethod::EtcdClientConfig.path());
+        let request = Request::new(ReceiverStream::new(receiver));
+        let held = client.client_streaming::<_, (), (), _>(request, path, ProstCodec::default());
+        let (reply, sent) = tokio::join!(biased; held, async move {
+            // The node has seen the headers when it answers a later call of that connection.
+            ensure!(call(&channel, OperatorMethod::Version).await == Code::Ok);
+            demote()?;
+            Ok(sender.send(()).await?)
+        });
+        ensure!(
+            reply.as_ref().is_err_and(|error| error.code() == Code::PermissionDenied),
+            "{reply:?}"
+        );
+        sent
+    })
+}
+
 fn the_last_admin_stays(cluster: &LabCluster) -> Result<()> {
     let refused = cluster.ctl(&["operator", "remove", "an-admin"])?;
     refused.success().context("there is another admin")?;
@@ -256,6 +300,7 @@ fn operators_come_and_go_while_the_cluster_runs() {
         cluster.until_complete()?;
         every_call_of_every_operator_has_the_answer_of_the_contract(&cluster)?;
         bob_gets_access_and_loses_it(&cluster)?;
+        a_request_that_is_held_back_needs_the_access_at_its_end(&cluster)?;
         the_last_admin_stays(&cluster)
     });
 }

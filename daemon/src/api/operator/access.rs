@@ -1,4 +1,4 @@
-//! Access to the operator API. Every call is checked before it begins. The reply of a call with a stream is
+//! Access to the operator API. Every call is checked at its headers, and when its request has arrived. The reply of a call with a stream is
 //! checked for as long as it is open: it ends when the caller may not make the call any more. So an
 //! operator that is removed, reduced or limited, or whose access expires, reads nothing further, through
 //! the relay of a worker too.
@@ -67,7 +67,7 @@ pub(super) async fn wait_for_denial(
 
 /// Checks an operator's access to a call about a node now. Returns the time that is left of it; `None` if it
 /// does not expire.
-fn check(
+pub(super) fn check(
     group: &RaftGroup,
     key: &OperatorKey,
     method: OperatorMethod,
@@ -119,7 +119,7 @@ impl GuardedCall {
             Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists | Code::NotFound
         );
         !error.metadata().contains_key(AUDITED_METADATA)
-            && (error.code() == Code::PermissionDenied
+            && (matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated)
                 || is_rejected && self.method.scope() == Scope::Cluster)
     }
 

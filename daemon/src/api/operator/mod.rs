@@ -41,6 +41,7 @@ mod warnings;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use muster_messages::OperatorMethod;
 use muster_services::operator::operator_server::Operator;
 use muster_transport::endpoint::timeout_of;
 use muster_types::wire::NODE_METADATA;
@@ -65,14 +66,20 @@ impl OperatorService {
     }
 }
 
-/// Returns the caller, and the node that a call names. [`access`] has checked the call.
-fn caller<T>(context: &OperatorContext, request: &Request<T>) -> Result<CallContext, Status> {
+/// Returns the caller, and the node that a call names. [`access`] has checked the call at its headers, but the
+/// caller may have held the request back since.
+fn caller<T>(
+    context: &OperatorContext,
+    method: OperatorMethod,
+    request: &Request<T>,
+) -> Result<CallContext, Status> {
     let peer = request
         .extensions()
         .get::<OperatorPeer>()
         .ok_or_else(|| Status::internal("the request did not come over the operator port"))?;
     let actor = context.actor(peer.origin());
     let (node, timeout) = (target(request)?, timeout_of(request.metadata().as_ref()));
+    access::check(&context.group, &peer.key, method, node.as_deref())?;
     let deadline = timeout.and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
     Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline })
 }
@@ -107,7 +114,7 @@ macro_rules! answer_calls {
                         request: Request<$request>,
                     ) -> ReplyFuture<'_, $reply> {
                         Box::pin(async move {
-                            let caller = caller(context, &request)?;
+                            let caller = caller(context, OperatorMethod::$call, &request)?;
                             context.$method(&caller, request.into_inner()).await.map(Response::new)
                         })
                     }
