@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use muster_state::permissions::AuthorizationError;
 use muster_state::{Operator, OperatorOrigin};
 use muster_types::wire::NODE_METADATA;
 use muster_types::{OperatorKey, UnixMillis};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -54,15 +56,6 @@ pub fn check_forwarded(group: &RaftGroup, key: &OperatorKey, method: &str) -> Re
         },
         None => Err(Status::unimplemented("unknown call")),
     }
-}
-
-/// Waits until an operator may not make a call about the whole cluster any more. Returns the reason.
-pub(super) async fn wait_for_denial(
-    group: RaftGroup,
-    origin: OperatorOrigin,
-    method: OperatorMethod,
-) -> Status {
-    GuardedCall { origin, method, is_stream: true, node: None }.wait_for_denial(group).await
 }
 
 /// Checks an operator's access to a call about a node now. Returns the time that is left of it; `None` if it
@@ -235,10 +228,9 @@ where
                 denials.report(call.denial(&status));
             }
             Ok(match call.filter(|call| call.is_stream) {
-                Some(call) => reply.map(|body| {
-                    let denial = Box::pin(call.wait_for_denial(group));
-                    Body::new(GuardedBody { body, denial, has_ended: false })
-                }),
+                Some(call) => {
+                    reply.map(|body| Body::new(GuardedBody::new(body, call.wait_for_denial(group))))
+                }
                 None => reply,
             })
         })
@@ -247,13 +239,30 @@ where
 
 /// The body of a reply, which ends with a status once access to it has ended. Each of its frames holds
 /// whole messages.
-struct GuardedBody<D> {
-    body: Body,
-    denial: Pin<Box<D>>,
-    has_ended: bool,
+struct GuardedBody {
+    /// `None` after the denial.
+    body: Arc<Mutex<Option<Body>>>,
+    /// Drops the body, and so its container or its place among a node's streams. A body is polled only while the caller
+    /// reads, and a thief would not.
+    denial: JoinSet<Status>,
 }
 
-impl<D: Future<Output = Status> + Send> HttpBody for GuardedBody<D> {
+impl GuardedBody {
+    fn new(body: Body, denial: impl Future<Output = Status> + Send + 'static) -> Self {
+        let body = Arc::new(Mutex::new(Some(body)));
+        let shared = Arc::downgrade(&body);
+        let denial = JoinSet::from_iter([async move {
+            let denial = denial.await;
+            if let Some(body) = shared.upgrade() {
+                *body.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            }
+            denial
+        }]);
+        Self { body, denial }
+    }
+}
+
+impl HttpBody for GuardedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -261,16 +270,15 @@ impl<D: Future<Output = Status> + Send> HttpBody for GuardedBody<D> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.has_ended {
-            return Poll::Ready(None);
+        if let Poll::Ready(ended) = self.denial.poll_join_next(context) {
+            return Poll::Ready(ended.map(|denial| {
+                let mut trailers = http::HeaderMap::new();
+                let denial = denial.unwrap_or_else(|_| Status::unavailable("this node stops"));
+                denial.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+            }));
         }
-        if let Poll::Ready(denial) = self.denial.as_mut().poll(context) {
-            self.has_ended = true;
-            let mut trailers = http::HeaderMap::new();
-            let written = denial.add_header(&mut trailers);
-            return Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))));
-        }
-        Pin::new(&mut self.body).poll_frame(context)
+        let mut body = self.body.lock().unwrap_or_else(PoisonError::into_inner);
+        body.as_mut().map_or(Poll::Pending, |body| Pin::new(body).poll_frame(context))
     }
 }
 
@@ -303,11 +311,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_reply_ends_with_the_reason_once_its_reader_may_not_have_it() {
-        let mut open = GuardedBody { body: piece(), denial: Box::pin(pending()), has_ended: false };
+        let mut open = GuardedBody::new(piece(), pending());
         assert_eq!([next(&mut open).await, next(&mut open).await], ["piece", "the end"]);
         // The next piece is ready, and is not sent.
-        let denial = Box::pin(ready(Status::unauthenticated("removed")));
-        let mut ended = GuardedBody { body: piece(), denial, has_ended: false };
+        let mut ended = GuardedBody::new(piece(), ready(Status::unauthenticated("removed")));
+        tokio::task::yield_now().await;
+        // The bug: the unread streams of a removed operator kept all places of a node.
+        assert!(ended.body.lock().unwrap().is_none(), "it is dropped without a reader");
         let code = Code::Unauthenticated.to_string();
         assert_eq!([next(&mut ended).await, next(&mut ended).await], [code, "the end".to_owned()]);
     }
