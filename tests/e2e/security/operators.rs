@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_messages::OperatorMethod;
-use muster_messages::operator::Scope;
 use muster_messages::operator::access::Role;
+use muster_messages::operator::{ReadFileRequest, Scope};
 use muster_pki::operator::OperatorIdentity;
+use muster_services::operator::operator_client::OperatorClient;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::inside;
@@ -277,6 +278,26 @@ fn a_request_that_is_held_back_needs_the_access_at_its_end(cluster: &LabCluster)
     })
 }
 
+/// The bug: a former admin got the rest of the file.
+fn a_secret_file_ends_with_the_role(cluster: &LabCluster) -> Result<()> {
+    let path = cluster.operator.dir().join("secret");
+    // Larger than all buffers on its way.
+    std::fs::File::create(&path)?.set_len(64 << 20)?;
+    while_demoted(cluster, "reads-slowly", async |channel, demote| {
+        let request = ReadFileRequest { path: path.display().to_string() };
+        let mut pieces = OperatorClient::new(channel).read_file(request).await?.into_inner();
+        pieces.message().await?;
+        demote()?;
+        loop {
+            match pieces.message().await {
+                Ok(piece) => ensure!(piece.is_some(), "the whole file was read"),
+                Err(error) if error.code() == Code::PermissionDenied => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    })
+}
+
 fn the_last_admin_stays(cluster: &LabCluster) -> Result<()> {
     let refused = cluster.ctl(&["operator", "remove", "an-admin"])?;
     refused.success().context("there is another admin")?;
@@ -301,6 +322,7 @@ fn operators_come_and_go_while_the_cluster_runs() {
         every_call_of_every_operator_has_the_answer_of_the_contract(&cluster)?;
         bob_gets_access_and_loses_it(&cluster)?;
         a_request_that_is_held_back_needs_the_access_at_its_end(&cluster)?;
+        a_secret_file_ends_with_the_role(&cluster)?;
         the_last_admin_stays(&cluster)
     });
 }

@@ -1,15 +1,18 @@
 //! Operator calls about the files of one node: which role may read which file. The node itself answers
 //! them, without following links, so a path names the same file here and there.
 
+use futures::StreamExt as _;
 use muster_machine::files::parse_path;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_services::BoxStream;
 use muster_state::AuditAction;
+use muster_types::OperatorKey;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::CallContext;
+use crate::raft::RaftGroup;
 
 /// Files that every role with these calls may read, and directories of them, with a final slash. None of
 /// them has a secret: not /proc/sys/net, which has the key of TCP Fast Open, nor /etc/fstab, which may
@@ -73,7 +76,13 @@ impl OperatorContext {
         let subject = subject_on(&request.path, &self.name(&node));
         let action = self.record_audit(caller, AuditAction::ReadFile, &subject).await?;
         match replies.await {
-            Ok(replies) => Ok(action.finish_with(replies)),
+            Ok(replies) => {
+                // The check of the stream knows only the call, which other roles may make too.
+                let (group, key) = (self.group.clone(), caller.key);
+                let checked =
+                    replies.map(move |piece| check_secret(&group, &key, &request.path).and(piece));
+                Ok(action.finish_with(Box::pin(checked)))
+            }
             failed => action.finish(failed).await,
         }
     }
@@ -84,14 +93,19 @@ impl OperatorContext {
         if is_public(path) {
             return Ok(true);
         }
-        let what = format!(
-            "{}, because it may have secrets; others may read: {}",
-            muster_types::text::sanitize(path),
-            PUBLIC.join(" ")
-        );
-        let allowed = self.group.state().authorize_secret(&caller.key, wire::Scope::Node, &what);
-        allowed.map(|()| false).map_err(|error| Status::permission_denied(error.to_string()))
+        check_secret(&self.group, &caller.key, path).map(|()| false)
     }
+}
+
+/// Rejects an operator that may read only public files.
+fn check_secret(group: &RaftGroup, key: &OperatorKey, path: &str) -> Result<(), Status> {
+    let what = format!(
+        "{}, because it may have secrets; others may read: {}",
+        muster_types::text::sanitize(path),
+        PUBLIC.join(" ")
+    );
+    let allowed = group.state().authorize_secret(key, wire::Scope::Node, &what);
+    allowed.map_err(|error| Status::permission_denied(error.to_string()))
 }
 
 #[cfg(test)]
