@@ -218,6 +218,9 @@ fn bob_gets_access_and_loses_it(cluster: &LabCluster) -> Result<()> {
         .is_ok()
     };
     ensure!(lasts("60") && !lasts("7200"), "the certificate outlives the access");
+    let refused = bob.ctl(&["token", "create", "--role", "control-plane"])?.failure(REFUSED)?;
+    ensure!(refused.contains("your own access ends before"), "{refused}");
+    bob.ctl(&["token", "create", "--role", "control-plane", "--ttl", "10m"])?.success()?;
 
     cluster.ctl(&[&change[..], &["--expires", "2s"]].concat())?.success()?;
     let listed = cluster.ctl(&["operator", "list"])?.success()?;

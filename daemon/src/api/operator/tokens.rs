@@ -1,5 +1,7 @@
 //! Operator calls about join tokens. The state checks the bounds of each command.
 
+use std::time::Duration;
+
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
 use muster_pki::token::{TokenId, TokenVerifier};
@@ -19,6 +21,13 @@ impl OperatorContext {
         request: wire::CreateTokenRequest,
     ) -> Result<wire::CreateTokenReply, Status> {
         let create = parse_create_token(caller.actor, request)?;
+        let ttl = create.grant.ttl.map_or(Duration::MAX, DurationMillis::as_duration);
+        // It is not shortened: a repeated call would then differ from the first.
+        if self.within_access(caller, ttl) < ttl {
+            return Err(Status::permission_denied(
+                "your own access ends before this token would; give a shorter --ttl, see `musterctl operator list`",
+            ));
+        }
         let token = create.token.clone();
         self.propose(Command::CreateToken(create)).await?;
         let token = self.updated_token(&token, |_, _| true).await?;
