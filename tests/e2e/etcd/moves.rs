@@ -134,8 +134,10 @@ fn a_member_does_not_answer_for_the_former_owner_of_its_address(
         ensure!(status.out.contains("the etcd of cp-1 answers at"), "{status:?}");
         let refused = cluster.run("service stop etcd -n cp-2")?.failure(2)?;
         ensure!(refused.contains("no majority (1 of 3 members)"), "{refused}");
-        let refused = cluster.run("etcd defrag -n cp-3")?;
-        ensure!(refused.err.contains("the last address of cp-3"), "{refused:?}");
+        for call in ["defrag", "snapshot -"] {
+            let refused = cluster.run(&format!("etcd {call} -n cp-3"))?.err;
+            ensure!(refused.contains("the last address of cp-3"), "{call}: {refused}");
+        }
         Ok(())
     })
 }

@@ -190,6 +190,7 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let state = self.group.state();
         let member = self.etcd_of(&state, &node)?;
+        own_status(&state, &node, &member).await?;
         let pieces = snapshot::stream(&member).await.map_err(|e| call_status(&e))?;
         let action =
             self.record_audit(caller, AuditAction::EtcdSnapshot, &self.name(&node)).await?;
