@@ -114,9 +114,10 @@ impl CommandError for CallError {
             Self::SeveralNodes { .. } | Self::TooManyNodes { .. } => ExitCode::Usage,
             Self::Refused { .. } => ExitCode::Refused,
             Self::NotReady { .. } | Self::NoCluster { .. } => ExitCode::NotReady,
-            Self::NoSuchNode { .. } | Self::Failed { .. } | Self::InvalidReply { .. } => {
-                ExitCode::Failed
-            }
+            Self::NoSuchNode { .. }
+            | Self::SharedAddress { .. }
+            | Self::Failed { .. }
+            | Self::InvalidReply { .. } => ExitCode::Failed,
         }
     }
 }

@@ -69,6 +69,11 @@ pub(crate) enum CallError {
     #[error("{}\nmembers: {}", unmatched.join("; "), short_list(known))]
     NoSuchNode { unmatched: Vec<String>, known: Vec<String> },
     #[error(
+        "several members have the address {address}: {}\ntry: --node with a name",
+        short_list(nodes)
+    )]
+    SharedAddress { address: std::net::IpAddr, nodes: Vec<String> },
+    #[error(
         "cannot {what}: this applies to one node, and --node selects {}: {}\n\
          try: one of them after the other",
         nodes.len(), short_list(nodes)

@@ -92,6 +92,15 @@ pub(super) fn select(
         let known = members.iter().map(|member| member.name.clone()).collect();
         return Err(CallError::NoSuchNode { unmatched, known });
     }
+    // A member that is down keeps its last address, which another one may have by now.
+    for selector in &selectors {
+        let NodeArgument::Address(address) = *selector else { continue };
+        let owners = members.iter().filter(|member| selector.selects(member));
+        let nodes: Vec<_> = owners.map(|member| member.name.clone()).collect();
+        if nodes.len() > 1 {
+            return Err(CallError::SharedAddress { address, nodes });
+        }
+    }
     let is_selected = |member: &&Member| selectors.iter().any(|one| one.selects(member));
     Ok(members.iter().filter(is_selected).cloned().collect())
 }
@@ -144,5 +153,23 @@ mod tests {
             let error = selected(wrong).unwrap_err();
             assert!(error.contains(words), "{error}");
         }
+    }
+
+    /// The bug: `reset -n ADDRESS --yes` of a dead node also wiped the one that had got its address.
+    #[test]
+    fn an_address_selects_only_one_member() {
+        let at = |name, address: &str| Member {
+            address: address.to_owned(),
+            ..member(name, "a", NodeRole::Worker)
+        };
+        let members = [
+            at("dead", "10.0.0.1:50000"),
+            at("new", "10.0.0.1:50000"),
+            at("other", "10.0.0.2:50000"),
+        ];
+        let selected = |text: &str| select(&[text.parse().unwrap()], &members);
+        assert_eq!(selected("10.0.0.2").unwrap(), members[2..]);
+        let error = selected("10.0.0.1").unwrap_err().to_string();
+        assert!(error.contains("10.0.0.1: dead, new"), "{error}");
     }
 }
