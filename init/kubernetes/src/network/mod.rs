@@ -84,6 +84,8 @@ impl PodNetwork {
                     .into_iter()
                     .chain(reported)
                     .find(|via| via.is_ipv6() == pods.is_ipv6());
+                // This node may have got the last address of a member that is down.
+                let via = via.filter(|via| spec.addresses().all(|own| own != **via));
                 plan.routes.extend(via.map(|via| (pods, *via)));
                 plan.gateways.extend(via.map(|via| (*via, name.clone())));
             }
@@ -286,6 +288,19 @@ mod tests {
         let plan = PodNetwork::plan(&NodeSpec::with_dual_stack(), &nodes, &members);
         let routes: Vec<_> = plan.routes.iter().map(|(to, via)| format!("{to} {via}")).collect();
         assert_eq!(routes, ["10.244.1.0/24 10.0.0.2", "fd00:1:0:1::/64 fd00::2"]);
+    }
+
+    /// The bug: the kernel refuses such a route of IPv6, so the node was not ready.
+    #[test]
+    fn no_pods_are_routed_to_this_nodes_own_address() {
+        let node = crate::api::watch::WatchedResource::read(&json!({
+            "spec": {"podCIDRs": ["10.244.1.0/24", "fd00:1:0:1::/64"]},
+            "status": {"addresses": [{"type": "InternalIP", "address": "fd00::1"}]},
+        }));
+        let (spec, nodes) =
+            (NodeSpec::with_dual_stack(), [((String::new(), "dead".to_owned()), node)].into());
+        let plan = PodNetwork::plan(&spec, &nodes, &[("dead", spec.address)].into());
+        assert_eq!((plan.routes, plan.gateways), Default::default());
     }
 
     #[test]
