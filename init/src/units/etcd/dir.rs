@@ -22,10 +22,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_types::etcd::EtcdGeneration;
+use muster_types::etcd::{EtcdGeneration, InitialClusterState};
 use muster_types::format::{self, NewerFormat, RecordError};
 
 use super::start_record::{FORMAT, StartRecord};
+use super::wal::WalEnd;
 use muster_files::{PRIVATE_MODE, WriteError};
 
 /// Largest start record read, in bytes.
@@ -40,7 +41,7 @@ pub struct EtcdDir(PathBuf);
 pub enum GenerationState {
     /// Neither data nor start record.
     Absent,
-    /// A start record, but no data: etcd has not written anything yet.
+    /// A start record, but no data: etcd has written at most the header of its log.
     Started(StartRecord),
     /// Data and start record.
     Intact(StartRecord),
@@ -55,6 +56,8 @@ pub enum GenerationState {
 pub enum EtcdDirError {
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
+    #[error("cannot remove {}", path.display())]
+    Remove { path: PathBuf, source: io::Error },
     #[error("{} is corrupt: {reason}; remove the member and let it join again", path.display())]
     Corrupt { path: PathBuf, reason: String },
     #[error(
@@ -97,12 +100,33 @@ impl EtcdDir {
     ) -> Result<GenerationState, EtcdDirError> {
         let data = self.has_data(generation)?;
         Ok(match (self.record(generation)?, data) {
+            (Some(record), true) if self.is_blank(generation, &record) => {
+                GenerationState::Started(record)
+            }
             (Some(record), true) => GenerationState::Intact(record),
             (Some(record), false) if record.had_data => GenerationState::Lost(record),
             (Some(record), false) => GenerationState::Started(record),
             (None, true) => GenerationState::Unmanaged,
             (None, false) => GenerationState::Absent,
         })
+    }
+
+    /// Returns true for a founder that was killed after it had created its log, and before it had stored its members.
+    /// etcd would take that log for the state of a member without peers, and never elect a leader.
+    fn is_blank(&self, generation: EtcdGeneration, record: &StartRecord) -> bool {
+        !record.had_data
+            && record.restored_from.is_none()
+            && record.initial.state == InitialClusterState::New
+            && WalEnd::read(&self.data(generation)).is_ok_and(|end| end.is_blank())
+    }
+
+    /// Removes a blank log, so that etcd starts as new.
+    pub(super) fn remove_blank_log(&self, generation: EtcdGeneration) -> Result<(), EtcdDirError> {
+        if !self.record(generation)?.is_some_and(|record| self.is_blank(generation, &record)) {
+            return Ok(());
+        }
+        let path = self.data(generation).join("member/wal");
+        fs::remove_dir_all(&path).map_err(|source| EtcdDirError::Remove { path, source })
     }
 
     /// Reports whether etcd's database and write-ahead log both exist: it needs both to continue.

@@ -71,6 +71,7 @@ impl EtcdDir {
             }
             GenerationState::Absent | GenerationState::Started(_) => {
                 check_version(version, None, *agreed_version)?;
+                self.remove_blank_log(*generation)?;
                 let mut record = StartRecord::new(name.clone(), initial.clone());
                 record.version = Some(version);
                 Ok(self.write(*generation, &record)?)

@@ -106,6 +106,11 @@ impl WalEnd {
         Ok(Self { term, index, path, records })
     }
 
+    /// Returns true if the log has only its header: the member has neither voted nor stored an entry.
+    pub(super) fn is_blank(&self) -> bool {
+        self.records.length > 0 && self.index == 0 && self.current_term() == 0
+    }
+
     /// The member's current term. It rises with each election.
     pub(super) fn current_term(&self) -> u64 {
         self.records.state.term.max(self.term)

@@ -67,6 +67,26 @@ fn a_member_that_never_wrote_anything_may_start_again_as_new() {
     dir.check_start(&spec).unwrap();
 }
 
+/// The bug: the etcd of a single founder never served after a kill during its first start.
+#[test]
+fn a_founder_whose_log_has_only_its_header_starts_again_as_new() {
+    // Left by etcd 3.4.23, killed as soon as the directory of its log existed.
+    let header = "0400000000000084080410000000000020000000000000000801108cd0c9e60a1a16089feed7ccbd85b1db\
+                  9301108187bed09c96a2c5bb010e00000000000082080510d992b18d0e1a04080010000000";
+    let header = data_encoding::HEXLOWER.decode(header.as_bytes()).unwrap();
+    for (log, has_data) in [(header, false), (super::super::wal::tests::file_in(4), true)] {
+        let ((_directory, dir), spec) = (dir(), spec(1));
+        dir.check_start(&spec).unwrap();
+        pretend_etcd_ran(&dir, spec.generation);
+        let path =
+            dir.data(spec.generation).join("member/wal/0000000000000000-0000000000000000.wal");
+        fs::write(&path, log).unwrap();
+        assert_eq!(dir.record_data(spec.generation).unwrap(), has_data);
+        dir.check_start(&spec).unwrap();
+        assert_eq!(path.exists(), has_data);
+    }
+}
+
 #[test]
 fn a_member_whose_data_vanished_is_lost_whatever_of_it_vanished() {
     for gone in ["", "member", "member/wal", "member/snap/db"] {
