@@ -64,6 +64,13 @@ pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), St
         .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
 }
 
+/// Returns the slot whose Kubernetes the units get at a start. It is idle if an administrator has replaced `musterd`.
+pub(super) fn slot_in_use(slots: &BootSlots, state_dir: &Path) -> Result<Option<BootSlot>, String> {
+    let Some((directory, _)) = programs_in(slots, state_dir)? else { return Ok(None) };
+    let is_there = |slot: &BootSlot| slots.program(*slot, KUBELET) == Some(directory.join(KUBELET));
+    Ok([BootSlot::A, BootSlot::B].into_iter().find(is_there))
+}
+
 /// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
 fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>, String> {
     let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED);
@@ -294,5 +301,19 @@ mod tests {
     fn the_record_of_the_last_release_with_kubernetes_keeps_its_encoding() {
         let written = encode(BootSlot::B, &Digest::from_bytes([7; 32]));
         muster_compat::check("node/kubernetes-release.txt", written.as_bytes());
+    }
+
+    /// The bug: after a replacement of `musterd`, the next upgrade overwrote it. A fallback then downgraded Kubernetes.
+    #[test]
+    fn an_upgrade_spares_the_idle_slot_whose_kubernetes_runs() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, digest) = (temporary.path(), |number| Digest::from_bytes([number; 32]));
+        let slots = test_slots::open(root, BootSlot::Installed);
+        test_slots::install(root, digest(1), None);
+        fs::write(root.join(KEPT), encode(BootSlot::A, &digest(1))).unwrap();
+        for number in [2, 3] {
+            test_slots::install(root, digest(number), slot_in_use(&slots, root).unwrap());
+        }
+        assert_eq!(programs_in(&slots, root), Ok(Some((root.join("slots/a"), false))));
     }
 }

@@ -21,6 +21,12 @@ pub(super) fn open(root: &Path, slot: BootSlot) -> BootSlots {
 
 /// Puts a release with Kubernetes on trial in slot A.
 pub(super) fn begin_trial(root: &Path, digest: Digest) {
+    install(root, digest, None);
+    open(root, BootSlot::Installed).switch(&digest, TrialLimits::default()).unwrap();
+}
+
+/// Installs a release with Kubernetes.
+pub(super) fn install(root: &Path, digest: Digest, in_use: Option<BootSlot>) {
     let (path, bytes) = (root.join(MUSTERD), b"#!/bin/sh\n");
     fs::write(&path, bytes).unwrap();
     let programs = [MUSTERD, KUBELET].map(|name| ReleaseProgram {
@@ -29,7 +35,5 @@ pub(super) fn begin_trial(root: &Path, digest: Digest) {
         digest: Digest::of(bytes),
     });
     let release = InstalledRelease { version: "0.2.0".into(), digest, feature_level: SUPPORTED };
-    let slots = open(root, BootSlot::Installed);
-    slots.install(&release, &programs).unwrap();
-    slots.switch(&digest, TrialLimits::default()).unwrap();
+    open(root, BootSlot::Installed).install(&release, &programs, in_use).unwrap();
 }

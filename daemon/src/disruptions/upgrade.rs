@@ -407,11 +407,13 @@ impl NodeUpgrader {
                 feature_level: manifest.feature_level,
             };
             let slots = this.slots()?;
+            let mut in_use = None;
             if this.paths.kubernetes.is_some() {
                 super::kubernetes::hold_back(&this.paths, order.stage)?;
+                in_use = super::kubernetes::slot_in_use(&slots, &this.paths.state_dir)?;
             }
             info!(version = %release.version, "copying the release into its slot");
-            slots.install(&release, &programs).map_err(|error| chain(&error))
+            slots.install(&release, &programs, in_use).map_err(|error| chain(&error))
         });
         copied.await.map_err(|error| error.to_string())?
     }

@@ -187,10 +187,10 @@ impl BootRecord {
     }
 
     /// Returns the slot for the next release: neither the last good one nor the one on trial. An empty one
-    /// is preferred.
-    pub(crate) fn idle(&self) -> Option<BootSlot> {
+    /// is preferred, and `in_use` is the last choice.
+    pub(crate) fn idle(&self, in_use: Option<BootSlot>) -> Option<BootSlot> {
         let idle = BootSlot::FOR_RELEASES.into_iter().filter(|slot| self.is_idle(*slot));
-        idle.min_by_key(|slot| self.content.contains_key(slot))
+        idle.min_by_key(|slot| (Some(*slot) == in_use, self.content.contains_key(slot)))
     }
 
     /// Returns true if a release may be written into the slot.

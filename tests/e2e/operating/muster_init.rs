@@ -28,7 +28,7 @@ fn switch_to(state_dir: &Path, path: PathBuf) -> Result<()> {
     let digest = Digest::of_file(&path)?;
     let release = InstalledRelease { version: "9.0.0".into(), digest, feature_level: SUPPORTED };
     let slots = slots(state_dir, BootSlot::Installed)?;
-    slots.install(&release, &[ReleaseProgram { name: MUSTERD.to_owned(), path, digest }])?;
+    slots.install(&release, &[ReleaseProgram { name: MUSTERD.to_owned(), path, digest }], None)?;
     Ok(slots.switch(&digest, TrialLimits::default())?)
 }
 

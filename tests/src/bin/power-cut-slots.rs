@@ -33,6 +33,7 @@ fn main() -> Result<()> {
         slots.install(
             &release,
             &[ReleaseProgram { name: MUSTERD.to_owned(), path: path.clone(), digest }],
+            None,
         )?;
         say(&format!("switch {digest}"))?;
         slots.switch(&digest, TrialLimits::default())?;

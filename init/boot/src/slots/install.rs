@@ -59,11 +59,13 @@ pub enum InstallError {
 
 impl BootSlots {
     /// Copies a release into the idle slot and checks the copies. One that is installed already is only
-    /// checked. Replaces the release that was good before the last one.
+    /// checked. Replaces the release that was good before the last one. `in_use`: an idle slot whose other programs still
+    /// run; it is taken last.
     pub fn install(
         &self,
         release: &InstalledRelease,
         programs: &[ReleaseProgram],
+        in_use: Option<BootSlot>,
     ) -> Result<(), InstallError> {
         check(release, programs)?;
         let lock = self.directory.lock()?;
@@ -81,7 +83,7 @@ impl BootSlots {
         {
             return Ok(());
         }
-        let idle = known.filter(|slot| record.is_idle(*slot)).or_else(|| record.idle());
+        let idle = known.filter(|slot| record.is_idle(*slot)).or_else(|| record.idle(in_use));
         let slot = idle.ok_or(InstallError::NoIdleSlot)?;
         // First, so that no record ever names a slot that is being written.
         if record.content.remove(&slot).is_some() {

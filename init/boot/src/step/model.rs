@@ -75,7 +75,7 @@ impl Node {
         all.push(self.changed(|record| record.cancel_switch(slot)));
         all.push(self.changed(BootRecord::clear_denied));
         for release in RELEASES {
-            if let Some(idle) = self.record.idle()
+            if let Some(idle) = self.record.idle(None)
                 && self.record.find(&digest(release)).is_none()
             {
                 let emptied = self.changed(|record| drop(record.content.remove(&idle)));

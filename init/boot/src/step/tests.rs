@@ -60,9 +60,9 @@ fn a_confirmed_release_is_the_good_one_from_then_on() {
     record.confirm(BootSlot::Installed);
     assert!(record.is_on_trial(BootSlot::A), "the old program cannot confirm the new one");
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 300));
-    assert_eq!(record.idle(), Some(BootSlot::B));
+    assert_eq!(record.idle(None), Some(BootSlot::B));
     record.confirm(BootSlot::A);
-    assert_eq!((record.good(), record.idle()), (BootSlot::A, Some(BootSlot::B)));
+    assert_eq!((record.good(), record.idle(None)), (BootSlot::A, Some(BootSlot::B)));
     assert_eq!(step(&mut record, ended(BootSlot::A, SECOND), &facts()), BootAction::Exit);
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::A));
     assert_eq!(switch(&mut record, "2", BootSlot::A), Err(SwitchRefusal::Current("2".into())));

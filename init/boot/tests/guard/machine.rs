@@ -77,7 +77,7 @@ impl TestMachine {
         let (version, feature_level) = ("0.2.0".into(), FeatureLevel::FIRST);
         let release = InstalledRelease { version, digest, feature_level };
         let program = ReleaseProgram { name: MUSTERD.to_owned(), path, digest };
-        self.slots(running).install(&release, &[program]).unwrap();
+        self.slots(running).install(&release, &[program], None).unwrap();
         digest
     }
 

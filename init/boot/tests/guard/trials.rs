@@ -202,10 +202,10 @@ fn a_copy_that_differs_or_is_older_than_the_data_is_refused() {
         path: machine.path("release"),
         digest: muster_boot::Digest::of(b"another program"),
     };
-    let refused = slots.install(&release, std::slice::from_ref(&program)).unwrap_err();
+    let refused = slots.install(&release, std::slice::from_ref(&program), None).unwrap_err();
     assert!(matches!(refused, InstallError::Digest { .. }), "{refused}");
     let outside = ReleaseProgram { name: "../musterd".to_owned(), ..program };
-    assert!(matches!(slots.install(&release, &[outside]), Err(InstallError::Invalid(_))));
+    assert!(matches!(slots.install(&release, &[outside], None), Err(InstallError::Invalid(_))));
     let missing = slots.switch(&release.digest, TrialLimits::default()).unwrap_err();
     assert!(missing.to_string().contains("is not installed"), "{missing}");
     // The other release is untouched, unless its file is.
