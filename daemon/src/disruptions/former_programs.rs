@@ -35,12 +35,16 @@ pub(super) fn stage(state_dir: &Path) -> Option<UpgradeStage> {
 
 /// Records a stage. The last one deletes the programs.
 pub(super) fn set_stage(state_dir: &Path, stage: UpgradeStage) -> io::Result<()> {
-    replace(&state_dir.join(STAGE), format!("{}\n", stage.as_str()).as_bytes(), PRIVATE_MODE)?;
+    write_stage(state_dir, stage)?;
     let directory = directory(state_dir);
     if stage == UpgradeStage::Kubelets && directory.exists() {
         fs::remove_dir_all(directory)?;
     }
     Ok(())
+}
+
+fn write_stage(state_dir: &Path, stage: UpgradeStage) -> io::Result<()> {
+    Ok(replace(&state_dir.join(STAGE), format!("{}\n", stage.as_str()).as_bytes(), PRIVATE_MODE)?)
 }
 
 /// Keeps the programs of the units after this stage, before a release is installed. `in_use`: the directory of the
@@ -61,7 +65,8 @@ pub(super) fn keep(state_dir: &Path, in_use: Option<&Path>, first: UpgradeStage)
                 "the last upgrade is not finished; run it again, or `musterctl rollback`",
             ));
         }
-        (_, None) => set_stage(state_dir, UpgradeStage::Kubelets)?,
+        // After a fallback the directory is mounted, and units start from it.
+        (_, None) => write_stage(state_dir, UpgradeStage::Kubelets)?,
         (_, Some(_)) => {}
     }
     // Each unit keeps the program that it runs now.
@@ -168,5 +173,16 @@ mod tests {
             fs::remove_dir(directory(root)).unwrap();
             assert_eq!(stage(root), None);
         }
+    }
+
+    /// The bug: the mount kept the deleted directory, so a unit that restarted got the installed program.
+    #[test]
+    fn a_repeated_upgrade_keeps_the_directory_that_is_mounted() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        keep(root, None, ApiServers).unwrap();
+        let mounted = fs::File::open(directory(root)).unwrap();
+        keep(root, None, ApiServers).unwrap();
+        assert_ne!(mounted.metadata().unwrap().nlink(), 0);
     }
 }

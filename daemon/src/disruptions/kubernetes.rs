@@ -60,8 +60,16 @@ pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Re
 pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), String> {
     let in_use = programs(paths)?.filter(|(_, is_running)| *is_running || release::is_selected());
     let in_use = in_use.as_ref().map(|(directory, _)| directory.as_path());
-    former_programs::keep(&paths.state_dir, in_use, stage)
-        .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
+    let kept = former_programs::keep(&paths.state_dir, in_use, stage);
+    // Without stages the former programs are deleted, so no unit must look for them.
+    kept.and_then(|()| {
+        if stage == UpgradeStage::Kubelets && release::is_selected() {
+            release::set_stage(stage)
+        } else {
+            Ok(())
+        }
+    })
+    .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
 }
 
 /// Returns the slot whose Kubernetes the units get at a start. It is idle if an administrator has replaced `musterd`.
