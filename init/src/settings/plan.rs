@@ -41,6 +41,10 @@ pub(super) fn plan(
             writes.push(Write { resource, content, is_drift });
         }
     }
+    // A setting that could not be written needs no write back, which would fail too.
+    record.managed.retain(|resource, managed| {
+        desired.contains_key(resource) || observed.get(resource) != Some(&managed.original)
+    });
     let ended = record.managed.iter().filter(|(resource, _)| !desired.contains_key(resource));
     writes.extend(ended.map(|(resource, managed)| Write {
         resource: resource.clone(),
@@ -110,6 +114,15 @@ mod tests {
         machine.remove(&file("a"));
         assert_eq!(pass(&desired("2"), &mut record, &mut machine, 9), 1);
         assert_eq!(pass(&desired("2"), &mut record, &mut machine, 9), 0);
+    }
+
+    /// The bug: it stayed a problem of the node for good.
+    #[test]
+    fn a_setting_that_cannot_be_written_can_be_withdrawn() {
+        let (mut record, mut machine) = (Record::default(), MachineSettings::new());
+        pass(&[(file("a"), text("1"))].into(), &mut record, &mut machine, 0);
+        pass(&MachineSettings::new(), &mut record, &mut machine, 0);
+        assert!(record.managed.is_empty());
     }
 
     fn any_settings() -> impl Strategy<Value = MachineSettings> {
