@@ -46,17 +46,7 @@ impl SettingsController {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut claim = None;
-        let record = self.state_dir.join("settings.json");
-        let mut store = match SettingsStore::open(record, &self.state_dir) {
-            Ok(store) => store,
-            // Raft and etcd matter more than the settings.
-            Err(error) => {
-                let why = muster_types::error::chain(&error);
-                error!(why, "this machine's settings are left as they are");
-                self.report_problem(why);
-                return stop.cancelled().await;
-            }
-        };
+        let Some(mut store) = stop.run_until_cancelled(self.open()).await else { return };
         let mut desired = store.desired().clone();
         let mut unreadable = None;
         let mut last_read = None;
@@ -110,6 +100,23 @@ impl SettingsController {
                 Ok(()) = self.current.changed() => {}
                 () = sleep(interval) => {}
             }
+        }
+    }
+
+    /// Waits until the record can be read. Raft and etcd matter more than the settings, so the node runs meanwhile.
+    async fn open(&self) -> SettingsStore {
+        let mut logged = None;
+        loop {
+            let why =
+                match SettingsStore::open(self.state_dir.join("settings.json"), &self.state_dir) {
+                    Ok(store) => return store,
+                    Err(error) => muster_types::error::chain(&error),
+                };
+            if logged.as_ref() != Some(&why) {
+                error!(why, "this machine's settings are left as they are");
+                self.report_problem(logged.insert(why).clone());
+            }
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -217,16 +224,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fallback = Some(ConfigFallback { version: 2, files: Vec::new(), left_ms: 0 });
         let tried = FetchConfigReply { version: 3, files: Vec::new(), fallback };
-        let (_source, current) = watch::channel(Some(Arc::new(tried)));
-        let (status, stop) = (StatusWriter::new(None, Vec::new()), CancellationToken::new());
-        let controller = SettingsController {
-            name: "worker-1".parse().unwrap(),
-            role: Role::Worker,
-            state_dir: dir.path().to_owned(),
-            has_kubernetes: false,
-            current,
-            status: status.clone(),
-        };
+        let (controller, stop) = (controller(dir.path(), tried), CancellationToken::new());
+        let status = controller.status.clone();
         let reconnect = async {
             for connected in [false, true] {
                 status.set_connected(connected);
@@ -238,5 +237,38 @@ mod tests {
             stop.cancel();
         };
         tokio::join!(controller.run(stop.clone()), reconnect);
+    }
+
+    /// The bug: after one failed read, no configuration was applied until a restart.
+    #[tokio::test(start_paused = true)]
+    async fn the_settings_are_made_once_their_record_can_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = dir.path().join("settings.json");
+        std::fs::write(&record, "damaged").unwrap();
+        let current = FetchConfigReply { version: 3, ..FetchConfigReply::default() };
+        let (controller, stop) = (controller(dir.path(), current), CancellationToken::new());
+        let status = controller.status.reader();
+        let repair = async {
+            sleep(CHECK_INTERVAL / 2).await;
+            assert!(status.get(|node| !node.config.problems.is_empty()));
+            std::fs::remove_file(record).unwrap();
+            sleep(CHECK_INTERVAL).await;
+            assert!(
+                status.get(|node| node.config.problems.is_empty() && node.config.version.0 == 3)
+            );
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), repair);
+    }
+
+    fn controller(state_dir: &std::path::Path, current: FetchConfigReply) -> SettingsController {
+        SettingsController {
+            name: "worker-1".parse().unwrap(),
+            role: Role::Worker,
+            state_dir: state_dir.to_owned(),
+            has_kubernetes: false,
+            current: watch::channel(Some(Arc::new(current))).1,
+            status: StatusWriter::new(None, Vec::new()),
+        }
     }
 }
