@@ -13,7 +13,7 @@ use muster_init::logs::{LogConfig, LogWriter, ProcessLog};
 use muster_messages::node::FetchAuditRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
-use muster_types::{LogIndex, UnixMillis};
+use muster_types::{ClusterId, LogIndex, UnixMillis};
 use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::clock;
 use crate::raft::RaftGroup;
 use crate::raft::codec::decode;
 use crate::status::StatusWriter;
@@ -106,6 +107,25 @@ impl AuditFile {
         Ok(Self { file: ProcessLog::new(config).writer()?, written, cursor, saved: written })
     }
 
+    /// Opens the file for the log of this cluster. That of another one, such as before a restore, has other indexes.
+    fn open_for(path: &Path, cluster: ClusterId) -> io::Result<Self> {
+        let (mut file, record) =
+            (Self::open(path)?, PathBuf::from(format!("{}.cluster", path.display())));
+        let line = format!("{cluster}\n");
+        match std::fs::read(&record) {
+            Ok(known) if known.starts_with(line.as_bytes()) => return Ok(file),
+            Ok(_) => {
+                muster_files::replace(&file.cursor, b"0", 0o600)?;
+                file.write(&other_cluster(cluster, clock::now_millis()))?;
+                std::fs::File::open(path)?.sync_all()?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        muster_files::replace(&record, line.as_bytes(), 0o600)?;
+        Ok(file)
+    }
+
     /// Appends the entries that the file does not have.
     fn append(&mut self, export: &AuditExport) -> io::Result<()> {
         let (written, evicted) = (self.written, export.evicted_index);
@@ -150,6 +170,15 @@ fn missing(after: LogIndex, until: LogIndex, time: UnixMillis) -> AuditEntry {
         outcome: "some entries may be missing here; the files of the other nodes have them"
             .to_owned(),
         origin: None,
+    }
+}
+
+/// An entry of the file only: the log of another cluster follows, from its beginning.
+fn other_cluster(cluster: ClusterId, time: UnixMillis) -> AuditEntry {
+    AuditEntry {
+        subject: format!("cluster {cluster}"),
+        outcome: "the lines above are from another cluster; the indexes begin again".to_owned(),
+        ..missing(LogIndex::default(), LogIndex::default(), time)
     }
 }
 
@@ -230,8 +259,9 @@ pub async fn run(
 
 /// Opens the file, and appends to it until that fails.
 async fn copy(path: &Path, source: &AuditSource, status: &StatusWriter) -> io::Result<Infallible> {
-    let owned = path.to_owned();
-    let mut file = spawn_blocking(move || AuditFile::open(&owned)).await??;
+    let (owned, cluster) = (path.to_owned(), status.reader().get(|node| node.cluster));
+    let cluster = cluster.ok_or_else(|| io::Error::other("this node is in no cluster"))?;
+    let mut file = spawn_blocking(move || AuditFile::open_for(&owned, cluster)).await??;
     // The first part ends with the last line at least, so it comes without a change of the log.
     let mut after = LogIndex(file.written.0.saturating_sub(1));
     loop {
@@ -362,6 +392,24 @@ mod tests {
             AuditFile::open(&path).unwrap().append(&of_worker()).unwrap();
         }
         assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 1);
+    }
+
+    /// The bug: after a restore, nothing was written until the new log had passed the last index of the old one.
+    #[test]
+    fn the_log_of_another_cluster_is_written_from_its_beginning() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.jsonl");
+        let open =
+            |number| AuditFile::open_for(&path, ClusterId::from_bytes([number; 32])).unwrap();
+        open(1).append(&of_worker()).unwrap();
+        let record = directory.path().join("audit.jsonl.cluster");
+        let sample = muster_compat::check("node/audit-cluster.txt", &fs::read(&record).unwrap());
+        fs::write(record, [&sample[..], b"a new line\n"].concat()).unwrap();
+        assert_eq!(open(1).written, LogIndex(90));
+        assert_eq!([open(2).written, open(2).written], [LogIndex(0); 2]);
+        open(2).append(&of_worker()).unwrap();
+        let marker = format!("cluster {}", ClusterId::from_bytes([2; 32]));
+        assert_eq!(subjects(&path), ["node worker-1", &marker, "node worker-1"]);
     }
 
     #[test]

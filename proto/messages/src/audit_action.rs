@@ -70,7 +70,7 @@ with_call_actions! {
     EtcdAdded "etcd-added" "a node's etcd was added as a learner";
     EtcdPromoted "etcd-promoted" "a node's etcd votes";
     EtcdRemoved "etcd-removed" "a node's etcd was removed";
-    MissEntries "miss-entries" "only in a file: the node was away while the cluster dropped entries";
+    MissEntries "miss-entries" "only in a file: the node was away while the cluster dropped entries, or has joined another cluster";
 }
 
 impl fmt::Display for AuditAction {
