@@ -1,15 +1,19 @@
 //! Probes of one process. Only one that does not answer counts as silent: a unit is never restarted because
 //! etcd or the API is away.
 
+use std::io;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use muster_init::units::ProgramVersion;
 use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::definition::UnitProbe;
 use super::launch::Launcher;
@@ -22,6 +26,9 @@ use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
 
 /// Time limit of a probe.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connection preface of HTTP/2, with empty settings (RFC 9113, section 3.4).
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Probes one process of a unit.
 #[derive(Debug)]
@@ -72,7 +79,7 @@ impl Prober {
     }
 
     async fn check_runtime(&mut self) -> Result<(), UnitHealth> {
-        UnixStream::connect(CONTAINERD_SOCKET)
+        greet(Path::new(CONTAINERD_SOCKET))
             .await
             .map_err(|error| Silent(format!("its socket does not answer: {error}")))?;
         if self.proven_at.is_none_or(|at| at.elapsed() > IMAGE_INTERVAL) {
@@ -124,6 +131,16 @@ impl Prober {
         let started = started.ok_or_else(|| Waiting("it has not started".to_owned()))?;
         check_evidence(node.as_ref(), started, self.proven_at.is_some()).map_err(Waiting)
     }
+}
+
+/// Waits for the first byte of a server of HTTP/2. The kernel also accepts connections for a process that hangs.
+async fn greet(socket: &Path) -> io::Result<()> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(PREFACE).await?;
+        stream.read_u8().await.map(drop)
+    };
+    timeout(TIMEOUT, exchange).await?
 }
 
 /// Returns the reason why a Node does not show that a kubelet of this version works. Suffixes of vendors are ignored.
@@ -190,5 +207,14 @@ mod tests {
             assert_eq!(check(other, true), Err(reason));
         }
         assert_eq!(check("v1.34.3", false).unwrap_err(), "it has not renewed its lease yet");
+    }
+
+    /// The bug: a stopped containerd counted as answering, and was never restarted.
+    #[tokio::test(start_paused = true)]
+    async fn a_socket_that_no_process_serves_is_silent() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let _listener = tokio::net::UnixListener::bind(&path).unwrap();
+        assert_eq!(greet(&path).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }
