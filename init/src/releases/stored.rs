@@ -148,7 +148,8 @@ impl StoredRelease {
         let written = written.and_then(|file| file.write_all_at(bytes, chunk.offset));
         written.map_err(ReleaseError::on("write", &path))?;
         lock(&self.held).set(number, true);
-        self.complete()
+        // Only a write completes the release, so one must be left.
+        self.complete().inspect_err(|_| lock(&self.held).set(number, false))
     }
 
     /// Syncs a release of which all chunks are there.

@@ -115,6 +115,23 @@ fn an_unreadable_release_is_deleted_only_if_it_stays_so() {
     assert_eq!(fs::read_dir(root).unwrap().count(), 0);
 }
 
+/// The bug: no chunk was missing, so the release stayed incomplete until a restart, and held back the rollout.
+#[test]
+fn a_release_whose_sync_has_failed_lacks_a_chunk() {
+    let directory = tempfile::tempdir().unwrap();
+    let Built { signed, chunks, .. } = build();
+    let release = store(directory.path()).create(&signed).unwrap();
+    let obstacle = directory.path().join(format!("releases/{}/link", signed.digest()));
+    std::os::unix::fs::symlink("nowhere", &obstacle).unwrap();
+    let written =
+        chunks.iter().enumerate().map(|(number, chunk)| release.write(number, chunk).is_ok());
+    assert_eq!(written.collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(release.held().missing().collect::<Vec<_>>(), [2]);
+    fs::remove_file(obstacle).unwrap();
+    release.write(2, &chunks[2]).unwrap();
+    assert!(release.is_complete());
+}
+
 #[test]
 fn a_release_that_does_not_fit_on_the_disk_is_not_begun() {
     let directory = tempfile::tempdir().unwrap();
