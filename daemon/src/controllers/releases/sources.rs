@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use muster_release::ChunkSet;
 use muster_types::NodeId;
 
-/// Requests at the same time.
+/// Requests for chunks at the same time. Other calls do not count: those to members that are off would take all places.
 const MAX_REQUESTS: usize = 4;
 
 /// Chunks that one request names: the receiver sends one of them.
@@ -98,10 +98,6 @@ impl Sources {
     /// Chooses the next call and records it as running. `held`: the chunks that this node has. `first`: the
     /// chunk that it prefers to begin with, another one on each node.
     pub(super) fn next(&mut self, held: &ChunkSet, first: usize, now: Instant) -> Option<Request> {
-        let running = self.members.values().filter(|source| source.request.is_some()).count();
-        if running >= MAX_REQUESTS {
-            return None;
-        }
         let is_due = |source: &Source| {
             let is_old = |at: Instant| now.saturating_duration_since(at) >= DESCRIBE_INTERVAL;
             source.is_idle(now) && !source.is_complete() && source.described_at.is_none_or(is_old)
@@ -109,6 +105,10 @@ impl Sources {
         if let Some((id, source)) = self.members.iter_mut().find(|(_, source)| is_due(source)) {
             source.request = Some(Vec::new());
             return Some(Request::Describe(*id));
+        }
+        let running = self.members.values().filter_map(|source| source.request.as_ref());
+        if running.filter(|chunks| !chunks.is_empty()).count() >= MAX_REQUESTS {
+            return None;
         }
         let mut idle: Vec<_> =
             self.members.iter().filter(|(_, source)| source.is_idle(now)).collect();

@@ -39,6 +39,18 @@ fn a_complete_member_is_asked_only_for_what_no_other_has() {
     assert_eq!(next(&mut sources), Some(Request::Fetch(id(1), (3..11).collect())));
 }
 
+/// The bug: the calls to them took all places, so the node fetched nothing.
+#[test]
+fn members_that_are_off_do_not_hide_the_one_with_the_release() {
+    let (mut sources, now) = (Sources::default(), Instant::now());
+    sources.set_members(&(1..=9).map(id).collect());
+    for number in 1..=9 {
+        assert_eq!(sources.next(&set(20, []), 0, now), Some(Request::Describe(id(number))));
+    }
+    sources.on_answer(id(9), Answer::Held(set(20, 0..20)), now);
+    assert_eq!(sources.next(&set(20, []), 0, now), Some(Request::Fetch(id(9), (0..8).collect())));
+}
+
 #[test]
 fn a_member_that_sent_wrong_bytes_is_not_asked_again() {
     let now = Instant::now();
