@@ -97,7 +97,10 @@ pub async fn run_on_worker(
             let members = u32::try_from(trust.borrow().directory.len()).unwrap_or(u32::MAX);
             next_look = Instant::now() + RESYNC_INTERVAL.max(VERSION_INTERVAL * members);
         }
-        let now = (addresses.borrow_and_update().clone(), releases, config_version.max(1));
+        // A recovery may have lost the last report.
+        let timeline = own.cluster_view().map_or(0, |view| view.timeline);
+        let now =
+            (addresses.borrow_and_update().clone(), releases, config_version.max(1), timeline);
         if !now.0.is_empty() && last_sent.as_ref() != Some(&now) {
             let request = ReportRequest {
                 addresses: now.0.iter().map(ToString::to_string).collect(),

@@ -48,6 +48,15 @@ fn until_removed(cluster: &mut LabCluster, name: &str) -> Result<()> {
     cluster.node(name).host.kill_all()
 }
 
+/// Waits until a node's list of members has this text.
+fn until_listed(cluster: &LabCluster, asked: &str, text: &str) -> Result<()> {
+    eventually(&format!("{text} among the members"), || {
+        let members = cluster.ctl_at(asked, &["members"])?.success()?;
+        ensure!(members.contains(text), "{members}");
+        Ok(())
+    })
+}
+
 fn cut(lab: &Lab, cluster: &LabCluster, left: &[&str], right: &[&str]) -> Result<()> {
     let hosts =
         |names: &[&str]| names.iter().map(|name| &cluster.node(name).host).collect::<Vec<_>>();
@@ -177,8 +186,11 @@ fn of_two_survivors_the_newer_continues_whichever_is_asked() {
 #[test]
 fn a_survivor_that_missed_a_join_fences_the_node_that_it_never_knew() {
     scenario("recover-stale", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3))?;
-        ["cp-1", "cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(4).expect(3).workers(1))?;
+        ["cp-1", "cp-2", "cp-3", "worker-1"]
+            .into_iter()
+            .try_for_each(|name| cluster.start(name))?;
+        until_listed(&cluster, "cp-1", "worker-1")?;
         until_voters(&cluster, &["cp-1", "cp-2", "cp-3"])?;
         cluster.kill("cp-1")?;
         cluster.start("cp-4")?;
@@ -187,9 +199,14 @@ fn a_survivor_that_missed_a_join_fences_the_node_that_it_never_knew() {
             ensure!(members["members"][3]["raft"]["role"] == "follower", "{members}");
             Ok(())
         })?;
+        let moved = "10.78.0.201";
+        cluster.node_mut("worker-1").host.change_address(moved.parse()?)?;
+        until_listed(&cluster, "cp-2", moved)?;
         ["cp-2", "cp-3", "cp-4"].into_iter().try_for_each(|name| cluster.kill(name))?;
         cluster.start("cp-1")?;
         confirm(&cluster, "cp-1", &plan_at(&cluster, "cp-1")?)?;
+        // The bug: the worker did not repeat the report that was lost.
+        until_listed(&cluster, "cp-1", moved)?;
         until_voters(&cluster, &["cp-1"])?;
         cluster.start("cp-4")?;
         until_removed(&mut cluster, "cp-4")
