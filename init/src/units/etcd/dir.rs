@@ -120,13 +120,23 @@ impl EtcdDir {
             && WalEnd::read(&self.data(generation)).is_ok_and(|end| end.is_blank())
     }
 
-    /// Removes a blank log, so that etcd starts as new.
-    pub(super) fn remove_blank_log(&self, generation: EtcdGeneration) -> Result<(), EtcdDirError> {
-        if !self.record(generation)?.is_some_and(|record| self.is_blank(generation, &record)) {
+    /// Removes what an interrupted first start has left: a blank log, and a database without a log. etcd crashes on one
+    /// that it had not written completely.
+    pub(super) fn undo_first_start(&self, generation: EtcdGeneration) -> Result<(), EtcdDirError> {
+        let Some(record) = self.record(generation)?.filter(|record| !record.had_data) else {
             return Ok(());
+        };
+        let member = self.data(generation).join("member");
+        let (log, database) = (member.join("wal"), member.join("snap/db"));
+        if self.is_blank(generation, &record) {
+            fs::remove_dir_all(&log)
+                .map_err(|source| EtcdDirError::Remove { path: log.clone(), source })?;
         }
-        let path = self.data(generation).join("member/wal");
-        fs::remove_dir_all(&path).map_err(|source| EtcdDirError::Remove { path, source })
+        if matches!(log.try_exists(), Ok(false)) && database.exists() {
+            fs::remove_file(&database)
+                .map_err(|source| EtcdDirError::Remove { path: database, source })?;
+        }
+        Ok(())
     }
 
     /// Reports whether etcd's database and write-ahead log both exist: it needs both to continue.

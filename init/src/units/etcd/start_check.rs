@@ -71,7 +71,7 @@ impl EtcdDir {
             }
             GenerationState::Absent | GenerationState::Started(_) => {
                 check_version(version, None, *agreed_version)?;
-                self.remove_blank_log(*generation)?;
+                self.undo_first_start(*generation)?;
                 let mut record = StartRecord::new(name.clone(), initial.clone());
                 record.version = Some(version);
                 Ok(self.write(*generation, &record)?)

@@ -87,6 +87,18 @@ fn a_founder_whose_log_has_only_its_header_starts_again_as_new() {
     }
 }
 
+/// The bug: etcd crashed at every start on a database whose first write a power cut had torn.
+#[test]
+fn a_database_from_before_the_first_log_is_removed() {
+    let ((_directory, dir), spec) = (dir(), spec(1));
+    dir.check_start(&spec).unwrap();
+    pretend_etcd_ran(&dir, spec.generation);
+    let member = dir.data(spec.generation).join("member");
+    fs::remove_dir_all(member.join("wal")).unwrap();
+    dir.check_start(&spec).unwrap();
+    assert!(!member.join("snap/db").exists());
+}
+
 #[test]
 fn a_member_whose_data_vanished_is_lost_whatever_of_it_vanished() {
     for gone in ["", "member", "member/wal", "member/snap/db"] {
