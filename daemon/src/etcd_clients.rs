@@ -72,9 +72,10 @@ impl EtcdClients {
     pub fn client(
         &mut self,
         state: &ClusterState,
+        me: &NodeId,
         now: SystemTime,
     ) -> Result<EtcdClient, CreateEtcdClientError> {
-        let endpoints: Vec<_> = members(state).map(|(_, address)| address).collect();
+        let endpoints = endpoints(state, me);
         let tls = self.tls(state, now)?;
         if let Some((known, client)) = &self.client
             && *known == endpoints
@@ -131,6 +132,12 @@ impl EtcdClients {
     }
 }
 
+/// Returns the addresses in the order of their use. This node's own is first: a machine that is off costs each call 3 s.
+fn endpoints(state: &ClusterState, me: &NodeId) -> Vec<SocketAddr> {
+    let (own, others): (Vec<_>, Vec<_>) = members(state).partition(|(node, _)| node == me);
+    own.into_iter().chain(others).map(|(_, address)| address).collect()
+}
+
 /// Returns the client address of a member's etcd.
 pub fn client_address(member: &ClusterMember) -> Option<SocketAddr> {
     member.addresses.first().map(|address| SocketAddr::new(address.ip(), ETCD_CLIENT_PORT))
@@ -164,7 +171,20 @@ pub fn members(state: &ClusterState) -> impl Iterator<Item = (NodeId, SocketAddr
 
 #[cfg(test)]
 mod tests {
+    use muster_state::fixtures::TestReplica;
+
     use super::*;
+
+    /// The bug: while the node with the lowest id was off, calls with a short time limit reached no member.
+    #[test]
+    fn every_node_asks_its_own_member_first() {
+        let state = TestReplica::with_etcd(3).state;
+        assert_eq!(members(&state).count(), 3);
+        for (node, own) in members(&state) {
+            let endpoints = endpoints(&state, &node);
+            assert_eq!((endpoints[0], endpoints.len()), (own, 3));
+        }
+    }
 
     #[test]
     fn names_of_any_length_fit_into_a_certificate_and_stay_distinct() {

@@ -96,7 +96,7 @@ impl RolloutObserver {
         rollout: Option<&Rollout>,
         others: impl IntoIterator<Item = NodeId>,
     ) -> Result<RolloutObservation, GroupError> {
-        let etcd = self.etcd.client(state, clock::now());
+        let etcd = self.etcd.client(state, &self.group.me(), clock::now());
         let mut asked = state.control_plane_ids();
         asked.extend(others);
         let answers = asked.into_iter().map(async |node| {

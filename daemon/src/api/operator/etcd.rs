@@ -55,7 +55,7 @@ async fn own_status(
 
 impl OperatorContext {
     fn etcd(&self, state: &ClusterState) -> Result<EtcdClient, Status> {
-        self.with_etcd(|clients| clients.client(state, clock::now()))
+        self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))
     }
 
     /// Returns a client for the etcd of one node.

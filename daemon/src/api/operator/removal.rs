@@ -133,7 +133,8 @@ impl OperatorContext {
         member_id: EtcdMemberId,
         force: bool,
     ) -> Result<(), Status> {
-        let client = self.with_etcd(|clients| clients.client(state, clock::now()))?;
+        let client =
+            self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))?;
         let deadline = Instant::now() + ETCD_REMOVAL_TIMEOUT;
         loop {
             let problem = match timeout(ETCD_TIMEOUT, client.remove(member_id)).await {

@@ -81,7 +81,8 @@ async fn reconcile(
     learner: &mut LearnerWatch,
 ) -> Result<Option<EtcdCallError>, String> {
     let state = group.catch_up().await.map_err(|error| chain(&error))?;
-    let client = clients.client(&state, clock::now()).map_err(|error| chain(&error))?;
+    let client =
+        clients.client(&state, &group.me(), clock::now()).map_err(|error| chain(&error))?;
     let (members, healthy) = observe(&client).await.map_err(|error| chain(&error))?;
     let is_learner_stalled = learner.is_stalled(state.etcd(), &healthy, Instant::now());
     let answering = group.recent_evidence().answering();
