@@ -55,6 +55,8 @@ impl SettingsController {
             let current = self.current.borrow_and_update().clone();
             // Once: the time that is left of a trial counts from its arrival.
             if let Some(current) = current.filter(|current| last_read.as_ref() != Some(current)) {
+                // After a recovery, other files may have the same number.
+                status.digest.clear();
                 match self.desired(last_read.insert(current)) {
                     Ok(read) => (desired, unreadable) = (read, None),
                     Err(why) => unreadable = Some(why),
@@ -259,6 +261,30 @@ mod tests {
             stop.cancel();
         };
         tokio::join!(controller.run(stop.clone()), repair);
+    }
+
+    /// The bug: the status kept the digest and the flags of the version that a recovery had lost.
+    #[tokio::test(start_paused = true)]
+    async fn other_files_with_the_same_number_change_the_status() {
+        let dir = tempfile::tempdir().unwrap();
+        let labelled = |zone: &str| {
+            let text = format!("machine: {{nodeLabels: {{zone: {zone}}}}}");
+            let files = vec![ConfigFile { name: "a.yaml".to_owned(), text }];
+            Some(Arc::new(FetchConfigReply { version: 5, files, fallback: None }))
+        };
+        let (source, current) = watch::channel(labelled("a"));
+        let controller =
+            SettingsController { current, ..controller(dir.path(), FetchConfigReply::default()) };
+        let (status, stop) = (controller.status.reader(), CancellationToken::new());
+        let recover = async {
+            sleep(CHECK_INTERVAL / 2).await;
+            let before = status.get(|node| node.config.digest.clone());
+            source.send_replace(labelled("b"));
+            sleep(CHECK_INTERVAL / 2).await;
+            assert_ne!(status.get(|node| node.config.digest.clone()), before);
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), recover);
     }
 
     fn controller(state_dir: &std::path::Path, current: FetchConfigReply) -> SettingsController {
