@@ -109,6 +109,7 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
         FatalError::state(state_dir, format!("cannot reset this node: {error}"), &error)
     };
     delete_state(state_dir).map_err(failed)?;
+    forget_feature_level(state_dir).map_err(failed)?;
     if StateDir::kubernetes_in(state_dir).exists() {
         empty(Path::new(KUBELET_DIR), &[]).map_err(failed)?;
     }
@@ -120,6 +121,15 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     }
     fs::rename(state_dir.join(RESET), state_dir.join(JOIN_ONLY)).map_err(failed)?;
     info!("the reset is complete; starting as a new node");
+    Ok(())
+}
+
+/// Keeps only the first line of `format`. The next cluster may have a lower level, and an older version.
+fn forget_feature_level(state_dir: &Path) -> io::Result<()> {
+    let path = state_dir.join("format");
+    let text = fs::read_to_string(&path)?;
+    let first = text.split_inclusive('\n').next().unwrap_or_default();
+    muster_files::replace_if_changed(&path, first.as_bytes(), PRIVATE_MODE)?;
     Ok(())
 }
 
@@ -211,6 +221,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (root, state) = (root.path(), root.path().join("state"));
         drop(StateDir::open(&state).unwrap());
+        fs::write(state.join("format"), "1\nfeature-level 2\n").unwrap();
         let (gone, kept) = (
             ["state/identity.key", "state/raft/data/db", "disk/g0/wal"],
             ["state/slots/a/musterd", "other/file"],
@@ -234,6 +245,8 @@ mod tests {
         proceed(&state, root).unwrap();
         StateDir::check(&state).unwrap();
         assert!(was_reset(&state));
+        // The bug: the level of the former cluster kept an older version from starting.
+        assert_eq!(fs::read_to_string(state.join("format")).unwrap(), "1\n");
     }
 
     #[test]
