@@ -98,9 +98,13 @@ impl EtcdUnitController {
         let mut unit = self.handle.status();
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
-        let steps = ClockStepDetector::watch();
+        let (steps, mut was_stopped) = (ClockStepDetector::watch(), false);
         loop {
             let order = self.orders.get();
+            // The restart of a stopped etcd is its start.
+            if std::mem::replace(&mut was_stopped, order.is_stopped) {
+                restarts = order.restarts;
+            }
             let state = Arc::clone(&states.borrow_and_update());
             let assignment = state.etcd().assignment(&self.group.me());
             // Before the unit follows: it must not count as ready for a former assignment.
