@@ -17,6 +17,9 @@ use super::step::{
 };
 use crate::logs::ProcessLog;
 
+/// The last line of a process that the supervisor has killed.
+const KILLED: &str = "musterd has killed it: it neither answered nor exited";
+
 /// Number of ineffective SIGKILLs after which a process counts as stuck in the kernel.
 const MAX_KILLS: u32 = 3;
 
@@ -258,6 +261,8 @@ impl SupervisorTask {
             ChildEvent::Exited { exit, last_lines } => {
                 self.child = None;
                 let expected = matches!(self.machine.state(), ProcessState::Stopping { .. });
+                // The lines of a process that hangs do not have the cause.
+                let last_lines = if self.kills > 0 { vec![KILLED.to_owned()] } else { last_lines };
                 self.publish.send_modify(|status| status.last_lines = last_lines);
                 self.step(ProcessEvent::Exited { exit, jitter: rand::random() });
                 let pause = self.machine.deadline().map(|until| until - now());

@@ -117,6 +117,8 @@ async fn a_process_that_ignores_sigterm_is_killed() {
     .expect("the script is up");
     timeout(TIMEOUT, fixture.handle.stop()).await.expect("it stops").unwrap();
     assert_eq!(fixture.handle.status().borrow().last_exit, Some(ProcessExit::Signal(9)));
+    // The bug: any old line of its log was shown as the cause.
+    assert_eq!(fixture.handle.status().borrow().last_lines, [KILLED]);
 }
 
 #[tokio::test]
