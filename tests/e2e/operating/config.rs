@@ -266,7 +266,8 @@ fn an_interrupted_edit_leaves_no_files(cluster: &LabCluster) -> Result<()> {
     let (home, endpoint) = (cluster.operator.dir(), cluster.node("cp-1").host.ip().to_string());
     let temporary = home.join("edit");
     std::fs::create_dir(&temporary)?;
-    let until_end = "while test -e \"$1\" && kill -0 $PPID; do sleep 0.05; done";
+    // The test waits until its pipes are closed.
+    let until_end = "exec >&- 2>&-; while test -e \"$1\" && kill -0 $PPID; do sleep 0.05; done";
     for (signal, then, expected) in
         [("HUP", until_end, "interrupted by SIGHUP"), ("INT", "exit 3", "ended with")]
     {
