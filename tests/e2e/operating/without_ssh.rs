@@ -140,7 +140,7 @@ fn a_stopped_unit_is_reported_until_it_is_started(cluster: &LabCluster) -> Resul
     // The bug: a restart started a stopped etcd, ended it at once, and started it again.
     cluster.run("service stop etcd -n cp-3 --yes")?.success()?;
     let log = cluster.node("cp-3").host.dir().join("musterd.log");
-    let starts = || std::fs::read_to_string(&log).map(|log| log.matches("unit started").count());
+    let starts = || fs::read_to_string(&log).map(|log| log.matches("unit started").count());
     let before = starts()?;
     cluster.run("service restart etcd -n cp-3 --yes")?.success()?;
     cluster.until_healthy()?;
