@@ -21,7 +21,7 @@ use rustix::fs::statvfs;
 
 pub use stored::StoredRelease;
 
-/// Loads that an unreadable release makes fail. The next one deletes it.
+/// Number of loads that may fail because a release is unreadable. The next load deletes that release.
 const MAX_FAILED_LOADS: u32 = 6;
 
 /// Failure to keep or use a release.

@@ -1,7 +1,7 @@
-//! Access to the operator API. Every call is checked at its headers, and when its request has arrived. The reply of a call with a stream is
-//! checked for as long as it is open: it ends when the caller may not make the call any more. So an
-//! operator that is removed, reduced or limited, or whose access expires, reads nothing further, through
-//! the relay of a worker too.
+//! Access to the operator API. Every call is checked at its headers, and when its request has arrived. The reply
+//! of a call with a stream is checked for as long as it is open: it ends when the caller may not make the call any
+//! more. So an operator that is removed, reduced or limited, or whose access expires, reads nothing further,
+//! through the relay of a worker too.
 
 use std::convert::Infallible;
 use std::pin::Pin;

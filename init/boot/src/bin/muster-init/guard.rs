@@ -20,7 +20,7 @@ use crate::signals::SignalHandlers;
 /// Pause before the next start after a failed one: a port or a disk may need a moment.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Reads of a file that fails, with that pause. After the last one it counts as damaged.
+/// Attempts to read a file, [`PAUSE`] apart. After the last one the file counts as damaged.
 const READ_ATTEMPTS: u32 = 10;
 
 /// The guard of one `musterd`.
