@@ -138,3 +138,15 @@ fn a_reader_of_an_empty_log_counts_the_lines_that_it_missed() {
     }
     assert_eq!(read(&mut reader), ("3\n".to_owned(), 2));
 }
+
+/// The bug: after a full disk, the log grew without a limit until its process ended.
+#[test]
+fn a_rotation_that_could_not_create_the_next_file_is_completed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, older) = (log_in(&directory, 10, 1), directory.path().join("log.1"));
+    let mut writer = log.writer().unwrap();
+    fs::rename(log.path(), &older).unwrap();
+    writer.write(b"0123456789\nnext").unwrap();
+    assert_eq!(fs::read_to_string(older).unwrap(), "0123456789\n");
+    assert_eq!(fs::read_to_string(log.path()).unwrap(), "next");
+}

@@ -64,7 +64,17 @@ impl LogWriter {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let config = self.log.0.config.clone();
+        // It is missing if the last rotation could not create it.
+        if self.log.path().try_exists()? {
+            self.set_aside()?;
+        }
+        self.file = open_current(&self.log)?;
+        self.size = self.file.metadata()?.len();
+        Ok(())
+    }
+
+    fn set_aside(&self) -> io::Result<()> {
+        let config = &self.log.0.config;
         for older in (1..config.keep).rev() {
             match fs::rename(config.numbered(older), config.numbered(older + 1)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -72,13 +82,10 @@ impl LogWriter {
             }
         }
         if config.keep == 0 {
-            fs::remove_file(&config.path)?;
+            fs::remove_file(&config.path)
         } else {
-            fs::rename(&config.path, config.numbered(1))?;
+            fs::rename(&config.path, config.numbered(1))
         }
-        self.file = open_current(&self.log)?;
-        self.size = self.file.metadata()?.len();
-        Ok(())
     }
 }
 
