@@ -272,13 +272,9 @@ impl StateDir {
     /// Keeps the log of `musterd` in this directory from now on, and returns it. A failure is no reason
     /// not to start.
     pub fn keep_log(&self, output: &LogOutput) -> ProcessLog {
-        let directory = self.path.join("log");
-        let log = ProcessLog::new(LogConfig::new(directory.join("musterd.log")));
-        let created = muster_files::create_private_directory(&directory);
-        if let Err(error) = created {
-            warn!(error = chain(&error), "cannot create the directory of musterd's log");
-        } else if let Err(error) = output.start_log(&log) {
-            warn!(error = chain(&error), "cannot keep musterd's log");
+        let log = ProcessLog::new(LogConfig::new(self.path.join("log/musterd.log")));
+        if let Err(error) = output.start_log(&log) {
+            warn!(error = chain(&error), "cannot keep musterd's log yet");
         }
         log
     }

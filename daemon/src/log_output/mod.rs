@@ -69,9 +69,22 @@ impl LogOutput {
     }
 
     /// Starts the output to a log. Lines that were queued before are written too.
+    ///
+    /// # Errors
+    /// The log cannot be opened now. Each later line tries it again.
     pub fn start_log(&self, log: &ProcessLog) -> io::Result<()> {
-        let mut writer = log.writer()?;
-        self.start("log", move |line| writer.write(line).is_ok())
+        let log = log.clone();
+        let open = move || {
+            muster_files::create_private_directory(muster_files::parent(log.path()))?;
+            log.writer()
+        };
+        let mut writer = None;
+        let opened = open().map(|first| writer = Some(first));
+        self.start("log", move |line| {
+            writer = writer.take().or_else(|| open().ok());
+            writer.as_mut().is_some_and(|writer| writer.write(line).is_ok())
+        })?;
+        opened
     }
 
     /// Starts the thread that writes the lines, in order. `write` returns false for a line that it has

@@ -108,3 +108,17 @@ fn a_log_in_the_state_directory_begins_with_the_lines_before_it_was_open() {
     let text = std::fs::read_to_string(path).unwrap();
     assert!(text.contains("starting") && text.ends_with("\nmusterd: the last error\n"), "{text}");
 }
+
+/// The bug: a node that started on a full disk kept no log until its next start.
+#[test]
+fn a_log_that_cannot_be_opened_at_the_start_is_opened_later() {
+    let directory = tempfile::tempdir().unwrap();
+    let (output, obstacle) = (LogOutput::default(), directory.path().join("log"));
+    std::fs::write(&obstacle, "").unwrap();
+    let log = ProcessLog::new(muster_init::logs::LogConfig::new(obstacle.join("musterd.log")));
+    output.start_log(&log).unwrap_err();
+    std::fs::remove_file(obstacle).unwrap();
+    output.print("later");
+    output.flush();
+    assert_eq!(std::fs::read_to_string(log.path()).unwrap(), "later\n");
+}
