@@ -168,6 +168,9 @@ impl StoredRelease {
         let chunk = chunk.ok_or(ReleaseError::WrongChunk(number))?;
         match self.read_chunk(&chunk) {
             Ok(bytes) if chunk.has(&bytes) => Ok(bytes),
+            Err(error) if !is_damage(&error) => {
+                Err(ReleaseError::on("read", &self.path(&chunk))(error))
+            }
             read => {
                 lock(&self.held).set(number, false);
                 self.is_complete.store(false, Ordering::Release);
@@ -235,5 +238,22 @@ impl StoredRelease {
             self.read(number).map_err(|_| ReleaseError::Incomplete(self.digest().short()))?;
         }
         Ok(self.directory.join(name))
+    }
+}
+
+/// Returns true if a read has failed because of the file, and not for lack of descriptors or memory.
+fn is_damage(error: &io::Error) -> bool {
+    !matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the only node with a release then lacked its chunks until a restart.
+    #[test]
+    fn a_lack_of_descriptors_is_no_damage() {
+        assert!(!is_damage(&Errno::MFILE.into()));
+        assert!(is_damage(&Errno::IO.into()) && is_damage(&io::ErrorKind::UnexpectedEof.into()));
     }
 }
