@@ -51,6 +51,8 @@ impl StoredRelease {
     pub(super) fn create(directory: &Path, signed: &SignedManifest) -> Result<Self, ReleaseError> {
         let temporary = temporary_path(directory);
         super::delete(&temporary)?;
+        // A deletion or a creation that has failed may have left it.
+        super::delete(directory)?;
         let created = Self::fill(&temporary, signed)
             .and_then(|()| Ok(rename_into_place(&temporary, directory)?));
         if let Err(error) = created {

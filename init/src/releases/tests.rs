@@ -170,3 +170,12 @@ fn an_archive_of_images_is_copied_from_its_upload_and_stays_imported() {
     let as_release = archive.program("images", &build().trusted);
     assert!(matches!(as_release, Err(ReleaseError::NotTrusted(_))));
 }
+
+/// The bug: after a failed deletion, that release could not be fetched until a restart.
+#[test]
+fn a_directory_that_the_store_has_forgotten_is_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let (signed, forgetful) = (build().signed, store(directory.path()));
+    store(directory.path()).create(&signed).unwrap();
+    forgetful.create(&signed).unwrap();
+}
