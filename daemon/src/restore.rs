@@ -122,16 +122,18 @@ pub fn persist(
         return Ok(());
     }
     let marker = StateDir::restore_in(state.path());
-    let written = match restore {
+    match restore {
         Some(EtcdRestoreSource { digest, .. }) => muster_files::replace_if_changed(
             &marker,
             format!("{digest}\n").as_bytes(),
             muster_files::PRIVATE_MODE,
         )
-        .map_err(|error| chain(&error)),
-        None => remove_marker(&marker),
-    };
-    written.map_err(|problem| FatalError::StateDir { path: state.path().to_owned(), problem })
+        .map_err(|error| FatalError::state(state.path(), chain(&error), &error)),
+        None => remove_marker(&marker).map_err(|error| {
+            let problem = format!("cannot remove {}: {}", marker.display(), chain(&error));
+            FatalError::state(state.path(), problem, &error)
+        }),
+    }
 }
 
 /// Returns the birth progress of a node that is no member by its membership file. Unreadable files
@@ -163,13 +165,12 @@ fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, FatalError>
     }
 }
 
-fn remove_marker(marker: &Path) -> Result<(), String> {
+fn remove_marker(marker: &Path) -> io::Result<()> {
     match fs::remove_file(marker) {
-        Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(format!("cannot remove {}: {error}", marker.display())),
+        removed => removed?,
     }
-    muster_files::sync_parent(marker).map_err(|error| chain(&error))
+    Ok(muster_files::sync_parent(marker)?)
 }
 
 impl EtcdRestoreSource {
@@ -200,7 +201,7 @@ impl EtcdRestoreSource {
         let removed = tokio::task::spawn_blocking(move || remove_marker(&marker)).await;
         if let Ok(Err(error)) = removed {
             // Harmless: the next start finds that etcd has data.
-            warn!(error, "cannot remove restore marker");
+            warn!(error = chain(&error), "cannot remove restore marker");
         }
         Ok(())
     }
@@ -295,12 +296,16 @@ mod tests {
         };
         persist(&state, &BirthRecord::NEW, Some(&restore)).unwrap();
         // As a member, and without promises: only the marker file counts.
-        assert_eq!(check(state.path(), None, true).unwrap(), Some(restore));
+        assert_eq!(check(state.path(), None, true).unwrap(), Some(restore.clone()));
         assert_eq!(check(state.path(), None, false).unwrap(), None, "a free node restores nothing");
         persist(&state, &BirthRecord::NEW, None).unwrap();
         assert_eq!(check(state.path(), None, true).unwrap(), None);
         fs::write(&marker, "nonsense").unwrap();
         let refused = check(state.path(), None, true).unwrap_err().to_string();
         assert!(refused.contains("restore-etcd"), "{refused}");
+        // The bug: a full disk ended the founder with code 78.
+        fs::remove_dir_all(state.path()).unwrap();
+        let failed = persist(&state, &BirthRecord::NEW, Some(&restore));
+        assert!(matches!(failed, Err(FatalError::StateUnavailable { .. })), "{failed:?}");
     }
 }
