@@ -9,8 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_files::{PRIVATE_MODE, WriteError, boot_id};
+use muster_files::{PRIVATE_MODE, boot_id};
 use muster_state::PowerAction;
+use muster_types::error::chain;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
 use rustix::io::Errno;
 use tracing::info;
@@ -72,9 +73,14 @@ fn check_openat2(error: Option<Errno>) -> Result<(), String> {
 }
 
 /// Records the order. Blocks.
-pub fn order(state_dir: &Path, then: PowerAction) -> Result<(), WriteError> {
-    let boot = boot_id().unwrap_or_default();
-    muster_files::replace(&state_dir.join(RESET), encode(then, &boot).as_bytes(), PRIVATE_MODE)
+///
+/// # Errors
+/// On a full disk, one after which the node starts again. It then gets the order again.
+pub fn order(state_dir: &Path, then: PowerAction) -> Result<(), FatalError> {
+    let text = encode(then, &boot_id().unwrap_or_default());
+    muster_files::replace(&state_dir.join(RESET), text.as_bytes(), PRIVATE_MODE).map_err(|error| {
+        FatalError::state(state_dir, format!("cannot begin the reset: {}", chain(&error)), &error)
+    })
 }
 
 fn encode(then: PowerAction, boot: &str) -> String {
@@ -101,13 +107,16 @@ pub fn was_reset(state_dir: &Path) -> bool {
 pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     // Another directory may have a file of that name, or another user may have put it there.
     StateDir::check_layout(state_dir)?;
-    let text = fs::read_to_string(state_dir.join(RESET)).unwrap_or_default();
-    let (then, ordered_in) =
-        decode(&text).ok_or_else(|| FatalError::Removed(state_dir.to_owned()))?;
-    let _lock = StateDir::lock(state_dir)?;
     let failed = |error: io::Error| {
         FatalError::state(state_dir, format!("cannot reset this node: {error}"), &error)
     };
+    let text = match fs::read_to_string(state_dir.join(RESET)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(failed)?,
+    };
+    let (then, ordered_in) =
+        decode(&text).ok_or_else(|| FatalError::Removed(state_dir.to_owned()))?;
+    let _lock = StateDir::lock(state_dir)?;
     delete_state(state_dir).map_err(failed)?;
     forget_feature_level(state_dir).map_err(failed)?;
     if StateDir::kubernetes_in(state_dir).exists() {
@@ -263,5 +272,19 @@ mod tests {
     fn a_reset_is_refused_on_a_kernel_that_cannot_delete_the_state() {
         assert_eq!(check_kernel(), Ok(()));
         assert!(check_openat2(Some(Errno::NOSYS)).unwrap_err().contains("Linux 5.6"));
+    }
+
+    /// The bug: the node ended with code 78, and kept its keys and data.
+    #[test]
+    fn an_order_that_cannot_be_read_or_written_now_is_not_dropped() {
+        let root = tempfile::tempdir().unwrap();
+        let (root, state) = (root.path(), root.path().join("state"));
+        let unwritten = order(&state, PowerAction::Reboot);
+        drop(StateDir::open(&state).unwrap());
+        // A loop of links stands for an I/O error.
+        symlink(RESET, state.join(RESET)).unwrap();
+        for failed in [unwritten, proceed(&state, root)] {
+            assert!(matches!(failed, Err(FatalError::StateUnavailable { .. })), "{failed:?}");
+        }
     }
 }

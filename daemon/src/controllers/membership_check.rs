@@ -30,13 +30,14 @@ use muster_types::error::chain as chain_of;
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, PublicKey, Role, Timeline, UnixMillis};
 use rand::seq::IteratorRandom as _;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use self::sampler::{AddressQueue, AddressSampler};
 use crate::clock_steps::ClockStepDetector;
+use crate::fatal::FatalError;
 use crate::membership::{NodeCertificate, NodeMembership};
 use crate::raft::RaftGroup;
 use crate::state_dir::StateDir;
@@ -105,7 +106,7 @@ struct Removal {
 
 impl MembershipCheck {
     /// Runs checks when needed, until `stop` or until this node is known to be removed.
-    pub async fn run(self, stop: CancellationToken) {
+    pub async fn run(self, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
         let removal = async {
             tokio::select! {
                 biased;
@@ -117,13 +118,17 @@ impl MembershipCheck {
         let Some(Removal { timeline, reset }) = removal else { return };
         let (state_dir, is_fenced) =
             (self.state_dir.clone(), timeline > self.trust_store.timeline());
-        let record = move || match reset {
-            Some(then) => node_reset::order(&state_dir, then),
-            None if is_fenced => StateDir::fence(&state_dir, timeline),
-            None => Ok(()),
+        let record = move || {
+            if let Some(then) = reset {
+                return node_reset::order(&state_dir, then);
+            }
+            if is_fenced && let Err(error) = StateDir::fence(&state_dir, timeline) {
+                warn!(error = chain_of(&error), "cannot record the removal");
+            }
+            Ok(())
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(record).await {
-            warn!(error = chain_of(&error), "cannot record the removal");
+        if let Ok(Err(fatal)) = tokio::task::spawn_blocking(record).await {
+            fatal_sender.send(fatal).await.ok();
         }
         error!("this node was removed from the cluster; it has stopped serving");
         self.status.set_removed();

@@ -379,9 +379,9 @@ impl MemberRuntime {
             has_restarted: self.prepared.membership.is_some(),
             state_dir: self.prepared.state.path().to_owned(),
         };
-        let stop = member_tasks.stop.clone();
+        let (fatal_sender, stop) = (member_tasks.fatal_sender.clone(), member_tasks.stop.clone());
         member_tasks.tasks.spawn("membership-check", async move {
-            check.run(stop.clone()).await;
+            check.run(fatal_sender, stop.clone()).await;
             stop.cancelled().await;
         });
         let (mut status, stop) = (self.status.reader(), member_tasks.stop.clone());

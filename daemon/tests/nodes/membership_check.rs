@@ -73,7 +73,7 @@ async fn a_worker_stores_the_timeline_with_the_survivors() -> anyhow::Result<()>
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(store_task.run(CancellationToken::new()));
-    tasks.spawn(check.run(CancellationToken::new()));
+    tasks.spawn(check.run(tokio::sync::mpsc::channel(1).0, CancellationToken::new()));
     let after = until("a file without the lost node", async || {
         let stored = NodeMembership::load(&path).unwrap()?;
         (!stored.directory().contains_key(&lab.id(1))).then_some(stored)
