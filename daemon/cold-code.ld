@@ -128,7 +128,7 @@ SECTIONS {
     *(.text._ZN12regex_syntax*)
     *(.text._ZN12tokio_rustls*)
     *(.text._ZN13hickory_proto*)
-    *(.text._ZN13muster_config14cluster_config13ClusterConfig15check_new_flags*)
+    *(.text._ZN13muster_config14cluster_config13ClusterConfig15check_additions*)
     *(.text._ZN13muster_config16manifest_objects*)
     *(.text._ZN13saphyr_parser7scanner16Scanner$LT$T$GT$15fetch_directive*)
     *(.text._ZN13saphyr_parser7scanner16Scanner$LT$T$GT$18fetch_block_scalar*)

@@ -15,7 +15,7 @@ use super::fields::settings::{
     FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, INSTALL_DISK, INTERFACE_NAME, INTERFACES, LABELS,
     RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
 };
-use super::kubernetes::{KubernetesSettings, check_bind_addresses, refused_flags};
+use super::kubernetes::{KubernetesSettings, check_bind_addresses, refused_flags, refused_labels};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
 use super::manifests::{self, Manifest};
 use super::patches::Patches;
@@ -168,12 +168,13 @@ impl ClusterConfig {
         patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(BASE_LEVEL, Ord::max)
     }
 
-    /// Refuses flags that replace a key of Muster or conflict with its flags, unless the stored version has them already.
+    /// Refuses flags that replace a key of Muster or conflict with its flags, and labels that Kubernetes rejects. Allows
+    /// those that the stored version has already.
     /// `network` is `None` for a cluster without Kubernetes.
     ///
     /// # Errors
-    /// A line for each such flag.
-    pub fn check_new_flags(
+    /// A line for each of them.
+    pub fn check_additions(
         &self,
         stored: &Self,
         network: Option<&ClusterNetwork>,
@@ -181,7 +182,8 @@ impl ClusterConfig {
         let [new, old] = [self, stored].map(|config| {
             let patches = config.patches.iter().flat_map(|(_, patches)| patches.all());
             let trees = patches.map(|patch| &patch.change).chain([&config.base]);
-            trees.flat_map(|tree| refused_flags(tree, network)).collect::<BTreeSet<_>>()
+            let refused = |tree| [refused_flags(tree, network), refused_labels(tree)].concat();
+            trees.flat_map(refused).collect::<BTreeSet<_>>()
         });
         let lines: Vec<_> = new.difference(&old).map(|(line, _)| line.as_str()).collect();
         if lines.is_empty() { Ok(()) } else { Err(lines.join("\n")) }

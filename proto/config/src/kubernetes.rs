@@ -9,6 +9,7 @@ use muster_types::kubernetes::{
 
 use super::SecretText;
 use super::checked::CheckedDocument;
+use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
 use super::problem::Problems;
@@ -78,6 +79,29 @@ const KEY_FLAGS: [&str; 12] = [
     "service-account-private-key-file",
     "service-account-signing-endpoint",
 ];
+
+/// Returns true if Kubernetes accepts the key of a label that the configuration has accepted. Its prefix must be a
+/// subdomain of RFC 1123 in lower case.
+pub fn is_kubernetes_label(key: &str) -> bool {
+    key.split_once('/').is_none_or(|(prefix, _)| {
+        !prefix.ends_with('.') && !prefix.contains(|c: char| c == '_' || c.is_ascii_uppercase())
+    })
+}
+
+/// Returns the refusal and the value of each label that Kubernetes rejects.
+pub(super) fn refused_labels(tree: &YamlNode) -> Vec<(String, String)> {
+    let labels = LABELS.find(tree).into_iter().flatten();
+    let refusal = |(key, value): (String, String)| {
+        let path = child_path(LABELS.path(), &key);
+        (
+            format!(
+                "{path} has a prefix that Kubernetes rejects; use lower case, no '_' and no final dot"
+            ),
+            value,
+        )
+    };
+    labels.filter(|(key, _)| !is_kubernetes_label(key)).map(refusal).collect()
+}
 
 /// Returns the refusal and the value of each flag that replaces a key of Muster, or conflicts with its flags.
 pub(super) fn refused_flags(
@@ -316,17 +340,17 @@ mod tests {
         let none = ClusterConfig::default();
         for flag in ["root-ca-file", "cluster-signing-kubelet-client-key-file"] {
             let stored = parse(&with(&format!("{flag}: /a")));
-            assert!(stored.check_new_flags(&none, None).unwrap_err().contains(flag));
-            parse(&with(&format!("{flag}: /a, v: 2"))).check_new_flags(&stored, None).unwrap();
-            parse(&with(&format!("{flag}: /b"))).check_new_flags(&stored, None).unwrap_err();
+            assert!(stored.check_additions(&none, None).unwrap_err().contains(flag));
+            parse(&with(&format!("{flag}: /a, v: 2"))).check_additions(&stored, None).unwrap();
+            parse(&with(&format!("{flag}: /b"))).check_additions(&stored, None).unwrap_err();
         }
-        parse(&with("cluster-signing-duration: 1h")).check_new_flags(&none, None).unwrap();
+        parse(&with("cluster-signing-duration: 1h")).check_additions(&none, None).unwrap();
         let change = "{machine: {kubelet: {extraArgs: {root-ca-file: /a}}}}";
         let patched = parse(&format!("patches: [{{match: {{name: later}}, patch: {change}}}]"));
-        patched.check_new_flags(&none, None).unwrap_err();
+        patched.check_additions(&none, None).unwrap_err();
     }
 
-    /// `check_new_flags` judges each patch alone, and only `config apply` and `config validate` call it.
+    /// `check_additions` judges each patch alone, and only `config apply` and `config validate` call it.
     #[test]
     fn the_flags_of_the_api_server_are_judged_together_and_have_no_other_source() {
         let with = |flag: &str| format!("{{apiServer: {{extraArgs: {{{flag}: a}}}}}}");
@@ -342,7 +366,7 @@ mod tests {
         assert!(refused.contains("patch.cluster"), "{refused}");
         let merged = two_files(oidc).unwrap();
         assert!(
-            merged.check_new_flags(&ClusterConfig::default(), None).unwrap_err().contains("OIDC")
+            merged.check_additions(&ClusterConfig::default(), None).unwrap_err().contains("OIDC")
         );
         let founder =
             template_with("\ncluster:\n", "\ncluster:\n  apiServer: {extraArgs: {v: 2}}\n");
@@ -370,8 +394,8 @@ mod tests {
             let section = if unit == "kubelet" { "machine" } else { "cluster" };
             let text = format!("{section}: {{{unit}: {{extraArgs: {{{flags}}}}}}}");
             let config = ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
-            config.check_new_flags(&config, Some(network)).unwrap();
-            config.check_new_flags(&ClusterConfig::default(), Some(network))
+            config.check_additions(&config, Some(network)).unwrap();
+            config.check_additions(&ClusterConfig::default(), Some(network))
         };
         let (api, manager) = ("apiServer", "controllerManager");
         for (unit, flag, refused, accepted) in [
@@ -401,5 +425,19 @@ mod tests {
         check(manager, "node-cidr-mask-size: 25", &other).unwrap_err();
         let single = ClusterNetwork { secondary: None, ..other };
         check(manager, "node-cidr-mask-size: 25", &single).unwrap();
+    }
+
+    /// The bug: the API server rejected the whole patch of the Node, so no rollout could cordon it.
+    #[test]
+    fn a_label_that_kubernetes_rejects_is_readable_but_cannot_be_added() {
+        for (key, is_valid) in
+            [("Example.com/a", false), ("a_b/a", false), ("a./a", false), ("a.b/A_b", true)]
+        {
+            let text = format!("machine: {{nodeLabels: {{{key}: a}}}}");
+            let config = ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
+            let added = config.check_additions(&ClusterConfig::default(), None);
+            assert_eq!(added.is_ok(), is_valid, "{key}");
+            config.check_additions(&config, None).unwrap();
+        }
     }
 }

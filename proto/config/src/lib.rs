@@ -57,7 +57,7 @@ pub use effective::{
 pub use field::{ChangeImpact, FieldDefinition, Patchability, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
-pub use kubernetes::{KubernetesConfig, KubernetesSettings};
+pub use kubernetes::{KubernetesConfig, KubernetesSettings, is_kubernetes_label};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};

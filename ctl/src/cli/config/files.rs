@@ -44,14 +44,18 @@ pub(crate) enum ConfigInputError {
          try: musterctl config import FILE for a document of Talos, musterd --check for node.yaml"
     )]
     MachineDocument(ConfigFilesError),
-    #[error("the configuration has flags that a cluster accepts only if it has them already\n{0}")]
-    RefusedFlags(String),
+    #[error(
+        "the configuration has flags or labels that a cluster accepts only if it has them already\n{0}"
+    )]
+    RefusedAdditions(String),
 }
 
 impl CommandError for ConfigInputError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Invalid(_) | Self::MachineDocument(_) | Self::RefusedFlags(_) => ExitCode::Config,
+            Self::Invalid(_) | Self::MachineDocument(_) | Self::RefusedAdditions(_) => {
+                ExitCode::Config
+            }
             _ => ExitCode::Failed,
         }
     }

@@ -30,8 +30,8 @@ fn check(path: &Path) -> Result<Valid, ConfigInputError> {
     let files = files::read_checked(path)?;
     let config = ClusterConfig::parse(&files).map_err(ConfigInputError::Invalid)?;
     config
-        .check_new_flags(&ClusterConfig::default(), None)
-        .map_err(ConfigInputError::RefusedFlags)?;
+        .check_additions(&ClusterConfig::default(), None)
+        .map_err(ConfigInputError::RefusedAdditions)?;
     Ok(Valid { files: files.into_keys().collect() })
 }
 

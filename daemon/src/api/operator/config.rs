@@ -95,7 +95,7 @@ impl OperatorContext {
         // The files of an older version may have fields that this one no longer knows.
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
-        after.check_new_flags(&old, network).map_err(Status::invalid_argument)?;
+        after.check_additions(&old, network).map_err(Status::invalid_argument)?;
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_config::ClusterConfig;
+use muster_config::{ClusterConfig, is_kubernetes_label};
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb, conditions, drain, rbac};
@@ -97,6 +97,8 @@ fn draining(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
 
 fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> DesiredNode {
     let mut settings = config.settings(&member.name, member.role);
+    // An older version may have stored one. It would make the API server reject the cordon too.
+    settings.labels.retain(|key, _| is_kubernetes_label(key));
     settings
         .labels
         .extend(member.is_control_plane().then(|| (CONTROL_PLANE.to_owned(), String::new())));
@@ -188,4 +190,18 @@ async fn withdraw_authorities(
     let data = json!({"client-ca-file": trusted(Kubernetes), "requestheader-client-ca-file": trusted(FrontProxy)});
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     client.change(WriteVerb::Merge, path, &json!({"data": data})).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_label_that_kubernetes_rejects_is_left_out() {
+        let text = "machine: {nodeLabels: {Example.com/rack: a, zone: b}}".to_owned();
+        let config = ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
+        let state = muster_state::fixtures::TestReplica::founded(1).state;
+        let node = desired(&config, state.members().next().unwrap(), true);
+        assert!(node.labels.keys().eq([CONTROL_PLANE, "zone"]), "{node:?}");
+    }
 }
