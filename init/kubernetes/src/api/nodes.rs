@@ -26,7 +26,7 @@ pub(crate) const STARTUP_TAINT: &str = "muster.internal/registering";
 /// Annotation with the names of the labels that Muster has set.
 const OWN_LABELS: &str = "muster.internal/labels";
 
-/// Most names that are read from it: more than the configuration allows.
+/// Most of them that one patch removes. A kubelet can add any number.
 const MAX_LABELS: usize = 100;
 
 /// Annotations that are there while the taint, or the cordon, is Muster's.
@@ -158,8 +158,10 @@ impl DesiredNode {
         let mut patch = Value::Null;
         let (metadata, spec) = (&node["metadata"], &node["spec"]);
         let owned = text(&metadata["annotations"][OWN_LABELS]);
-        for name in owned
-            .split_terminator(',')
+        let mut former =
+            owned.split_terminator(',').filter(|name| !self.labels.contains_key(*name));
+        for name in former
+            .by_ref()
             .take(MAX_LABELS)
             .filter(|name| *name == CONTROL_PLANE || was_configured(name))
             .chain(self.labels.keys().map(String::as_str))
@@ -169,7 +171,8 @@ impl DesiredNode {
                 patch["metadata"]["labels"][name] = desired;
             }
         }
-        let names = self.labels.keys().cloned().collect::<Vec<_>>().join(",");
+        let names =
+            self.labels.keys().map(String::as_str).chain(former).collect::<Vec<_>>().join(",");
         if names != owned {
             patch["metadata"]["annotations"][OWN_LABELS] = names.into();
         }
@@ -273,5 +276,18 @@ mod tests {
         let node = DesiredNode { labels, ..DesiredNode::default() }.patch(&json!({}), |_| false);
         let patch = DesiredNode::default().patch(&node.unwrap(), |_| false).unwrap();
         assert_eq!(patch["metadata"]["labels"], json!({CONTROL_PLANE: null}));
+    }
+
+    /// The bug: of the labels of several patches, those after the hundredth stayed for good.
+    #[test]
+    fn many_labels_are_removed_by_several_patches() {
+        let labels = (0..=MAX_LABELS).map(|number| (format!("a{number:03}"), String::new()));
+        let desired = DesiredNode { labels: labels.collect(), ..DesiredNode::default() };
+        let mut node = desired.patch(&json!({}), |_| true).unwrap();
+        for removed in [MAX_LABELS, 1] {
+            let patch = DesiredNode::default().patch(&node, |_| true).unwrap();
+            assert_eq!(patch["metadata"]["labels"].as_object().unwrap().len(), removed);
+            node["metadata"]["annotations"] = patch["metadata"]["annotations"].clone();
+        }
     }
 }
