@@ -18,6 +18,7 @@ use muster_state::command::{EnableKubernetes, KubernetesParameters};
 use muster_state::{ClusterState, Command};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
+use muster_types::kubernetes::{CONTROLLER_MANAGER, ClusterNetwork};
 use muster_types::text::sanitize;
 use muster_types::{NodeId, Role};
 use rand::seq::IteratorRandom as _;
@@ -218,6 +219,12 @@ impl SpecSource {
         {
             return Err(problem);
         }
+        let flags = self.settings.as_ref().and_then(|all| all.flags.get(CONTROLLER_MANAGER));
+        if !flags
+            .is_some_and(|flags| flags.keys().any(|flag| flag.starts_with("node-cidr-mask-size")))
+        {
+            check_pod_subnets(&self.file.network, state.control_plane_ids().len())?;
+        }
         if let Some(own) = self.node.status.get(|node| node.local_address) {
             secondary_address(&self.file.network, own, &[])?;
         }
@@ -270,6 +277,21 @@ impl SpecSource {
     }
 }
 
+/// Refuses a pod subnet that lacks a /24, or a /64 of IPv6, for each of these nodes.
+fn check_pod_subnets(network: &ClusterNetwork, nodes: usize) -> Result<(), String> {
+    for subnet in network.pod_subnets().filter(|_| network.has_bridge) {
+        let of_node: u8 = if subnet.is_ipv6() { 64 } else { 24 };
+        let parts = 1_usize << of_node.saturating_sub(subnet.prefix_length());
+        if parts < nodes {
+            return Err(format!(
+                "each of {nodes} nodes needs a /{of_node} of the pod subnet {subnet}, which has {parts}; \
+                 set a larger cluster.network.podSubnet in node.yaml"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Returns true if a control-plane node has not reported its version.
 fn lacks_versions(state: &ClusterState) -> bool {
     state.members().any(|member| member.is_control_plane() && member.feature_level.is_none())
@@ -291,7 +313,7 @@ fn is_claimed(trust: &ClusterTrust, me: NodeId, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use muster_state::MemberReport;
-    use muster_state::fixtures::{TestReplica, id, install, report};
+    use muster_state::fixtures::{TestReplica, enable_kubernetes, id, install, report};
     use muster_types::FeatureLevel;
 
     use super::*;
@@ -319,5 +341,19 @@ mod tests {
         let address = directory[&id(1)].addresses[0].ip();
         let trust = ClusterTrust { credentials: None, directory };
         assert!(is_claimed(&trust, id(2), address) && !is_claimed(&trust, id(1), address));
+    }
+
+    /// The bug: the subnet was agreed for good, and two of three founders never became ready.
+    #[test]
+    fn the_pod_subnet_must_have_room_for_the_control_plane() {
+        for (pods, most) in [("10.244.0.0/24", 1), ("10.244.0.0/22", 4), ("fd00::/64", 1)] {
+            let Command::EnableKubernetes(enable) = enable_kubernetes(pods, 1) else {
+                unreachable!()
+            };
+            let network = enable.parameters.network;
+            check_pod_subnets(&network, most).unwrap();
+            assert!(check_pod_subnets(&network, most + 1).unwrap_err().contains(pods));
+            check_pod_subnets(&ClusterNetwork { has_bridge: false, ..network }, 9).unwrap();
+        }
     }
 }
