@@ -11,6 +11,7 @@ use muster_kubernetes::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile, Kuberne
 use muster_messages::node::JoinKubernetesReply;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::bundle::TrustBundle;
+use muster_pki::inspect;
 use muster_pki::leaf::{
     self, CertificateProfile, KeyPair, LeafCertificate, NODE_LIFETIME, SubjectKey,
 };
@@ -88,6 +89,13 @@ impl NodeKeys {
             self.leaves.insert(file, kept.clone());
             self.keys.insert(file, old.keys.get(file).to_owned());
         }
+    }
+
+    /// Returns true if kubelet's server certificate is valid for this address.
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        let leaf = self.leaves.get(&KeyFile::KubeletServer);
+        let found = leaf.and_then(|(_, leaf)| inspect::describe(leaf.chain.first()?).ok());
+        found.is_some_and(|found| found.alternative_names.contains(&format!("IP:{address}")))
     }
 
     fn add(&mut self, file: KeyFile, issuer: AuthorityKind, leaf: LeafCertificate, key: &KeyPair) {
@@ -350,7 +358,7 @@ mod tests {
             assert!(unit.keys.iter().all(|file| !all.keys.get(*file).is_empty()), "{}", unit.name);
         }
         let (_, leaf) = &all.leaves[&KeyFile::Controller("scheduler-client")];
-        let subject = muster_pki::inspect::describe(&leaf.chain[0]).unwrap().subject;
+        let subject = inspect::describe(&leaf.chain[0]).unwrap().subject;
         assert_eq!(subject, "CN=system:kube-scheduler");
     }
 
@@ -360,7 +368,7 @@ mod tests {
         let state = with_worker(&name, &["192.0.2.7"]);
         let issuer = KubernetesCertificateIssuer::new(&state, &id(7), &[], START.into()).unwrap();
         let reply = issuer.join(&KeyPair::generate().public()).unwrap();
-        let subject = muster_pki::inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
+        let subject = inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
         assert_eq!(subject, format!("O=system:nodes, CN=system:node:{name}"));
     }
 
@@ -379,5 +387,14 @@ mod tests {
             assert_ne!(private(KeyFile::ProxyClient), private(KeyFile::KubeletServer));
             assert_ne!(private(KeyFile::ProxyClient), private(KeyFile::KubeletClient));
         }
+    }
+
+    /// The bug: after a move, kubelet served the certificate of its former address until a rollout restarted it.
+    #[test]
+    fn keys_have_only_the_addresses_of_the_registry() {
+        let (state, key) = (with_worker("worker", &["192.0.2.7"]), KeyPair::generate());
+        let issuer = KubernetesCertificateIssuer::new(&state, &id(7), &[], START.into()).unwrap();
+        let keys = NodeKeys::from_reply(issuer.join(&key.public()).unwrap(), &key).unwrap();
+        assert_eq!([7, 8].map(|last| keys.has_address([192, 0, 2, last].into())), [true, false]);
     }
 }

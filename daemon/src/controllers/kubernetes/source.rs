@@ -105,6 +105,15 @@ impl SpecSource {
                 Role::ControlPlane => self.issue(&names.1).await?,
                 Role::Worker => self.request().await?,
             };
+            // Gossip has a new address before the registry, and kubelet would keep a certificate without it.
+            let is_left_out = is_claimed(&self.node.trust.borrow(), self.me, address)
+                || names.1.contains(&address.to_string())
+                || address_problem(&keys.network, address).is_some();
+            if !is_left_out && !keys.has_address(address) {
+                return Err(format!(
+                    "the cluster has not recorded this node's address {address} yet"
+                ));
+            }
             if let Some(old) = self.keys.borrow().as_ref().filter(|_| names.0 == self.issued_for.0)
             {
                 keys.keep_kubelet_server(old, clock::now());
