@@ -77,6 +77,10 @@ fn distribute(patch: &YamlNode, places: &[Option<&YamlNode>]) -> Vec<Option<Yaml
 fn edit(text: &str, before: &YamlNode, patch: &YamlNode) -> String {
     let mut after = before.clone();
     after.merge(patch);
+    // The parser counts a lone CR as the end of a line, and the editor does not.
+    if text.replace("\r\n", "").contains('\r') {
+        return write::document(&after);
+    }
     let edited = Editor::new(text).apply(before, patch);
     let read = edited.as_ref().and_then(|text| tree::load(text, &mut Problems::default()));
     match edited {

@@ -50,6 +50,7 @@ fn a_document_without_lines_to_keep_is_written_anew() {
     assert_eq!(patched("# none yet\n", "{a: 1, b: null}"), "# none yet\na: 1\n");
     assert_eq!(patched("{a: 1, b: {c: 2}}", "b: {c: 3}"), "a: 1\nb:\n  c: 3\n");
     assert_eq!(patched("a: {b: 1, c: 2}\n", "a: {b: null}"), "a:\n  c: 2\n");
+    assert_eq!(patched("# x\r\r\na: 1\rb: 2\r", "b: 3"), "a: 1\nb: 3\n");
     assert_eq!(patched("a:\n  b: 1", "a: {c: 2}"), "a:\n  b: 1\n  c: 2\n");
 }
 
