@@ -18,7 +18,7 @@ impl OperatorContext {
             self.call_target(caller, call, &request).await?;
         if let Some(clock) = &mut reply.clock {
             let offset = self.status_of(caller, node, caller.node_timeout()).await?.clock_offset_ms;
-            clock.offset_ms = offset - self.cluster_offset(caller).await;
+            clock.offset_ms = offset.saturating_sub(self.cluster_offset(caller).await);
         }
         Ok(reply)
     }

@@ -132,7 +132,7 @@ impl OperatorContext {
             .await?;
         let after = clock::now_millis().as_millis();
         // As in NTP: assumes that the reply was made in the middle of the round trip.
-        status.clock_offset_ms = status.clock_ms - i64::midpoint(before, after);
+        status.clock_offset_ms = status.clock_ms.saturating_sub(i64::midpoint(before, after));
         Ok(status)
     }
 

@@ -58,13 +58,14 @@ impl HealthInputs {
                 config.version < state.config_version().0 || !config.problems.is_empty()
             })
         });
+        let control_plane = nodes().filter(|node| is_control_plane(state, &node.name));
         let other_version = nodes().filter(|node| node.version != VERSION);
         let interval = agreed_config::of_state(state).ok().and_then(|all| all.snapshots().interval);
         let mut checks = vec![
             warning(
                 RAFT_LAG,
                 "logs musterd -n NODE",
-                lagging(nodes().map(|node| (&node.name, node.applied_index))),
+                lagging(control_plane.map(|node| (&node.name, node.applied_index))),
             ),
             warning(
                 "every node has applied the configuration",
@@ -412,5 +413,20 @@ mod tests {
         let silent: Vec<_> =
             checks.iter().filter(|check| !check.warning).map(|check| &check.name).collect();
         assert_eq!(silent, ["no rollout waits for an operator"]);
+    }
+
+    /// The bug: a worker could show every control-plane node as far behind.
+    #[test]
+    fn only_the_control_plane_has_a_log_to_compare() {
+        let state = TestReplica::with_etcd(3).state;
+        let node = |(name, applied_index): (&str, u64)| wire::NodeStatusReply {
+            name: name.to_owned(),
+            applied_index,
+            ..Default::default()
+        };
+        let nodes = [("node-1", 5), ("node-2", 100_005), ("worker", u64::MAX)].map(node).to_vec();
+        let checks = HealthInputs { nodes, ..Default::default() }.warnings(&state, state.now());
+        let check = checks.iter().find(|check| check.name == RAFT_LAG);
+        assert_eq!(check.unwrap().detail, "node-1 is 100000 entries behind");
     }
 }
