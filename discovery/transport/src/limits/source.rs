@@ -6,6 +6,13 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceAddress(IpAddr);
 
+impl SourceAddress {
+    /// One address by itself, for a /64 that many machines share.
+    pub(crate) const fn host(ip: IpAddr) -> Self {
+        Self(ip.to_canonical())
+    }
+}
+
 impl From<SocketAddr> for SourceAddress {
     fn from(address: SocketAddr) -> Self {
         Self(match address.ip().to_canonical() {

@@ -30,11 +30,19 @@ impl IncomingHandshakes {
         self.addresses = addresses;
     }
 
-    /// Returns true if a member has an address in this source.
-    pub(crate) fn is_member_source(&self, source: SourceAddress) -> bool {
-        // A source is a prefix of its addresses, so both have the same order.
-        let source_of = |ip: &IpAddr| SourceAddress::from(SocketAddr::new(*ip, 0));
-        self.addresses.binary_search_by_key(&source, source_of).is_ok()
+    /// Returns the source of a peer that has dialled `local`, and true if a member has an address in it.
+    ///
+    /// A member's address is a source of its own, and so is each one of this node's /64. Otherwise one stranger would use
+    /// up the limits of all machines on its link.
+    pub(crate) fn source(&self, from: IpAddr, local: Option<IpAddr>) -> (SourceAddress, bool) {
+        let network_of = |ip: &IpAddr| SourceAddress::from(SocketAddr::new(*ip, 0));
+        let network = network_of(&from);
+        let is_member = self.addresses.binary_search(&from.to_canonical()).is_ok();
+        if is_member || local.is_some_and(|local| network_of(&local) == network) {
+            return (SourceAddress::host(from), is_member);
+        }
+        // A network is a prefix of its addresses, so both have the same order.
+        (network, self.addresses.binary_search_by_key(&network, network_of).is_ok())
     }
 
     /// Notes the first packet of a handshake.
@@ -97,9 +105,16 @@ mod tests {
         let mut incoming = IncomingHandshakes::default();
         incoming
             .set_directory(&MemberDirectory::from([(NodeId::from_bytes([1; 32]), peer.into())]));
-        let is_member = |text: &str| incoming.is_member_source(SourceAddress::from(address(text)));
+        let is_member = |text: &str| incoming.source(address(text).ip(), None).1;
         assert!(known.into_iter().all(is_member));
         assert!(is_member("192.0.2.7:2") && is_member("[2001:db8::1]:2"));
         assert!(!is_member("192.0.2.2:1") && !is_member("[2001:db8:0:1::9]:1"));
+
+        // The bug: one stranger on an IPv6 link could take the permits of all others.
+        let source = |ip: &str| incoming.source(ip.parse().unwrap(), "2001:db8::1".parse().ok());
+        assert_ne!(source("2001:db8::bad"), source("2001:db8::2"));
+        assert!(source("2001:db8::9").1 && !source("2001:db8::bad").1);
+        assert_ne!(source("2001:db8:0:2::bad"), source("2001:db8:0:2::9"));
+        assert_eq!(source("2001:db8:0:2::bad"), source("2001:db8:0:2::2"));
     }
 }

@@ -241,9 +241,9 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     /// Handles a first packet: accepts it, requests a Retry or rejects it.
     fn on_incoming(&mut self, incoming: quinn::Incoming) {
         let from = incoming.remote_address();
-        let source = SourceAddress::from(from);
         self.incoming_handshakes.record(from.ip(), Instant::now());
-        let is_member_address = self.incoming_handshakes.is_member_source(source);
+        let (source, is_member_address) =
+            self.incoming_handshakes.source(from.ip(), incoming.local_ip());
         let is_validated = incoming.remote_address_validated();
         let request = HandshakeRequest { source, is_member_address, is_validated };
         let permit = match self.handshake_limiter.acquire(request) {
@@ -352,7 +352,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
     /// Starts serving `muster-hello/1`. The session holds its permit until it has proved the token.
     fn start_hello_session(&mut self, handshake: CompletedHandshake, permit: HandshakePermit) {
         let CompletedHandshake { connection, peer, .. } = handshake;
-        let source = SourceAddress::from(connection.remote_address());
+        let source = self.source_of(&connection);
         let is_blocked = self.failed_proofs.is_limited(&source, Instant::now().into_std());
         let (false, Some(exporter)) = (is_blocked, exporter(&connection)) else {
             return CloseCode::Busy.close(&connection);
@@ -382,6 +382,10 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         });
     }
 
+    fn source_of(&self, connection: &quinn::Connection) -> SourceAddress {
+        self.incoming_handshakes.source(connection.remote_address().ip(), connection.local_ip()).0
+    }
+
     /// Handles the outcome of the proof phase.
     fn on_proof_outcome(
         &mut self,
@@ -392,7 +396,7 @@ impl<A: SessionAuthorizer> SessionManager<A> {
         let Some(entry) = self.sessions.get(&id) else { return };
         if let ProofOutcome::Closed { denied } = outcome {
             if *denied {
-                let source = SourceAddress::from(session.connection.remote_address());
+                let source = self.source_of(&session.connection);
                 self.failed_proofs.record(source, Instant::now().into_std());
             }
             self.sessions.remove(&id);
