@@ -95,7 +95,13 @@ impl Rule {
         former: &[SocketAddr],
     ) -> Vec<SocketAddr> {
         if !self.configured.is_empty() {
-            return self.configured.iter().map(|ip| SocketAddr::new(*ip, self.port)).collect();
+            let mut all: Vec<_> =
+                self.configured.iter().map(|ip| SocketAddr::new(*ip, self.port)).collect();
+            // Other nodes reach etcd and Kubernetes at the first one, and those listen on `local`.
+            all.sort_by_key(|of| {
+                found.iter().any(|own| own.address == of.ip() && own.kind == AddressKind::NoCarrier)
+            });
+            return all;
         }
         let is_here = |of: &&SocketAddr| found.iter().any(|own| own.address == of.ip());
         let former = former.iter().filter(|of| of.ip() != local).filter(is_here).copied();
@@ -387,5 +393,15 @@ mod tests {
         found[1].kind = AddressKind::NoCarrier;
         assert_eq!(address_to_keep(&found, other, &[other, former], &routes), other);
         assert_eq!(addresses(&["10.0.0.5", "127.0.0.1"], &found).first.local, former);
+    }
+
+    /// The bug: etcd moved to the second address, and its peers still dialled the first.
+    #[test]
+    fn a_configured_address_without_a_carrier_is_announced_last() {
+        let configured = ["10.0.0.5", "10.0.1.5"];
+        let mut found = machine(&configured);
+        found[0].kind = AddressKind::NoCarrier;
+        let OwnAddresses { local, announced } = addresses(&configured, &found).first;
+        assert_eq!(announced, [(local, 50_000).into(), socket("10.0.0.5:50000")]);
     }
 }
