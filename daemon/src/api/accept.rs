@@ -44,6 +44,28 @@ pub(super) async fn accept<F>(
                 continue;
             }
         };
+        // A socket of IPv6 accepts IPv4 too.
+        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         served.spawn(serve(stream, remote));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the audit log had `::ffff:10.0.0.9` for such an operator.
+    #[tokio::test]
+    async fn a_caller_over_ipv4_has_that_address_on_a_socket_of_ipv6() {
+        let listener = TcpListener::bind("[::ffff:127.0.0.1]:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let caller = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let stop = CancellationToken::new();
+        let serve = |_, remote| {
+            assert_eq!(remote, caller.local_addr().unwrap());
+            stop.cancel();
+            async {}
+        };
+        accept(listener, serve, stop.clone()).await;
     }
 }
