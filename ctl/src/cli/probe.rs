@@ -86,21 +86,29 @@ struct Target {
 /// Parses `HOST` or `HOST:PORT`; an IPv6 address with a port is in brackets.
 fn target(text: &str) -> Result<Target, String> {
     let whole = |host: &str| Ok(Target { host: host.to_owned(), port: None });
-    if text.parse::<IpAddr>().is_ok() {
-        return whole(text);
+    if unbracketed(text).parse::<IpAddr>().is_ok() {
+        return whole(unbracketed(text));
     }
     let Some((host, port)) = text.rsplit_once(':') else { return whole(text) };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let bare = unbracketed(host);
     match parse_digits(port).filter(|port| *port != 0) {
         Some(port) if !bare.is_empty() => Ok(Target { host: bare.to_owned(), port: Some(port) }),
         _ => Err(format!("{text:?} is not HOST:PORT, such as 10.0.0.12:2379 or [fd00::1]:2379")),
     }
 }
 
+fn unbracketed(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
+
 /// Errors of `ping` and `probe`.
 #[derive(Debug, thiserror::Error)]
 enum ProbeError {
-    #[error("{host} has no port to probe\ntry: {host}:PORT, --mtu or --dns")]
+    #[error("{host} has no port to probe\ntry: {}:PORT, --mtu or --dns", bracketed(host))]
     NoPort { host: String },
     #[error("the probe of {host} failed on {}", nodes.join(", "))]
     NoAnswer { host: String, nodes: Vec<String> },
@@ -221,11 +229,14 @@ mod tests {
         for (text, host, port) in [
             ("10.0.0.1:80", "10.0.0.1", Some(80)),
             ("fd00::1", "fd00::1", None),
+            ("[fd00::1]", "fd00::1", None),
             ("[fd00::1]:80", "fd00::1", Some(80)),
             ("registry.example", "registry.example", None),
         ] {
             assert_eq!(parsed(text), Ok((host.to_owned(), port)), "{text}");
         }
+        let advice = ProbeError::NoPort { host: "fd00::1".to_owned() }.to_string();
+        assert!(advice.contains("try: [fd00::1]:PORT"), "{advice}");
         for wrong in ["x:0", "x:", ":80", "x:99999"] {
             assert!(parsed(wrong).unwrap_err().contains("is not HOST:PORT"), "{wrong}");
         }
