@@ -109,8 +109,16 @@ fn check_etcd(
     if state.is_removed(&remove.node) {
         return Ok(None);
     }
-    let etcd = EtcdQuorum::without(&remove.node, state, |node| evidence.etcd_answers(node));
+    let mut etcd = EtcdQuorum::without(&remove.node, state, |node| evidence.etcd_answers(node));
     let has_data = || state.etcd().voters().all().any(|voter| voter == (remove.node, true));
+    // The member of a silent node is not removed first, so it still counts.
+    if etcd == EtcdQuorum::Holds
+        && !evidence.answers(&remove.node)
+        && has_data()
+        && !state.etcd().observed_voters(|node| *node != remove.node).has_quorum()
+    {
+        etcd = EtcdQuorum::NeedsVote;
+    }
     let ends_etcd = etcd == EtcdQuorum::Ends && evidence.answers(&remove.node) && has_data();
     match etcd.refusal(state, name) {
         Some(refusal) if !remove.force || ends_etcd => Err(refusal),

@@ -16,6 +16,8 @@ pub(super) enum EtcdQuorum {
     Stops { remaining: Voters<NodeId>, silent: Vec<NodeId>, works: bool },
     /// Too few members with data remain: never a majority again.
     Ends,
+    /// The others would be a majority, but etcd cannot remove the silent node's member without its vote.
+    NeedsVote,
 }
 
 impl EtcdQuorum {
@@ -48,6 +50,10 @@ impl EtcdQuorum {
                 let advice = if *works { OR_REMOVE } else { "" };
                 Some(no_majority(state, name.as_str(), "etcd", (remaining, silent), advice))
             }
+            Self::NeedsVote => Some(at_risk(format!(
+                "etcd has no majority without {name}, so it cannot remove that member; start {name} \
+                 again, or if it is lost, see `musterctl recover`"
+            ))),
             Self::Ends => Some(at_risk(format!(
                 "without {name}, etcd could never have a majority again; wait until `musterctl \
                  etcd members` shows the other control-plane nodes as voters, then try again"
@@ -66,6 +72,9 @@ impl EtcdQuorum {
                      it needs `musterctl recover` or a snapshot",
                     silent.join(", ")
                 ))
+            }
+            Self::NeedsVote => {
+                Some("etcd will have no majority until `musterctl recover`".to_owned())
             }
             Self::Ends => Some(
                 "etcd will never have a majority again: its data is lost except for snapshots"

@@ -137,7 +137,12 @@ fn effect_on_etcd(world: &World, number: u8) -> Effect {
     let left: Vec<_> = voters.iter().filter(|(other, _)| *other != number).collect();
     let with_data: Vec<_> = left.iter().filter(|(_, etcd)| **etcd != Etcd::Lost).collect();
     let answering = with_data.iter().filter(|(other, _)| world.etcd_answers(*other)).count();
+    // Without its own vote, the member of a silent node stays in etcd.
+    let stays = matches!(leaving, Etcd::Founding | Etcd::Voter)
+        && !world.evidence.answers(&id(number))
+        && 2 * with_data.len() <= voters.len();
     match () {
+        () if stays => Effect::Ends,
         () if !has_vote(leaving) || 2 * answering > left.len() => Effect::None,
         () if 2 * with_data.len() > voters.len() => Effect::Stops,
         () => Effect::Ends,
@@ -362,6 +367,15 @@ fn the_only_copy_of_etcds_data_stays_even_by_force_while_its_node_answers() {
     }
     world.silence(&[id(2)].into());
     assert!(world.decide(2, true).unwrap().loss.unwrap().contains("lost except for snapshots"));
+}
+
+/// The bug: no loss was stated. etcd stayed at one of two voters, although the node's start would have healed it.
+#[test]
+fn a_silent_voter_of_two_in_etcd_is_removed_only_by_force() {
+    let mut world = World::new(&[Etcd::Voter, Etcd::Voter, Etcd::Learner]);
+    world.silence(&[id(2)].into());
+    assert!(world.refused(2, false).message.contains("start node-2 again"));
+    assert!(world.decide(2, true).unwrap().loss.unwrap().contains("musterctl recover"));
 }
 
 /// The order of the checks: a caller without the role learns nothing about the cluster.
