@@ -2,7 +2,7 @@
 //! go, in what order, at what cost, or why not.
 //!
 //! It checks, in this order: the author's role; the node is or was a member; another control-plane
-//! node remains; no other one holds the disruption slot;
+//! node remains; no other one holds the disruption slot; its reset, if any, runs;
 //! a majority of Raft's remaining voters answers; a majority of etcd's does. Only the
 //! last check can be forced, and not if that would end an etcd that could go on.
 //!
@@ -18,6 +18,7 @@ use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 
 use super::command::RemoveMember;
+use super::rollout::RolloutPhase;
 use super::{
     ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, PowerAction,
     QuorumEvidence, RefusalKind,
@@ -61,6 +62,9 @@ pub fn decide_removal(
     remove: &RemoveMember,
 ) -> Result<RemovalPlan, CommandRefusal> {
     let (node, name) = (remove.node, state.check_membership(remove)?);
+    if remove.by == AuditActor::Cluster && state.power_action_of(&node).is_some() {
+        state.check_reset_runs(&node)?;
+    }
     check_raft_voters(state, evidence, &node)?;
     let loss = check_etcd(state, evidence, remove, &name)?;
     let plan = state.etcd().node(&node).filter(|_| evidence.answers(&node));
@@ -131,6 +135,17 @@ impl ClusterState {
     pub fn find_for_removal(&self, text: &str) -> Result<NodeId, CommandRefusal> {
         let removed = text.parse().ok().filter(|id| self.is_removed(id));
         removed.map_or_else(|| self.find(text).map(|member| member.id), Ok)
+    }
+
+    /// Refuses to remove a node for a reset that an operator has paused or aborted since the decision.
+    pub fn check_reset_runs(&self, node: &NodeId) -> Result<(), CommandRefusal> {
+        let runs = self.rollout().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
+        if runs && self.power_action_of(node).is_some() {
+            return Ok(());
+        }
+        let name = self.name_or_id(node);
+        let message = format!("no reset of {name} runs; see `musterctl rollout status`");
+        Err(CommandRefusal::new(RefusalKind::NotNow, message))
     }
 
     pub(super) fn remove(

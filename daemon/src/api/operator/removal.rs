@@ -8,8 +8,8 @@ use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
 use muster_state::command::RemoveMember;
 use muster_state::{
-    AuditAction, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep, decide_removal,
-    failure_tolerance,
+    AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep,
+    decide_removal, failure_tolerance,
 };
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
@@ -77,6 +77,10 @@ impl OperatorContext {
         plan: RemovalPlan,
     ) -> Result<NodeName, Status> {
         for step in plan.steps {
+            // The evidence, and each step, can take seconds. The leader does not notice a forced abort.
+            if remove.by == AuditActor::Cluster {
+                self.current().await?.check_reset_runs(&remove.node).map_err(refusal_status)?;
+            }
             match step {
                 RemovalStep::RemoveEtcdMember { member_id } => {
                     self.remove_etcd_member(state, remove.node, member_id, remove.force).await?;

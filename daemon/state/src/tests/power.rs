@@ -145,3 +145,19 @@ fn an_aborted_reset_frees_the_slot_and_an_operators_removal_deletes_nothing() {
     ));
     assert_eq!(remove(&mut replica, 4, by(ADMIN)), None);
 }
+
+/// The bug: the abort succeeded while the leader collected evidence, and the node deleted its data.
+#[test]
+fn a_pause_or_an_abort_ends_a_removal_that_is_decided_already() {
+    for action in [RolloutAction::Pause, RolloutAction::Abort { force: false }] {
+        let mut replica = cluster();
+        replica.done(start(RESET, &[4], ADMIN));
+        replica.done(grant(&replica, 4));
+        let remove = RemoveMember { node: id(4), by: AuditActor::Cluster, force: false };
+        let decide = |state| crate::decide_removal(state, &observed().evidence, &remove);
+        let before = replica.state.clone();
+        control(&mut replica, action);
+        decide(&before).unwrap();
+        assert_eq!(decide(&replica.state).unwrap_err().kind, RefusalKind::NotNow);
+    }
+}
