@@ -11,7 +11,8 @@ mod watch;
 
 use clap::{Args, Subcommand};
 use muster_messages::operator::control_rollout_request::Action;
-use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest};
+use muster_messages::operator::rollout::Stage;
+use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest, Rollout};
 
 use self::view::{RolloutListView, RolloutView};
 use self::watch::{Goal, follow, list_rollouts};
@@ -102,14 +103,40 @@ impl RolloutCommand {
         // With its id, the request can be repeated: it never means a later rollout.
         let before = list_rollouts(api).await?;
         let id = before.rollouts.last().map_or(0, |rollout| rollout.id);
+        let idempotency = idempotency(action, before.rollouts.last());
         let request = ControlRolloutRequest { id, action: action.into(), node, force };
         let what = "control the rollout";
         let ControlRolloutReply { rollout } = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
+            .call(idempotency, what, request, async |client, request| {
                 client.control_rollout(request).await
             })
             .await?;
         let now = rollout.as_ref().map_or(0, view::last_change).max(before.now_ms);
         Ok(out.show(&RolloutView::new(rollout, Vec::new(), now))?)
+    }
+}
+
+/// In an upgrade of Kubernetes, a resume can lead straight to the pause for an old API server. A repetition would
+/// confirm that one unseen.
+fn idempotency(action: Action, rollout: Option<&Rollout>) -> CallIdempotency {
+    if action == Action::Resume && rollout.is_some_and(|one| one.stage() != Stage::Unspecified) {
+        CallIdempotency::NonIdempotent
+    } else {
+        CallIdempotency::Idempotent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resume_of_an_upgrade_in_stages_is_not_repeated() {
+        let of = |stage: Stage| {
+            let rollout = Rollout { stage: stage.into(), ..Rollout::default() };
+            idempotency(Action::Resume, Some(&rollout))
+        };
+        assert_eq!(of(Stage::ApiServers), CallIdempotency::NonIdempotent);
+        assert_eq!(of(Stage::Unspecified), CallIdempotency::Idempotent);
     }
 }
