@@ -38,6 +38,23 @@ const MAX_COPY_AGE: Duration = Duration::from_mins(1);
 /// Time limit for a node to report the digest of its state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The rollout in which a safeguard fails, and the time of its first failure.
+#[derive(Debug, Default)]
+struct Failures(Option<(LogIndex, Instant)>);
+
+impl Failures {
+    /// Returns the reason of a failure once it has lasted for long enough.
+    fn give_up<'a>(&mut self, rollout: LogIndex, why: &'a str) -> Option<&'a str> {
+        self.0.take_if(|(earlier, _)| *earlier != rollout);
+        if self.0.get_or_insert_with(|| (rollout, Instant::now())).1.elapsed() < RETRY_TIMEOUT {
+            debug!(why, "a safeguard has failed; retrying");
+            return None;
+        }
+        self.0 = None;
+        Some(why)
+    }
+}
+
 /// The safeguards of one leader.
 #[derive(Debug)]
 pub(super) struct Safeguards {
@@ -47,8 +64,8 @@ pub(super) struct Safeguards {
     etcd: EtcdClients,
     /// The rollout before which this node has copied etcd's data, and the time of the copy.
     copied_for: Option<(LogIndex, Instant)>,
-    /// Time since when the copy or the re-encryption fails.
-    fails_since: Option<Instant>,
+    /// Of the copy, or of the re-encryption.
+    failures: Failures,
     /// Nodes that a check has refused after their disruption, with the time of the grant.
     refused: BTreeSet<(NodeId, UnixMillis)>,
 }
@@ -61,7 +78,7 @@ impl Safeguards {
             status: node.status.status.clone(),
             etcd: EtcdClients::default(),
             copied_for: None,
-            fails_since: None,
+            failures: Failures::default(),
             refused: BTreeSet::new(),
         }
     }
@@ -113,7 +130,7 @@ impl Safeguards {
                     }
                     Err(error) => Err(format!(
                         "etcd's data cannot be saved before {name} is disrupted: {}",
-                        self.give_up(&chain(&error))?
+                        self.failures.give_up(rollout.id, &chain(&error))?
                     )),
                 }
             }
@@ -144,7 +161,10 @@ impl Safeguards {
             }
             RolloutStep::Reencrypt => match self.reencrypt().await {
                 Ok(()) => Ok(()),
-                Err(why) => Err(format!("Secrets still need the old key: {}", self.give_up(&why)?)),
+                Err(why) => Err(format!(
+                    "Secrets still need the old key: {}",
+                    self.failures.give_up(rollout.id, &why)?
+                )),
             },
             RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } => Ok(()),
         };
@@ -158,7 +178,7 @@ impl Safeguards {
             secrets::reencrypt(&mut KubernetesApiClient::local(&specs, KeyFile::AdminClient))
                 .await?;
         info!(secrets, "all Secrets are encrypted with the new key");
-        self.fails_since = None;
+        self.failures = Failures::default();
         Ok(())
     }
 
@@ -173,16 +193,6 @@ impl Safeguards {
         let mut states = self.group.watch_state();
         let reported = states.wait_for(|state| state.agrees_with(&node).is_some());
         timeout(DIGEST_TIMEOUT, reported).await.ok()?.ok()?.agrees_with(&node)
-    }
-
-    /// Returns the reason of a failure once it has lasted for long enough.
-    fn give_up<'a>(&mut self, why: &'a str) -> Option<&'a str> {
-        if self.fails_since.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT {
-            debug!(why, "a safeguard has failed; retrying");
-            return None;
-        }
-        self.fails_since = None;
-        Some(why)
     }
 
     /// Copies etcd's data to this node's disk, before a rollout disrupts its first control-plane node.
@@ -209,7 +219,23 @@ impl Safeguards {
         let path = self.paths.state_dir.join(COPY);
         let copy = etcd_snapshot::save(&member, &path, ROLLOUT_RESERVE).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
-        (self.copied_for, self.fails_since) = (Some((rollout.id, Instant::now())), None);
+        self.copied_for = Some((rollout.id, Instant::now()));
+        self.failures = Failures::default();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: after a failure in an aborted rollout, the first one of the next paused it.
+    #[tokio::test(start_paused = true)]
+    async fn each_rollout_has_its_own_time_for_retries() {
+        let mut failures = Failures::default();
+        for (rollout, gives_up) in [(1, false), (2, false), (2, true), (2, false)] {
+            assert_eq!(failures.give_up(LogIndex(rollout), "").is_some(), gives_up);
+            tokio::time::advance(RETRY_TIMEOUT).await;
+        }
     }
 }
