@@ -32,6 +32,8 @@ pub struct SnapshotFiles {
     pub saved: Vec<SavedSnapshot>,
     /// Time of the newest snapshot that was uploaded. It may be deleted by now.
     pub last_upload: Option<UnixMillis>,
+    /// The reason why an old file is still there.
+    pub problem: Option<String>,
 }
 
 impl SavedSnapshot {
@@ -56,7 +58,13 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
         }
         entries => entries?,
     };
-    let (mut saved, mut markers) = (Vec::new(), Vec::new());
+    let (mut saved, mut markers, mut problem) = (Vec::new(), Vec::new(), None);
+    // One file that stays must not end the schedule.
+    let mut delete = |path: &Path| {
+        if let Err(error) = fs::remove_file(path) {
+            problem = Some(format!("cannot delete {}: {error}", path.display()));
+        }
+    };
     for entry in entries {
         let entry = entry?;
         let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
@@ -67,7 +75,7 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
         } else if let Some(upload) = parse_name(&name, ".uploaded") {
             markers.push((upload, path));
         } else if name.strip_prefix('.').and_then(|name| parse_name(name, ".db.new")).is_some() {
-            fs::remove_file(path)?;
+            delete(&path);
         }
     }
     saved.sort();
@@ -78,13 +86,13 @@ pub fn prune(directory: &Path, keep: usize) -> io::Result<SnapshotFiles> {
         synced?;
     }
     for old in saved.drain(..saved.len().saturating_sub(keep)) {
-        fs::remove_file(old.path)?;
+        delete(&old.path);
     }
     let last_upload = markers.pop().map(|((_, time), _)| time);
     for (_, marker) in markers.iter().filter(|(_, marker)| !marker.with_extension("db").exists()) {
-        fs::remove_file(marker)?;
+        delete(marker);
     }
-    Ok(SnapshotFiles { saved, last_upload })
+    Ok(SnapshotFiles { saved, last_upload, problem })
 }
 
 /// Returns the path of the snapshot after `last`.
@@ -117,7 +125,7 @@ mod tests {
         assert!(next.ends_with("000010-20231114T221320Z.db"), "{next:?}");
         fs::write(muster_files::temporary_path(&next), "").unwrap();
         fs::write(&next, "").unwrap();
-        let SnapshotFiles { saved, last_upload } = prune(directory, 1).unwrap();
+        let SnapshotFiles { saved, last_upload, .. } = prune(directory, 1).unwrap();
         let found: Vec<_> = saved.iter().map(|one| (one.time, one.is_uploaded)).collect();
         assert_eq!((found, last_upload), (vec![(now, false)], Some(first.saved[0].time)));
         assert_eq!(fs::read_dir(directory).unwrap().count(), 3);
@@ -129,5 +137,19 @@ mod tests {
         let directory = Path::new("/proc/sys");
         assert!(muster_files::sync_directory(directory).is_err(), "procfs has no fsync");
         assert_eq!(prune(directory, 1).unwrap(), SnapshotFiles::default());
+    }
+
+    /// The bug: the node saved no further snapshot.
+    #[test]
+    fn a_snapshot_that_cannot_be_deleted_is_reported_and_stops_no_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |number| directory.path().join(format!("{number}-20231114T000000Z.db"));
+        fs::create_dir(path(1)).unwrap();
+        for number in [2, 3] {
+            fs::write(path(number), "").unwrap();
+        }
+        let SnapshotFiles { saved, problem, .. } = prune(directory.path(), 1).unwrap();
+        assert!(problem.unwrap().contains("/1-2023") && !path(2).exists());
+        assert_eq!(saved[0].path, path(3));
     }
 }

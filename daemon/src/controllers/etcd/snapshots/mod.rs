@@ -151,6 +151,7 @@ impl SnapshotController {
             }
             self.start_upload();
             let problem = self.saving.problem().or_else(|| self.uploading.problem());
+            let problem = problem.or_else(|| self.files.problem.clone());
             self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         }
     }
