@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select_ok;
 use muster_messages::node::{ConfigFallback, FetchConfigReply, FetchConfigRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_state::view;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
-use muster_types::ConfigVersion;
 use muster_types::limits::MAX_MESSAGE;
+use muster_types::{ConfigVersion, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -81,7 +82,7 @@ impl WorkerConfigSource {
                 (last, trial_end) = (wanted, None);
                 self.current.send_replace(Some(Arc::new(first)));
             } else if is_due {
-                match stop.run_until_cancelled(self.fetch(next_peer)).await {
+                match stop.run_until_cancelled(self.fetch(next_peer, is_over)).await {
                     None => return,
                     Some(Ok(reply)) => {
                         // A peer may be behind the view, or ahead of it.
@@ -114,15 +115,30 @@ impl WorkerConfigSource {
         }
     }
 
-    async fn fetch(&self, next_peer: usize) -> Result<FetchConfigReply, Status> {
+    async fn fetch(&self, next_peer: usize, is_over: bool) -> Result<FetchConfigReply, Status> {
         let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
-        let peer = peers.get(next_peer % peers.len().max(1));
-        let peer = peer.ok_or_else(|| Status::unavailable("no control-plane node is known"))?;
+        let asked = peers_to_ask(&peers, next_peer, is_over);
+        if asked.is_empty() {
+            return Err(Status::unavailable("no control-plane node is known"));
+        }
+        let calls = asked.iter().map(|peer| Box::pin(self.fetch_from(*peer)));
+        Ok(select_ok(calls).await?.0)
+    }
+
+    async fn fetch_from(&self, peer: NodeId) -> Result<FetchConfigReply, Status> {
         let mut client =
-            NodeClient::new(self.endpoint.channel(*peer)).max_decoding_message_size(MAX_MESSAGE);
+            NodeClient::new(self.endpoint.channel(peer)).max_decoding_message_size(MAX_MESSAGE);
         let fetched = timeout(FETCH_TIMEOUT, client.fetch_config(FetchConfigRequest {})).await;
         let reply = fetched.map_err(|_| Status::deadline_exceeded("no answer in time"))??;
         Ok(reply.into_inner())
+    }
+}
+
+/// Returns the next peer. After the end of a trial it returns all: a failure then reverts a version that may be confirmed.
+fn peers_to_ask<T>(peers: &[T], next: usize, is_trial_over: bool) -> &[T] {
+    match next.checked_rem(peers.len()) {
+        Some(next) if !is_trial_over => &peers[next..=next],
+        _ => peers,
     }
 }
 
@@ -157,5 +173,12 @@ mod tests {
             Some((1, 0))
         );
         assert!(first_version((1, true)).is_none() && first_version((2, false)).is_none());
+    }
+
+    /// The bug: a worker that asked the node that was off reverted a confirmed version for some seconds.
+    #[test]
+    fn every_peer_is_asked_before_a_trial_is_reverted() {
+        assert_eq!(peers_to_ask(&[1, 2, 3], 4, false), [2]);
+        assert_eq!(peers_to_ask(&[1, 2, 3], 4, true), [1, 2, 3]);
     }
 }
