@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::failure::CommandFailure;
 use super::follow::{Source, read_entries};
 use super::parse::{self, TailLines};
-use crate::client::ApiClient;
+use crate::client::{ApiClient, CallError};
 use crate::clock::{now, rfc3339};
 use crate::output::{Printer, Render, or_dash, table};
 
@@ -44,7 +44,14 @@ impl Events {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let nodes = api.selected_nodes("read the events").await?;
+        // A name that no member has is that of a removed node, if an event has it.
+        let (nodes, mut unknown) =
+            match (api.selected_nodes("read the events").await, api.only_name()) {
+                (Err(error @ CallError::NoSuchNode { .. }), Some(name)) => {
+                    (Some(vec![name]), Some(error))
+                }
+                (nodes, _) => (nodes?, None),
+            };
         let selects = |event: &AuditEntry| {
             let mut words = event.actor.split(' ').chain(event.subject.split(' '));
             nodes
@@ -54,6 +61,7 @@ impl Events {
         let (mut cursor, mut events) = (self.after.unwrap_or(0), Vec::new());
         read_entries(api, Source::PastEvents, cursor, |event| {
             cursor = event.index;
+            unknown.take_if(|_| selects(&event));
             let age = UnixMillis::from(now())
                 .saturating_duration_since(UnixMillis::from_millis(event.time_ms));
             if selects(&event) && self.since.is_none_or(|since| age <= since) {
@@ -62,6 +70,7 @@ impl Events {
             Ok(())
         })
         .await?;
+        unknown.map_or(Ok(()), Err)?;
         if let Some(tail) =
             TailLines::lines(self.tail, self.since, self.after.map_or(DEFAULT_TAIL, |_| u32::MAX))
         {

@@ -117,6 +117,12 @@ impl ApiClient {
         matches!(self.selectors.as_slice(), [NodeArgument::Node(_) | NodeArgument::Address(_)])
     }
 
+    /// Returns `--node` if it is one name or id.
+    pub(crate) fn only_name(&self) -> Option<String> {
+        let [NodeArgument::Node(name)] = self.selectors.as_slice() else { return None };
+        Some(name.clone())
+    }
+
     /// Like [`Self::on_each_node`], for calls whose replies stay open: all at a time.
     pub(crate) async fn open_on_each_node<T>(
         &mut self,

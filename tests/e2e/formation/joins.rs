@@ -106,6 +106,9 @@ fn a_control_plane_of_three_becomes_one_of_two_and_of_one_and_the_last_stays() {
             cluster.until_members("one voter less", |m| voters(m) == left)?;
             cluster.until_healthy()?;
         }
+        let events = cluster.run("events -n cp-3")?.success()?;
+        ensure!(events.contains("cp-3"), "{events}");
+        cluster.run("events -n cp-9")?.failure(1)?;
         let last = cluster.ctl(&["node", "remove", "cp-1", "--force", "--yes"])?.failure(1)?;
         ensure!(last.contains("cp-1 is the last control-plane node"), "{last}");
         cluster.until_healthy()?;
