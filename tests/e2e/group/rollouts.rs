@@ -235,6 +235,13 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
         cluster.ctl(&["rollout", "abort"])?.success()?;
         cluster.ctl(&["rollout", "abort"])?.success().context("a repetition")?;
 
+        // The bug: the leader went on with the state from before the abort until the check ended.
+        cluster.write_hook("checks/slow", "touch begun; sleep 50; touch ended")?;
+        let check = |file| cluster.config.with_file_name("checks").join(file).exists();
+        cluster.ctl(&[&restart[..], &["--check", "exec:slow"]].concat())?.success()?;
+        eventually("the check", || check("begun").then_some(()).context("it has not begun"))?;
+        cluster.ctl(&["rollout", "abort"])?.success()?;
+
         let is_ready = monitor(&cluster.operator)?;
         let url = format!("http://{}:8000/ready", cluster.operator.address());
         let checked = [&restart[..], &["--watch", "--check", &url]].concat();
@@ -242,6 +249,7 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
         ensure!(paused.contains("before cp-1 is disrupted"), "{paused}");
         ensure!(paused.contains("503 Service Unavailable: 12 % of errors"), "{paused}");
         ensure!(starts(&cluster, "cp-1")? == 1, "it was restarted");
+        ensure!(!check("ended"), "the check of the aborted rollout has run to its end");
         eventually("status to show the pause", || {
             let status = cluster.run("status")?;
             ensure!(status.err.contains("is paused"), "{status:?}");

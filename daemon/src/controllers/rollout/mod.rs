@@ -194,8 +194,12 @@ async fn commit(
                 confirmed = &mut confirmation => break confirmed,
                 // A node that is not ready for a moment must not go unnoticed.
                 () = sleep(INTERVAL) => {
-                    let asked = relevant(state, rollout, &operators.liveness());
-                    observer.observe(state, Some(rollout), asked).await?;
+                    // The observation sends orders, and an operator may have aborted the rollout since the plan.
+                    let state = group.state();
+                    let current = state.rollout().filter(|current| current.id == rollout.id);
+                    let Some(current) = current else { return Ok(false) };
+                    let asked = relevant(&state, current, &operators.liveness());
+                    observer.observe(&state, Some(current), asked).await?;
                 }
             }
         }
