@@ -167,13 +167,17 @@ async fn request_slot(
             None if is_held => closed_gate(group, own, node).await?,
             reason => reason,
         };
-        return Ok(RequestSlotReply {
-            is_held: reason.is_none(),
-            reason: reason.unwrap_or_default(),
-        });
+        return Ok(verdict(&group.state(), &node, reason));
     }
     let reason = "the cluster needs this node now; see `musterctl rollout status`".to_owned();
     Ok(RequestSlotReply { is_held: false, reason })
+}
+
+/// Lets the node go down unless there is an obstacle. An abort may have taken the slot during the drain.
+fn verdict(state: &ClusterState, node: &NodeId, obstacle: Option<String>) -> RequestSlotReply {
+    let lost = || "the rollout of this node has ended; see `musterctl rollout list`".to_owned();
+    let reason = obstacle.or_else(|| (!holds_slot(state, node)).then(lost));
+    RequestSlotReply { is_held: reason.is_none(), reason: reason.unwrap_or_default() }
 }
 
 /// Returns the reason why a control-plane node must not go down now. Its updater may ask long after the grant.
@@ -212,5 +216,18 @@ async fn undrained(
         None => {
             Err(Status::unavailable("this node runs no Kubernetes, so it cannot drain another"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: without the slot, the second gate counted as open, and the updater rebooted.
+    #[test]
+    fn an_updater_that_has_lost_the_slot_may_not_reboot() {
+        let state = muster_state::fixtures::TestReplica::with_etcd(3).state;
+        let reply = verdict(&state, &muster_state::fixtures::id(1), None);
+        assert!(!reply.is_held && reply.reason.contains("has ended"), "{reply:?}");
     }
 }
