@@ -84,7 +84,9 @@ impl RolloutCommand {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let (action, node, force) = match self {
-            Self::Status(Status { watch: true }) => return follow(Goal::AllNodes, api, out).await,
+            Self::Status(Status { watch: true }) => {
+                return follow(None, Goal::AllNodes, api, out).await;
+            }
             Self::Status(Status { watch: false }) => {
                 let mut reply = list_rollouts(api).await?;
                 let last = reply.rollouts.pop();

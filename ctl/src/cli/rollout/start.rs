@@ -165,7 +165,8 @@ impl Start {
             print_notice(&format!("warning: {warning}"));
         }
         if self.watch && !self.dry_run {
-            return follow(self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries), api, out).await;
+            let goal = self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries);
+            return follow(rollout, goal, api, out).await;
         }
         let now = rollout.as_ref().map_or(0, last_change);
         let nodes = rollout.as_ref().map(|rollout| rollout.nodes.clone()).unwrap_or_default();

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use muster_messages::operator::disruption::Kind;
 use muster_messages::operator::rollout::{Phase, Progress};
-use muster_messages::operator::{ListRolloutsReply, ListRolloutsRequest, Rollout};
+use muster_messages::operator::{Disruption, ListRolloutsReply, ListRolloutsRequest, Rollout};
 use tokio::time::{Instant, sleep};
 
 use super::changes::RolloutChangeFilter;
@@ -39,6 +40,8 @@ pub(super) enum RolloutError {
     Paused { reason: String },
     #[error("the rollout has ended without {}", .nodes.join(", "))]
     Incomplete { nodes: Vec<String> },
+    #[error("the cluster no longer has rollout {id}\ntry: musterctl audit")]
+    Unlisted { id: u64 },
 }
 
 impl CommandError for RolloutError {
@@ -55,15 +58,16 @@ pub(super) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsRep
     .await
 }
 
-/// Shows the last rollout until it is over or paused. No node may answer for a while: during an election,
-/// or while the only one restarts.
+/// Shows the rollout that was `started`, or else the last one, until it is over or paused. No node may answer for a
+/// while: during an election, or while the only one restarts.
 pub(super) async fn follow(
+    started: Option<Rollout>,
     goal: Goal,
     api: &mut ApiClient,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
     let (mut failing_since, mut silent_looks) = (None, 0);
-    let mut filter = RolloutChangeFilter::default();
+    let (mut filter, mut first) = (RolloutChangeFilter::default(), started.clone());
     loop {
         let reply = match list_rollouts(api).await {
             Err(error)
@@ -80,9 +84,17 @@ pub(super) async fn follow(
             }
             reply => reply?,
         };
-        let ListRolloutsReply { mut rollouts, waiting_for, now_ms, switched_off } = reply;
+        let ListRolloutsReply { rollouts, mut waiting_for, now_ms, switched_off } = reply;
         failing_since = None;
-        let last = rollouts.pop();
+        first = first.or_else(|| rollouts.last().cloned());
+        let last = first.as_ref().and_then(|first| find(&rollouts, first)).cloned();
+        // The cluster keeps no restart of a kubelet, but no command starts one.
+        if let (None, Some(started)) = (&last, &started) {
+            return Err(RolloutError::Unlisted { id: started.id }.into());
+        }
+        if last.as_ref() != rollouts.last() {
+            waiting_for.clear();
+        }
         let is_off = last.as_ref().is_some_and(|rollout| is_switched_off(rollout, &switched_off));
         silent_looks = if is_off { silent_looks + 1 } else { 0 };
         let watched = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS);
@@ -99,6 +111,15 @@ pub(super) async fn follow(
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Finds a rollout again. Each phase of a rotation has an id of its own.
+fn find<'a>(rollouts: &'a [Rollout], first: &Rollout) -> Option<&'a Rollout> {
+    let rotates = |rollout: &Rollout| {
+        matches!(rollout.disruption, Some(Disruption { kind: Some(Kind::Rotate(_)) }))
+    };
+    let is_later_phase = |one: &Rollout| rotates(first) && rotates(one) && one.id > first.id;
+    rollouts.iter().rfind(|one| one.id == first.id || is_later_phase(one))
 }
 
 /// Returns true if a shutdown waits only for a person who switches its machines on.
@@ -161,5 +182,18 @@ mod tests {
         assert!(result(true, Goal::Canaries).is_ok());
         assert!(result(false, Goal::Canaries).is_err());
         assert!(result(true, Goal::AllNodes).is_err());
+    }
+
+    /// The bug: an aborted `upgrade --watch` ended with 0 once an updater's reboot had followed it.
+    #[test]
+    fn a_later_rollout_is_followed_only_as_the_next_phase_of_a_rotation() {
+        let all = |kind: Option<Kind>| {
+            let disruption = Some(Disruption { kind });
+            [5, 9].map(|id| Rollout { id, disruption: disruption.clone(), ..Rollout::default() })
+        };
+        let rotation = Kind::Rotate(muster_messages::operator::disruption::Rotate::default());
+        for (rollouts, id) in [(all(None), 5), (all(Some(rotation)), 9)] {
+            assert_eq!(find(&rollouts, &rollouts[0]).unwrap().id, id);
+        }
     }
 }
