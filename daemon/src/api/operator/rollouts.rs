@@ -299,6 +299,10 @@ fn parse_control(
                 "no rollout is in progress; see `musterctl rollout list`",
             )
         })?,
+        // A rotation may have begun its next phase since the operator has looked.
+        id if matches!(request.action(), Action::Pause | Action::Abort) => {
+            state.current_phase(LogIndex(id))
+        }
         id => LogIndex(id),
     };
     let action = match request.action() {

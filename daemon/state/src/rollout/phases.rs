@@ -46,6 +46,11 @@ impl ClusterState {
         })
     }
 
+    /// Returns the id of the current phase if this is that of an earlier one; otherwise the same id.
+    pub fn current_phase(&self, id: LogIndex) -> LogIndex {
+        self.rollout().filter(|_| self.has_next_phase(id)).map_or(id, |current| current.id)
+    }
+
     /// Starts the next phase after a finished rollout of a rotation. It has another id, so that no late step of the
     /// last phase counts for it.
     pub(super) fn continue_rotation(&mut self, at: ApplyContext, finished: &Rollout) {

@@ -57,6 +57,16 @@ fn restart_all(replica: &mut TestReplica) {
     }
 }
 
+/// The bug: a pause or an abort was answered with "is over", and the rotation went on.
+#[test]
+fn the_id_of_an_earlier_phase_leads_to_the_current_one() {
+    let mut replica = rotating(false);
+    let first = last(&replica).id;
+    restart_all(&mut replica);
+    assert_ne!(last(&replica).id, first);
+    assert_eq!(replica.state.current_phase(first), last(&replica).id);
+}
+
 #[test]
 fn a_phase_that_waits_for_clients_changes_nothing_until_it_is_resumed() {
     let mut replica = rotating(true);
