@@ -113,7 +113,8 @@ pub async fn run_on_worker(
             match stop.run_until_cancelled(send_report(&endpoint, peers, request)).await {
                 None => return,
                 Some(Some(_)) => last_sent = Some(now),
-                Some(None) => {}
+                // It may have been committed, so even the former content is sent again.
+                Some(None) => last_sent = None,
             }
         }
         tokio::select! {

@@ -1,10 +1,12 @@
 //! Calls between members over `muster-node/1`: permissions, limits and malformed messages.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
+use futures::future::select;
 use muster_kit::{bounded, until};
 use muster_messages::node::{
     CheckQuorumRequest, FetchConfigRequest, ForwardRequest, ProposeRequest, RaftMessage,
@@ -12,10 +14,15 @@ use muster_messages::node::{
 };
 use muster_storage::MAX_SNAPSHOT;
 use muster_types::{FeatureLevel, NodeId};
+use musterd::controllers::report::run_on_worker;
 use musterd::raft::codec::encode;
+use musterd::status::{OwnAddresses, StatusWriter};
 use openraft::error::Fatal;
 use openraft::raft::SnapshotResponse;
 use openraft::{SnapshotMeta, StoredMembership, Vote};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 type Test = anyhow::Result<()>;
@@ -104,7 +111,7 @@ async fn a_report_to_a_node_that_lags_behind_is_not_lost() -> Test {
     let mut reports = tokio::task::JoinSet::new();
     reports.spawn(async move { client.report(report("9.9.9")).await.map(drop) });
     // The absence of a reply can only be shown by waiting.
-    let early = tokio::time::timeout(Duration::from_millis(300), reports.join_next()).await;
+    let early = timeout(Duration::from_millis(300), reports.join_next()).await;
     assert!(early.is_err(), "answered by a node that cannot know: {early:?}");
     lab.heal(behind);
     bounded("the report is answered", reports.join_next()).await.unwrap()??;
@@ -305,7 +312,47 @@ async fn a_node_that_has_lost_its_group_ends_the_views_of_its_workers() -> Test 
         while views.message().await?.is_some() {}
         Ok::<_, tonic::Status>(())
     };
-    let end = tokio::time::timeout(Duration::from_mins(1), end).await?;
+    let end = timeout(Duration::from_mins(1), end).await?;
     assert_eq!(end.unwrap_err().code(), Code::FailedPrecondition);
     Ok(())
+}
+
+/// The bug: the registry kept an address that the worker had left again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_repeats_its_former_report_after_one_that_may_be_committed() {
+    let lab = lab_with_worker().await;
+    let (worker, status) = (&lab.nodes[3], StatusWriter::new(None, Vec::new()));
+    let [first, second] = [2, 1].map(|last| SocketAddr::from(([127, 98, 0, last], 50_000)));
+    let move_to = |at: SocketAddr| {
+        status.set_addresses(&OwnAddresses { local: at.ip(), announced: vec![at] });
+    };
+    let group = lab.group(0);
+    let registered = async |at| {
+        let has_it = async || (group.state().member(&worker.id())?.addresses == [at]).then_some(());
+        until("the address in the registry", has_it).await;
+    };
+    let peers = Arc::clone(&worker.trust.borrow());
+    let (trust, known) = watch::channel(Arc::clone(&peers));
+    let stop = CancellationToken::new();
+    let mut run = Box::pin(run_on_worker(worker.endpoint().clone(), known, status.reader(), stop));
+    move_to(first);
+    bounded("the first report", select(&mut run, Box::pin(registered(first)))).await;
+    // A round has no effect while the worker waits for its last reply.
+    let rounds = async {
+        loop {
+            // Without peers a report fails at once. This test commits it instead.
+            trust.send_replace(Arc::default());
+            move_to(second);
+            timeout(Duration::from_millis(200), &mut run).await.ok();
+            worker.client(&lab.nodes[0]).report(report("0.1.0")).await.unwrap();
+            registered(second).await;
+            trust.send_replace(Arc::clone(&peers));
+            move_to(first);
+            let again = select(&mut run, Box::pin(registered(first)));
+            if timeout(Duration::from_secs(2), again).await.is_ok() {
+                return;
+            }
+        }
+    };
+    bounded("the former address", rounds).await;
 }
