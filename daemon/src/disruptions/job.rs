@@ -75,11 +75,41 @@ impl Job {
             .is_some_and(|run| run.progress == DisruptionProgress::Working)
     }
 
+    /// Lets the check of a plan begin again at this age, also if nobody has asked for its result.
+    /// Plans have no id that would tell them apart.
+    pub(super) fn forget_plan(&self, after: Duration) {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|run| run.attempt.0 == 0 && run.since.elapsed() > after);
+    }
+
     /// Lets failed work begin again once its failure was shown for this time.
     pub(super) fn forget_failure(&self, after: Duration) {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|run| {
             matches!(run.progress, DisruptionProgress::Failed(_)) && run.since.elapsed() > after
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: days after a dry run, a node with a full disk still accepted that plan.
+    #[tokio::test(start_paused = true)]
+    async fn only_the_result_of_a_plan_expires() {
+        let age = Duration::from_secs(1);
+        for (attempt, is_kept) in [((0, 1), false), ((7, 1), true)] {
+            let job = Job::default();
+            while job.poll(attempt, async { DisruptionProgress::Done }) != DisruptionProgress::Done
+            {
+                tokio::task::yield_now().await;
+            }
+            job.forget_plan(age);
+            assert!(job.has_begun(attempt));
+            tokio::time::advance(2 * age).await;
+            job.forget_plan(age);
+            assert_eq!(job.has_begun(attempt), is_kept);
+        }
     }
 }

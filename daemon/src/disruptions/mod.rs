@@ -46,6 +46,9 @@ use crate::unit_orders::UnitOrders;
 /// Time after which a failed preparation is tried again. The leader has paused the rollout by then.
 const PREPARATION_RETRY: Duration = Duration::from_secs(1);
 
+/// Time for which a passed check of a plan counts. The disk may fill, and the trusted keys may change.
+const MAX_PLAN_AGE: Duration = Duration::from_mins(10);
+
 /// Makes the disruptions of this node.
 #[derive(Debug)]
 pub struct DisruptionExecutor {
@@ -160,6 +163,7 @@ impl DisruptionExecutor {
             return DisruptionProgress::Failed(damaged_log::REFUSAL.to_owned());
         }
         self.preparation.forget_failure(PREPARATION_RETRY);
+        self.preparation.forget_plan(MAX_PLAN_AGE);
         let (attempt, is_started) = ((order.rollout, order.granted_ms), order.rollout != 0);
         let (upgrades, config_dir) = (self.upgrades.clone(), self.paths.config_dir.clone());
         match (order.action.clone(), Digest::from_slice(&order.release)) {
