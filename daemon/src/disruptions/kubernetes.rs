@@ -207,7 +207,7 @@ pub(super) async fn check_upgrade(
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = KubernetesHost::inspect(installed, &directory);
     let stored = releases.staged(digest).await.ok_or("the release was removed")?;
-    let Some(version) = &stored.signed().manifest().kubernetes else {
+    let Some(version) = &stored.manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
     };
     for (unit, flags) in configured_units(role, spec) {

@@ -291,7 +291,7 @@ impl NodeUpgrader {
             return Ok(());
         }
         let stored = self.releases.staged(&release).await.ok_or("the release was removed")?;
-        let manifest = stored.signed().manifest();
+        let manifest = stored.manifest();
         if Architecture::of_this_build() != Some(manifest.architecture) {
             return Err(format!(
                 "the release is for {}, and the node is {ARCH}; select nodes with -n, and their release with --architecture",
@@ -393,14 +393,14 @@ impl NodeUpgrader {
         let stored = self.releases.staged(&order.release).await.ok_or("the release was removed")?;
         let mut programs = Vec::new();
         for name in self.programs() {
-            let Some(component) = stored.signed().manifest().component(name) else { continue };
+            let Some(component) = stored.manifest().component(name) else { continue };
             let path =
                 self.releases.program(&order.release, name).await.map_err(|error| chain(&error))?;
             programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
         let this = self.clone();
         let copied = spawn_blocking(move || {
-            let manifest = stored.signed().manifest();
+            let manifest = stored.manifest();
             let release = InstalledRelease {
                 version: manifest.version.to_string().into(),
                 digest: order.release,

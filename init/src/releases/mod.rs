@@ -133,7 +133,7 @@ impl ReleaseStore {
         lock(&self.0.releases).iter().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Begins to keep a release, or returns the one that is there. The caller has verified the signatures.
+    /// Begins to keep a release, or returns the one that is there with these signatures. The caller has verified them.
     pub fn create(&self, signed: &SignedManifest) -> Result<Arc<StoredRelease>, ReleaseError> {
         let _creating = lock(&self.0.creating);
         let (digest, directory) = (signed.digest(), &self.0.directory);
@@ -141,6 +141,7 @@ impl ReleaseStore {
             return Err(ReleaseError::NotLoaded);
         }
         if let Some(known) = self.get(&digest) {
+            known.replace_signatures(signed)?;
             return Ok(known);
         }
         let disk =

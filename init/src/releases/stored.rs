@@ -4,13 +4,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use muster_files::{PRIVATE_MODE, rename_into_place, sync_tree, temporary_path};
 use muster_release::{
-    ChunkSet, Digest, IMAGES, MAX_HEAD, ReleaseChunk, SignedManifest, TrustedKeys,
+    ChunkSet, Digest, IMAGES, MAX_HEAD, ReleaseChunk, ReleaseManifest, SignedManifest, TrustedKeys,
 };
 use rustix::fs::{FallocateFlags, fallocate, ftruncate};
 use rustix::io::Errno;
@@ -27,7 +27,10 @@ const IMPORTED: &str = "images.imported";
 #[derive(Debug)]
 pub struct StoredRelease {
     directory: PathBuf,
-    signed: SignedManifest,
+    digest: Digest,
+    manifest: ReleaseManifest,
+    /// Its signatures can be replaced.
+    signed: Mutex<Arc<SignedManifest>>,
     held: Mutex<ChunkSet>,
     /// All chunks are there and survive a power cut.
     is_complete: AtomicBool,
@@ -40,7 +43,9 @@ impl StoredRelease {
         let held = ChunkSet::none(signed.manifest().chunks().count());
         Self {
             directory: directory.to_owned(),
-            signed,
+            digest: signed.digest(),
+            manifest: signed.manifest().clone(),
+            signed: Mutex::new(Arc::new(signed)),
             held: Mutex::new(held),
             is_complete: AtomicBool::new(false),
             uploaded_at: Mutex::new(None),
@@ -94,7 +99,7 @@ impl StoredRelease {
             return Err(ReleaseError::Unknown(digest.short()));
         }
         let release = Self::new(directory, signed);
-        for (number, chunk) in release.signed.manifest().chunks().enumerate() {
+        for (number, chunk) in release.manifest.chunks().enumerate() {
             let is_held = release.read_chunk(&chunk).is_ok_and(|bytes| chunk.has(&bytes));
             lock(&release.held).set(number, is_held);
         }
@@ -102,12 +107,26 @@ impl StoredRelease {
         Ok(release)
     }
 
-    pub fn digest(&self) -> Digest {
-        self.signed.digest()
+    pub const fn digest(&self) -> Digest {
+        self.digest
     }
 
-    pub fn signed(&self) -> &SignedManifest {
-        &self.signed
+    pub const fn manifest(&self) -> &ReleaseManifest {
+        &self.manifest
+    }
+
+    pub fn signed(&self) -> Arc<SignedManifest> {
+        Arc::clone(&lock(&self.signed))
+    }
+
+    /// Keeps the signatures of `signed`, which has the same manifest.
+    pub(super) fn replace_signatures(&self, signed: &SignedManifest) -> Result<(), ReleaseError> {
+        let head = signed.to_head();
+        if head != self.signed().to_head() {
+            muster_files::replace(&self.directory.join(HEAD), &head, PRIVATE_MODE)?;
+            *lock(&self.signed) = Arc::new(signed.clone());
+        }
+        Ok(())
     }
 
     /// Returns the chunks that the node has.
@@ -117,7 +136,7 @@ impl StoredRelease {
 
     /// Returns the bytes that the node has.
     pub fn held_bytes(&self) -> u64 {
-        let (held, chunks) = (self.held(), self.signed.manifest().chunks());
+        let (held, chunks) = (self.held(), self.manifest.chunks());
         chunks
             .enumerate()
             .filter(|(number, _)| held.contains(*number))
@@ -142,7 +161,7 @@ impl StoredRelease {
 
     /// Writes a chunk after verifying it. With the last one the release is complete.
     pub fn write(&self, number: usize, bytes: &[u8]) -> Result<(), ReleaseError> {
-        let chunk = self.signed.manifest().chunks().nth(number);
+        let chunk = self.manifest.chunks().nth(number);
         let chunk = chunk.filter(|chunk| chunk.has(bytes));
         let chunk = chunk.ok_or(ReleaseError::WrongChunk(number))?;
         let path = self.path(&chunk);
@@ -165,7 +184,7 @@ impl StoredRelease {
 
     /// Reads a chunk for another node. One that the disk has damaged is missing from then on.
     pub fn read(&self, number: usize) -> Result<Vec<u8>, ReleaseError> {
-        let chunk = self.signed.manifest().chunks().nth(number);
+        let chunk = self.manifest.chunks().nth(number);
         let chunk = chunk.filter(|_| lock(&self.held).contains(number));
         let chunk = chunk.ok_or(ReleaseError::WrongChunk(number))?;
         match self.read_chunk(&chunk) {
@@ -195,7 +214,7 @@ impl StoredRelease {
     /// Returns the path of a program, after verifying the signatures and all its bytes. It is not
     /// executable.
     pub fn program(&self, name: &str, trusted: &TrustedKeys) -> Result<PathBuf, ReleaseError> {
-        self.signed.verify(trusted)?;
+        self.signed().verify(trusted)?;
         self.verified(name)
     }
 
@@ -207,7 +226,7 @@ impl StoredRelease {
 
     /// Takes all chunks of an archive of images from a file, and verifies them.
     pub fn copy_images(&self, file: &File) -> Result<(), ReleaseError> {
-        for (number, chunk) in self.signed.manifest().chunks().enumerate() {
+        for (number, chunk) in self.manifest.chunks().enumerate() {
             let mut bytes = vec![0; chunk.size];
             let read = file.read_exact_at(&mut bytes, chunk.offset);
             read.map_err(ReleaseError::on("copy the upload to", &self.directory))?;
@@ -232,7 +251,7 @@ impl StoredRelease {
     }
 
     fn verified(&self, name: &str) -> Result<PathBuf, ReleaseError> {
-        let manifest = self.signed.manifest();
+        let manifest = &self.manifest;
         let missing = || ReleaseError::NoProgram(name.to_owned());
         let program = manifest.component(name).ok_or_else(missing)?;
         let chunks = manifest.chunks().enumerate();

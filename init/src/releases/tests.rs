@@ -179,3 +179,15 @@ fn a_directory_that_the_store_has_forgotten_is_replaced() {
     store(directory.path()).create(&signed).unwrap();
     forgetful.create(&signed).unwrap();
 }
+
+/// The bug: after a change of the trusted keys, an import with a new signature succeeded and had no effect.
+#[test]
+fn a_known_release_takes_new_signatures() {
+    let directory = tempfile::tempdir().unwrap();
+    let (first, second, running) = (build(), build(), store(directory.path()));
+    running.create(&first.signed).unwrap();
+    running.create(&second.signed).unwrap();
+    for store in [running, store(directory.path())] {
+        store.get(&first.signed.digest()).unwrap().signed().verify(&second.trusted).unwrap();
+    }
+}

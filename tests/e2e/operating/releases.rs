@@ -102,6 +102,19 @@ fn every_node_gets_a_release_from_the_others_also_after_a_restart_half_way() {
         }
         // A repetition changes nothing.
         cluster.ctl_at("cp-2", &import)?.success()?;
+        // The bug: the nodes kept the signature of a key that was no longer trusted.
+        let key = cluster.operator.dir().join("next.key").display().to_string();
+        let public = cluster.ctl(&["release", "keygen", &key])?.success()?;
+        let keys = format!("cluster: {{releases: {{keys: [{}]}}}}", public.trim());
+        cluster.ctl(&["config", "patch", "-p", &keys])?.success()?;
+        cluster.ctl(&["release", "sign", &release, "--key", &key])?.success()?;
+        let signatures = |node: &str| fs::read(stored(node).join("head.tar")).unwrap_or_default();
+        let former = signatures("cp-1");
+        cluster.ctl_at("cp-1", &import)?.success()?;
+        until("every node to have the new signature", HEALTHY, || {
+            let old = cluster.names().into_iter().find(|node| signatures(node) == former);
+            old.map_or(Ok(()), |node| Err(format!("{node} lacks it")))
+        })?;
         cluster.ctl(&["release", "remove", "0.2.0"])?.success()?;
         for node in cluster.names() {
             until(&format!("{node} to delete the release"), HEALTHY, || {

@@ -89,7 +89,7 @@ impl ImageImporter {
         let mut stored: Vec<_> =
             complete.iter().filter_map(|one| self.releases.store().get(one)).collect();
         stored.retain(|release| {
-            let manifest = release.signed().manifest();
+            let manifest = release.manifest();
             Some(manifest.architecture) == Architecture::of_this_build()
                 && manifest.component(IMAGES).is_some()
         });

@@ -34,6 +34,12 @@ const MAX_STALL: Duration = Duration::from_secs(3);
 /// Interval at which the progress is published.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval at which the signatures of a stored release are checked.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps a large cluster at 50 calls a second for a release that nobody signs again.
+const VERIFY_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
+
 /// Pause while no member can be asked.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,6 +55,8 @@ pub(super) struct Fetch {
     is_of_images: bool,
     /// The reason why the last attempt to get an archive of images failed.
     problem: Option<String>,
+    /// Time of the last check of its signatures.
+    verified_at: Option<Instant>,
 }
 
 impl Fetch {
@@ -73,10 +81,26 @@ impl Fetch {
             None => self.begin(node, release).await?,
         };
         stored.set_uploaded_at(None);
+        self.renew_signatures(node, &stored).await;
         if stored.is_complete() {
             return Ok(());
         }
         self.fetch_chunks(node, &stored).await
+    }
+
+    /// Asks the next member for its signatures if those of this node are no longer trusted. An operator may have
+    /// imported the release again.
+    async fn renew_signatures(&mut self, node: &ReleaseController, stored: &StoredRelease) {
+        let members = u32::try_from(node.trust.borrow().directory.len()).unwrap_or(u32::MAX);
+        let interval = VERIFY_INTERVAL.max(VERIFY_INTERVAL_PER_MEMBER * members);
+        if self.is_of_images || self.verified_at.is_some_and(|at| at.elapsed() < interval) {
+            return;
+        }
+        if node.releases.trusted().is_some_and(|trusted| stored.signed().verify(&trusted).is_err())
+        {
+            self.begin(node, &stored.digest()).await.ok(); // an upgrade to it reports the lack
+        }
+        self.verified_at = Some(Instant::now());
     }
 
     /// Gets the manifest from any member, verifies it and reserves the space.
@@ -120,7 +144,7 @@ impl Fetch {
         stored: &Arc<StoredRelease>,
     ) -> Result<(), String> {
         let release = stored.digest();
-        let len = stored.signed().manifest().chunks().count();
+        let len = stored.manifest().chunks().count();
         // Each node begins elsewhere.
         let first = usize::from(node.me.as_bytes()[0]) * len / 256;
         let (mut calls, mut fetching) = (JoinSet::new(), 0);
@@ -200,7 +224,7 @@ async fn call(
     request: Request,
     stored: Arc<StoredRelease>,
 ) -> (NodeId, Result<Answer, String>) {
-    let (release, len) = (stored.digest(), stored.signed().manifest().chunks().count());
+    let (release, len) = (stored.digest(), stored.manifest().chunks().count());
     match request {
         Request::Describe(member) => {
             let answer = match describe(&endpoint, member, &release, false).await {
