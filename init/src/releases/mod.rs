@@ -16,8 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_files::WriteError;
 use muster_release::{ArchiveError, Digest, SignedManifest, VerifyError};
+use muster_types::error::chain;
 use muster_types::kubernetes::kubelet_reserve;
 use rustix::fs::statvfs;
+use tracing::warn;
 
 pub use stored::StoredRelease;
 
@@ -116,7 +118,12 @@ impl ReleaseStore {
                 {
                     return Err(error);
                 }
-                Some(Err(_)) | None => delete(&path)?,
+                Some(Err(_)) | None => {
+                    // It must not hide the other releases.
+                    if let Err(error) = delete(&path) {
+                        warn!(error = chain(&error), "cannot delete what is no release");
+                    }
+                }
             }
         }
         *lock(&self.0.releases) = Some(releases);

@@ -191,3 +191,10 @@ fn a_known_release_takes_new_signatures() {
         store.get(&first.signed.digest()).unwrap().signed().verify(&second.trusted).unwrap();
     }
 }
+
+/// The bug: the node then had no releases, and fetched none.
+#[test]
+fn an_entry_that_cannot_be_deleted_does_not_fail_the_store() {
+    // Not even root can delete an entry of procfs.
+    ReleaseStore::new("/proc/self/ns".into(), 0).load().unwrap();
+}
