@@ -152,18 +152,18 @@ fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
     }
 }
 
-/// Deletes the node's keys and data.
+/// Deletes the node's keys and data. A file that stays is an error, but keeps no other.
 fn delete_state(state_dir: &Path) -> io::Result<()> {
-    let mut kept = KEPT.to_vec();
+    let (mut kept, mut result) = (KEPT.to_vec(), Ok(()));
     for name in OWN_DISKS {
         let path = state_dir.join(name);
-        empty(&path, &[])?;
+        result = result.and(empty(&path, &[]));
         // That of Kubernetes shows that kubelet has run.
         if path.is_symlink() || path == StateDir::kubernetes_in(state_dir) {
             kept.push(name);
         }
     }
-    empty(state_dir, &kept)
+    result.and(empty(state_dir, &kept))
 }
 
 /// Deletes the content of a directory, except for the entries `kept`.
@@ -173,8 +173,7 @@ fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
         opened => opened?,
     };
     // The order must not be gone while a deletion can still be lost.
-    let emptied =
-        delete_entries(directory.as_fd(), kept, MAX_DEPTH).and_then(|()| syncfs(&directory));
+    let emptied = delete_entries(directory.as_fd(), kept, MAX_DEPTH).and(syncfs(&directory));
     emptied.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot empty {}: {error}", path.display()))
     })
@@ -183,6 +182,7 @@ fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
 /// Enters no mount and follows no link, also if a container that still runs changes the directory meanwhile.
 fn delete_entries(directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Result<(), Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut result = Ok(());
     for entry in Dir::read_from(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -198,10 +198,10 @@ fn delete_entries(directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Resul
         };
         // A mount, a directory above one, or the work of such a container.
         if !matches!(deleted, Err(Errno::XDEV | Errno::BUSY | Errno::NOTEMPTY | Errno::NOENT)) {
-            deleted?;
+            result = result.and(deleted);
         }
     }
-    Ok(())
+    result
 }
 
 #[cfg(test)]
@@ -286,5 +286,16 @@ mod tests {
         for failed in [unwritten, proceed(&state, root)] {
             assert!(matches!(failed, Err(FatalError::StateUnavailable { .. })), "{failed:?}");
         }
+    }
+
+    /// The bug: one bad file of etcd left the cluster's keys on the removed machine.
+    #[test]
+    fn a_reset_that_fails_on_one_file_deletes_the_others() {
+        let root = tempfile::tempdir().unwrap();
+        let (root, keys) = (root.path(), ["identity.key", "raft/data/db"]);
+        create(root, &keys);
+        symlink("etcd", root.join("etcd")).unwrap();
+        delete_state(root).unwrap_err();
+        assert_eq!(keys.map(|file| root.join(file).exists()), [false; 2]);
     }
 }
