@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::failure::CommandFailure;
+use super::failure::{CommandFailure, summary};
 use super::{candidates, parse};
 use crate::client::parse_endpoint;
 use crate::context::{ClusterContext, ContextError, ContextStore};
@@ -155,22 +155,23 @@ pub(super) fn report_context_switch(now: &str, previous: Option<&str>) {
 
 fn list(store: &ContextStore) -> Result<Contexts, CommandFailure> {
     let current = store.open(None).ok().map(|context| context.name);
-    let contexts: Result<Vec<Listed>, CommandFailure> = store
-        .names()?
-        .into_iter()
-        .map(|name| {
-            let ClusterContext { name, description, .. } = store.open(Some(&name))?;
-            Ok(Listed {
+    let mut contexts = Vec::new();
+    for name in store.names()? {
+        match store.open(Some(&name)) {
+            Ok(ClusterContext { name, description, .. }) => contexts.push(Listed {
                 current: current.as_ref() == Some(&name),
                 name,
                 cluster_name: description.cluster_name,
                 operator: description.operator,
                 endpoints: description.endpoints,
                 pinned: description.cluster_id.is_some(),
-            })
-        })
-        .collect();
-    Ok(Contexts { contexts: contexts? })
+            }),
+            Err(error) => {
+                print_notice(&format!("warning: {name} is left out: {}", summary(&error)));
+            }
+        }
+    }
+    Ok(Contexts { contexts })
 }
 
 #[derive(Debug, Serialize)]

@@ -152,6 +152,16 @@ fn a_damaged_context_is_reported_with_its_file() {
     assert!(output.err.contains("endpoint"), "{output:?}");
 }
 
+#[test]
+fn a_damaged_context_hides_no_other() {
+    let user = TestUser::new();
+    user.init();
+    std::fs::create_dir(user.path("config/contexts/bad")).unwrap();
+    std::fs::write(user.path("config/contexts/bad/context.yaml"), "[").unwrap();
+    let output = user.run(&["context", "list"]);
+    assert!(output.out.contains("demo") && output.err.contains("bad is left out"), "{output:?}");
+}
+
 /// Regression: it deleted the only copy of the key without a question.
 #[test]
 fn a_context_is_removed_only_with_a_confirmation() {
