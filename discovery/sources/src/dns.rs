@@ -9,6 +9,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
@@ -131,9 +132,10 @@ impl DnsResolver {
                     targets.take(MAX_TARGETS).collect()
                 }
             };
-            // An unresolvable target must not hide the others.
-            for (target, port) in found {
-                match ips(&resolver, &target).await {
+            // An unresolvable target must not hide the others, nor use up their time.
+            let results = join_all(found.iter().map(|(target, _)| ips(&resolver, target))).await;
+            for ((target, port), result) in found.into_iter().zip(results) {
+                match result {
                     Ok((ips, ttl)) => {
                         answer.add(ips.into_iter().map(|ip| SocketAddr::new(ip, port)), ttl);
                     }

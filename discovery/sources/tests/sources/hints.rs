@@ -183,3 +183,28 @@ async fn remembered_peers_are_offered_at_once_and_at_the_next_start() {
     next.end().await;
     fixture.end().await;
 }
+
+/// The bug: their time limits added up to that of the lookup, so it had no result.
+#[tokio::test]
+async fn srv_targets_without_an_answer_hide_no_other() {
+    let record = |port, host| ("_muster._udp.muster.test.", srv(port, host));
+    let mut records: Vec<_> = (1..=6).map(|port| record(port, "silent.muster.test.")).collect();
+    records.extend([record(4001, "cp-1.muster.test."), ("cp-1.muster.test.", a(1))]);
+    let (_server, dns) = serve(&records).await;
+    let proxy = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let resolver = muster_sources::dns::DnsResolver::new(vec![proxy.local_addr().unwrap()]);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move {
+        let mut packet = [0; 2048];
+        while let Ok((size, client)) = proxy.recv_from(&mut packet).await {
+            if !String::from_utf8_lossy(&packet[..size]).contains("silent") {
+                upstream.send_to(&packet[..size], dns).await.unwrap();
+                let size = upstream.recv(&mut packet).await.unwrap();
+                proxy.send_to(&packet[..size], client).await.unwrap();
+            }
+        }
+    });
+    let found = resolver.service("muster.test").await.unwrap().addresses;
+    assert_eq!(found, ["192.0.2.1:4001".parse().unwrap()].into());
+}
