@@ -68,6 +68,17 @@ impl Inventory {
         }
     }
 
+    /// Notes that the objects which are not desired may be deleted now.
+    pub(super) fn invalidate_others<'a>(
+        &mut self,
+        desired: impl Iterator<Item = &'a ManifestObject>,
+    ) {
+        let names: BTreeSet<_> = desired.map(|object| &object.name).collect();
+        for known in self.objects.iter_mut().filter(|known| !names.contains(&known.name)) {
+            known.digest.clear();
+        }
+    }
+
     /// Records an applied object. Its other names are forgotten. `is_new`: it did not exist before this change.
     pub(super) fn insert(&mut self, object: &ManifestObject, uid: &str, is_new: bool) {
         let created = is_new || self.objects.iter().any(|known| known.uid == uid && known.created);
@@ -163,5 +174,15 @@ mod tests {
         for bytes in [with_new_fields_json(&sample, &[]), sample] {
             assert_eq!(serde_json::from_slice::<Inventory>(&bytes).unwrap(), inventory());
         }
+    }
+
+    /// The bug: a rollback did not create it again, and no problem was shown.
+    #[test]
+    fn an_object_that_returns_after_an_interrupted_deletion_is_applied() {
+        let (gone, stays) = (object("", "a", "first"), object("web", "b", "first"));
+        let mut inventory = inventory();
+        inventory.invalidate_others([&stays].into_iter());
+        assert!(!inventory.has(&gone) && inventory.has(&stays));
+        assert_eq!(obsolete(&inventory, &[&stays]), ["uid-a"]);
     }
 }

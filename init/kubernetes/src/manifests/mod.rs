@@ -56,6 +56,9 @@ pub async fn reconcile(
     for (_, object) in &changed {
         inventory.invalidate(&object.name);
     }
+    if manifests.problems.is_empty() {
+        inventory.invalidate_others(manifests.objects.iter().map(|(_, object)| object));
+    }
     match stored.write(client, &inventory).await {
         // A broken webhook may refuse it, and this change may repair the webhook.
         Err(error @ ApiError::Refused { .. }) if !error.is_conflict() => {}
