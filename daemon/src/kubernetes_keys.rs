@@ -82,10 +82,12 @@ impl NodeKeys {
         Ok(self)
     }
 
-    /// Takes kubelet's server certificate from `old`, unless it is due. Both are for the same addresses.
+    /// Takes kubelet's server certificate from `old`, unless it is due or has other names.
     pub fn keep_kubelet_server(&mut self, old: &Self, now: SystemTime) {
         let file = KeyFile::KubeletServer;
-        if let Some(kept) = old.leaves.get(&file).filter(|(_, leaf)| !leaf.is_due(now)) {
+        if let Some(kept) = old.leaves.get(&file).filter(|(_, leaf)| !leaf.is_due(now))
+            && old.kubelet_names() == self.kubelet_names()
+        {
             self.leaves.insert(file, kept.clone());
             self.keys.insert(file, old.keys.get(file).to_owned());
         }
@@ -93,9 +95,13 @@ impl NodeKeys {
 
     /// Returns true if kubelet's server certificate is valid for this address.
     pub fn has_address(&self, address: IpAddr) -> bool {
+        self.kubelet_names().contains(&format!("IP:{address}"))
+    }
+
+    fn kubelet_names(&self) -> Vec<String> {
         let leaf = self.leaves.get(&KeyFile::KubeletServer);
         let found = leaf.and_then(|(_, leaf)| inspect::describe(leaf.chain.first()?).ok());
-        found.is_some_and(|found| found.alternative_names.contains(&format!("IP:{address}")))
+        found.map(|found| found.alternative_names).unwrap_or_default()
     }
 
     fn add(&mut self, file: KeyFile, issuer: AuthorityKind, leaf: LeafCertificate, key: &KeyPair) {
@@ -396,5 +402,18 @@ mod tests {
         let issuer = KubernetesCertificateIssuer::new(&state, &id(7), &[], START.into()).unwrap();
         let keys = NodeKeys::from_reply(issuer.join(&key.public()).unwrap(), &key).unwrap();
         assert_eq!([7, 8].map(|last| keys.has_address([192, 0, 2, last].into())), [true, false]);
+    }
+
+    /// The bug: once its address had left `certSANs`, a worker kept the certificate without it for weeks.
+    #[test]
+    fn a_certificate_of_kubelet_with_other_names_is_not_kept() {
+        let (state, key) = (with_worker("worker", &["192.0.2.7"]), KeyPair::generate());
+        let issue = |cert_sans: &[String]| {
+            let issuer = KubernetesCertificateIssuer::new(&state, &id(7), cert_sans, START.into());
+            NodeKeys::from_reply(issuer.unwrap().join(&key.public()).unwrap(), &key).unwrap()
+        };
+        let mut new = issue(&[]);
+        new.keep_kubelet_server(&issue(&["192.0.2.7".to_owned()]), START.into());
+        assert!(new.has_address([192, 0, 2, 7].into()));
     }
 }

@@ -114,8 +114,7 @@ impl SpecSource {
                     "the cluster has not recorded this node's address {address} yet"
                 ));
             }
-            if let Some(old) = self.keys.borrow().as_ref().filter(|_| names.0 == self.issued_for.0)
-            {
+            if let Some(old) = self.keys.borrow().as_ref() {
                 keys.keep_kubelet_server(old, clock::now());
             }
             info!("new certificates for Kubernetes");
