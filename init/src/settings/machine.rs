@@ -86,8 +86,8 @@ fn read_parameter(path: &str) -> io::Result<ResourceContent> {
 }
 
 fn write_parameter(path: &str, content: &ResourceContent) -> io::Result<()> {
-    // The kernel takes a value from one write.
-    fs::write(Path::new(PARAMETERS).join(path), &content.bytes)?;
+    // The kernel takes a value from one write. Without the end of the line, an empty value would cause none.
+    fs::write(Path::new(PARAMETERS).join(path), [&content.bytes[..], b"\n"].concat())?;
     let kept = read_parameter(path)?;
     if kept == *content {
         return Ok(());
@@ -152,5 +152,14 @@ mod tests {
         let sizes = ManagedResource::KernelParameter("net/ipv4/tcp_rmem".to_owned());
         let sizes = String::from_utf8(read(&sizes).unwrap().unwrap().bytes).unwrap();
         assert_eq!(sizes.split(' ').count(), 3);
+    }
+
+    /// The bug: `ip_local_reserved_ports` stayed set after its removal, with a warning until the next boot.
+    #[test]
+    fn an_empty_parameter_is_written_too() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let empty = ResourceContent::of_kernel_parameter("");
+        write_parameter(file.path().to_str().unwrap(), &empty).unwrap();
+        assert_eq!(fs::read(file.path()).unwrap(), b"\n");
     }
 }
