@@ -152,7 +152,9 @@ fn refusal(
             "conflicts with the flags for OIDC",
         ),
         (API_SERVER, "requestheader-allowed-names") => (
-            !value.is_empty() && !lists(value, "front-proxy-client"),
+            // The API server keeps spaces.
+            !value.is_empty()
+                && !value.split(',').any(|one| one.trim_matches('"') == "front-proxy-client"),
             "must have front-proxy-client, the name in Muster's certificate",
         ),
         (CONTROLLER_MANAGER, "use-service-account-credentials") => (
@@ -404,6 +406,7 @@ mod tests {
             (api, "authorization-config", "/a", None),
             (api, "authorization-webhook-config-file", "/a", None),
             (api, "authentication-config", "/a, oidc-client-id: a", Some("/a")),
+            (api, "requestheader-allowed-names", "'a, front-proxy-client'", None),
             (api, "requestheader-allowed-names", "a", Some("'a,front-proxy-client'")),
             (manager, "use-service-account-credentials", "false", Some("true")),
             (manager, "allocate-node-cidrs", "'0'", Some("true")),
