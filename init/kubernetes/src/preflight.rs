@@ -160,6 +160,7 @@ pub async fn lesser_problems(
 ) -> Vec<String> {
     let mut found = Vec::from_iter(secondary_address(network, address, &[]).err());
     found.extend(link_problems(network, address, &link_addresses()));
+    found.extend(path_problem(host));
     if rustix::process::geteuid().is_root() {
         found.extend(nat_problems(host, network).await);
     }
@@ -172,6 +173,16 @@ pub async fn lesser_problems(
         ));
     }
     found
+}
+
+/// These characters separate the layers and the options of a mount of overlayfs.
+fn path_problem(host: &KubernetesHost) -> Option<String> {
+    (host.runs(CONTAINERD) && host.state_dir.to_string_lossy().contains([':', ','])).then(|| {
+        format!(
+            "containerd cannot mount images below {}: set a machine.stateDir without ':' and ','",
+            host.state_dir.display()
+        )
+    })
 }
 
 fn runtime_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<String> {
@@ -427,5 +438,13 @@ mod tests {
         assert!(matches!(&found[..], [one] if one.starts_with("NAT for IPv6")), "{found:?}");
         let network = ClusterNetwork { has_bridge: false, has_proxy: false, ..network };
         assert_eq!(nat_problems(&host, &network).await.len(), 0);
+    }
+
+    #[test]
+    fn a_state_directory_that_overlayfs_cannot_name_is_a_problem() {
+        for (path, is_problem) in [("/pci-0000:3b", true), ("/a,b", true), ("/a b", false)] {
+            let host = KubernetesHost::inspect("/missing".as_ref(), path.as_ref());
+            assert_eq!(path_problem(&host).is_some(), is_problem, "{path}");
+        }
     }
 }
