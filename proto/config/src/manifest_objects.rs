@@ -3,7 +3,7 @@
 //! Kubernetes reads YAML 1.1, in which `0644` and `yes` have other values than in YAML 1.2. So the text stays as it is.
 
 use muster_types::kubernetes::{ManifestObject, ObjectName};
-use saphyr_parser::{Event, Parser};
+use saphyr_parser::{Event, Parser, ScalarStyle};
 
 use super::limits::MAX_MANIFEST_OBJECTS;
 use super::tree::invisible_cause;
@@ -55,6 +55,7 @@ fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String
             let (line, cause) = (at(error.marker().line()), invisible_cause(text, first_line));
             format!("is not YAML at its line {line}: {}{cause}", error.info())
         })?;
+        let is_namespace = matches!(open.last(), Some(Open::Map(Some(key))) if key == "namespace");
         let value = match event {
             Event::DocumentStart(_) if found.is_some() => {
                 let line = at(span.start.line());
@@ -72,6 +73,9 @@ fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String
             }
             Event::Scalar(value, ..) if open.is_empty() && ["", "~", "null"].contains(&&*value) => {
                 continue;
+            }
+            Event::Scalar(value, ScalarStyle::Plain, ..) if value == "null" && is_namespace => {
+                "".into()
             }
             Event::Scalar(value, ..) => value,
             Event::Alias(_) => "*".into(),
@@ -193,5 +197,15 @@ metadata:
                 }
             },
         );
+    }
+
+    /// The bug: the object was sent to the namespace "null".
+    #[test]
+    fn a_null_is_no_namespace() {
+        for (value, namespace) in [("null", ""), ("'null'", "null")] {
+            let text =
+                format!("{{apiVersion: v1, kind: Pod, metadata: {{name: a, namespace: {value}}}}}");
+            assert_eq!(split_manifest(&text).unwrap()[0].name.namespace, namespace);
+        }
     }
 }
