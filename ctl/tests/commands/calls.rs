@@ -101,6 +101,17 @@ fn a_removal_whose_answer_was_lost_is_repeated_by_id() {
     assert_eq!(calls.iter().filter(|call| *call == "remove_node").count(), 2);
 }
 
+/// The bug: the message was only "cannot start the rollout", while the nodes restarted.
+#[test]
+fn a_rollout_without_an_answer_may_have_started() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    cluster.script(|script| script.never_answered = Some("start_rollout".to_owned()));
+    let output = user.run_at(&[node.address], &["restart", "--timeout", "1s"]);
+    assert!(output.failure(4).contains("may have started"), "{output:?}");
+}
+
 #[test]
 fn a_refused_removal_says_why_and_what_to_do() {
     let user = TestUser::new();

@@ -15,7 +15,7 @@ use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::format_span;
 use crate::output::{Printer, print_notice};
 
@@ -160,7 +160,14 @@ impl Start {
                     client.start_rollout(request).await
                 }
             })
-            .await?;
+            .await
+            .inspect_err(|error| {
+                // A new command would start a second one.
+                let may_run = error.is_transient() && !matches!(error, CallError::NoCluster { .. });
+                if may_run && !self.dry_run {
+                    print_notice("The rollout may have started: see `musterctl rollout list`.");
+                }
+            })?;
         for warning in warnings {
             print_notice(&format!("warning: {warning}"));
         }

@@ -103,6 +103,14 @@ impl Operator for ScriptedOperator {
         Ok(Response::new(VersionReply { version, node, feature_levels, ..VersionReply::default() }))
     }
 
+    async fn start_rollout(
+        &self,
+        request: Request<wire::StartRolloutRequest>,
+    ) -> Reply<wire::StartRolloutReply> {
+        self.record_call("start_rollout", &request).await?;
+        Ok(Response::new(wire::StartRolloutReply::default()))
+    }
+
     async fn finish_upgrade(
         &self,
         request: Request<wire::FinishUpgradeRequest>,
