@@ -81,7 +81,8 @@ fn edit(text: &str, before: &YamlNode, patch: &YamlNode) -> String {
     if text.replace("\r\n", "").contains('\r') {
         return write::document(&after);
     }
-    let edited = Editor::new(text).apply(before, patch);
+    let end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+    let edited = Editor::new(&format!("{text}{end}")).apply(before, patch);
     let read = edited.as_ref().and_then(|text| tree::load(text, &mut Problems::default()));
     match edited {
         Some(edited) if read.is_some_and(|read| means_the_same(&read, &after)) => edited,
@@ -163,9 +164,6 @@ impl<'a> Editor<'a> {
         let mut edits: Vec<_> = self.edits.into_iter().enumerate().collect();
         edits.sort_by_key(|(order, (from, to, _))| Reverse((*from, *to, *order)));
         let mut lines: Vec<_> = self.lines.into_iter().map(str::to_owned).collect();
-        if let Some(last) = lines.last_mut().filter(|last| !last.ends_with('\n')) {
-            last.push('\n');
-        }
         for (_, (from, to, text)) in edits {
             drop(lines.splice(from..to, [text]));
         }

@@ -116,3 +116,9 @@ proptest! {
         }
     }
 }
+
+/// The bug: the new key followed the comment on its line, so the file was written anew without any comment.
+#[test]
+fn a_last_line_without_an_end_keeps_its_comment() {
+    assert_eq!(patched("a: 1 # stays", "{a: 2, b: 3}"), "a: 2 # stays\nb: 3\n");
+}
