@@ -44,9 +44,7 @@ pub(crate) enum ConfigInputError {
          try: musterctl config import FILE for a document of Talos, musterd --check for node.yaml"
     )]
     MachineDocument(ConfigFilesError),
-    #[error(
-        "the configuration has flags or labels that a cluster accepts only if it has them already\n{0}"
-    )]
+    #[error("these flags or labels cannot be added to a cluster\n{0}")]
     RefusedAdditions(String),
 }
 
