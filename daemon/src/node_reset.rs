@@ -75,7 +75,7 @@ fn check_openat2(error: Option<Errno>) -> Result<(), String> {
 /// Records the order. Blocks.
 ///
 /// # Errors
-/// On a full disk, one after which the node starts again. It then gets the order again.
+/// [`FatalError::StateUnavailable`] on a full disk. The node then starts again, and gets the order again.
 pub fn order(state_dir: &Path, then: PowerAction) -> Result<(), FatalError> {
     let text = encode(then, &boot_id().unwrap_or_default());
     muster_files::replace(&state_dir.join(RESET), text.as_bytes(), PRIVATE_MODE).map_err(|error| {
@@ -152,7 +152,7 @@ fn run_driver(config_dir: &Path, action: PowerAction) -> Result<(), String> {
     }
 }
 
-/// Deletes the node's keys and data. A file that stays is an error, but keeps no other.
+/// Deletes the node's keys and data. Continues after a failure, and returns the first error.
 fn delete_state(state_dir: &Path) -> io::Result<()> {
     let (mut kept, mut result) = (KEPT.to_vec(), Ok(()));
     for name in OWN_DISKS {

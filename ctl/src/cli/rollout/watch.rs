@@ -88,7 +88,7 @@ pub(super) async fn follow(
         failing_since = None;
         first = first.or_else(|| rollouts.last().cloned());
         let last = first.as_ref().and_then(|first| find(&rollouts, first)).cloned();
-        // The cluster keeps no restart of a kubelet, but no command starts one.
+        // Without `started`, it may be the automatic restart of a kubelet. That is not listed after its end.
         if let (None, Some(started)) = (&last, &started) {
             return Err(RolloutError::Unlisted { id: started.id }.into());
         }

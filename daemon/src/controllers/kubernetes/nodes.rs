@@ -97,7 +97,7 @@ fn draining(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
 
 fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> DesiredNode {
     let mut settings = config.settings(&member.name, member.role);
-    // An older version may have stored one. It would make the API server reject the cordon too.
+    // An older version may have stored an invalid label. The API server would reject the cordon with it.
     settings.labels.retain(|key, _| is_kubernetes_label(key));
     settings
         .labels

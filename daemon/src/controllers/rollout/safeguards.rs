@@ -64,7 +64,7 @@ pub(super) struct Safeguards {
     etcd: EtcdClients,
     /// The rollout before which this node has copied etcd's data, and the time of the copy.
     copied_for: Option<(LogIndex, Instant)>,
-    /// Of the copy, or of the re-encryption.
+    /// Failures of the copy, or of the re-encryption.
     failures: Failures,
     /// Nodes that a check has refused after their disruption, with the time of the grant.
     refused: BTreeSet<(NodeId, UnixMillis)>,
