@@ -30,7 +30,9 @@ pub(crate) fn failure_of(
 fn describe(failures: &[(String, CallError)]) -> String {
     let line = |(node, error): &(String, CallError)| {
         let text = chain(error);
-        format!("{node}: {}", text.lines().next().unwrap_or_default())
+        let is_unconfirmed = matches!(error, CallError::Unconfirmed(_));
+        let doubt = if is_unconfirmed { " (it may have been done)" } else { "" };
+        format!("{node}: {}{doubt}", text.lines().next().unwrap_or_default())
     };
     failures.iter().map(line).collect::<Vec<_>>().join("\n")
 }

@@ -106,6 +106,7 @@ impl CommandError for FileError {
 impl CommandError for CallError {
     fn exit_code(&self) -> ExitCode {
         match self {
+            Self::Unconfirmed(error) => error.exit_code(),
             Self::Context(_) | Self::NoEndpoint | Self::NoToken => ExitCode::Config,
             Self::Unreachable { .. }
             | Self::OutcomeUnknown { .. }

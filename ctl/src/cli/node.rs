@@ -96,7 +96,7 @@ impl Remove {
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
         let message = RemoveNodeRequest { node: plan.id, force };
         let RemoveNodeReply { name, id } = api
-            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
                 client.remove_node(request).await
             })
             .await?;

@@ -94,7 +94,7 @@ impl TokenCommand {
                 let message = RevokeTokenRequest { id: id.to_string() };
                 let reply = api
                     .call(
-                        CallIdempotency::Idempotent,
+                        CallIdempotency::IdempotentChange,
                         "revoke the token",
                         message,
                         async |client, request| client.revoke_token(request).await,

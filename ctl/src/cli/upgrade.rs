@@ -121,7 +121,7 @@ impl Finish {
         }
         let message = FinishUpgradeRequest { confirmed_level: (!yes).then_some(confirmed) };
         let FinishUpgradeReply { feature_levels } = api
-            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
                 client.finish_upgrade(request).await
             })
             .await?;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-use super::classify::{NextStep, classify};
+use super::classify::{NextStep, classify, is_outcome_unknown};
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
@@ -40,6 +40,8 @@ pub(crate) struct ApiClient {
     pub(super) node: Option<MetadataValue<Ascii>>,
     timeout: Duration,
     session: Option<Session>,
+    /// An attempt of the last call has an unknown outcome.
+    is_unconfirmed: bool,
 }
 
 impl ApiClient {
@@ -49,7 +51,15 @@ impl ApiClient {
         selectors: Vec<NodeArgument>,
         timeout: Duration,
     ) -> Self {
-        Self { context, endpoints, selectors, node: None, timeout, session: None }
+        Self {
+            context,
+            endpoints,
+            selectors,
+            node: None,
+            timeout,
+            session: None,
+            is_unconfirmed: false,
+        }
     }
 
     /// Returns a client for calls about one node, which may run next to this one's. They share the
@@ -60,7 +70,15 @@ impl ApiClient {
         let node = Some(self.parse_node(node)?);
         let Self { context, endpoints, timeout, session, .. } = self;
         let (context, endpoints, session) = (context.clone(), endpoints.clone(), session.clone());
-        Ok(Self { context, endpoints, selectors, node, timeout: *timeout, session })
+        Ok(Self {
+            context,
+            endpoints,
+            selectors,
+            node,
+            timeout: *timeout,
+            session,
+            is_unconfirmed: false,
+        })
     }
 
     /// Parses the name of a node that another one reported.
@@ -157,6 +175,22 @@ impl ApiClient {
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
+        self.is_unconfirmed = false;
+        match self.repeat((kind, what), message, call).await {
+            Err(error) if kind == CallIdempotency::IdempotentChange && self.is_unconfirmed => {
+                Err(CallError::Unconfirmed(Box::new(error)))
+            }
+            result => result,
+        }
+    }
+
+    /// Tries the endpoints again while the answer is "not now".
+    async fn repeat<Q: Clone, R>(
+        &mut self,
+        (kind, what): (CallIdempotency, &'static str),
+        message: Q,
+        call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
+    ) -> Result<R, CallError> {
         let deadline = Instant::now() + self.timeout;
         let retry_until = Instant::now() + RETRY_TIMEOUT.min(self.timeout);
         let mut not_ready = None;
@@ -215,6 +249,7 @@ impl ApiClient {
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("no answer in time"),
             };
+            self.is_unconfirmed |= is_outcome_unknown(&status);
             match classify(&status, kind, what, &endpoint) {
                 NextStep::TryNext(attempt) => attempts.push(attempt),
                 NextStep::RetryLater(error) => retry_later = Some(error),

@@ -49,15 +49,15 @@ pub(super) fn classify(
     endpoint: &str,
 ) -> NextStep {
     let endpoint = endpoint.to_owned();
-    if status.metadata().contains_key(SILENT_NODE_METADATA) && kind == CallIdempotency::Idempotent {
+    if status.metadata().contains_key(SILENT_NODE_METADATA)
+        && kind != CallIdempotency::NonIdempotent
+    {
         let message = status.message().to_owned();
         return NextStep::Fail(CallError::SilentNode { what, message });
     }
-    // tonic's server ends a call at the same deadline, with `Cancelled`.
-    let is_cut_off = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
-    if status.source().is_some() || is_cut_off {
+    if is_cut_off(status) {
         let why = status.source().map_or_else(|| status.message().to_owned(), describe_break);
-        return if kind == CallIdempotency::Idempotent || was_never_sent(status) {
+        return if kind != CallIdempotency::NonIdempotent || was_never_sent(status) {
             let failure = if is_timeout(status) {
                 AttemptFailureKind::TimedOut
             } else {
@@ -93,6 +93,19 @@ pub(super) fn classify(
         }
         _ => NextStep::Fail(CallError::Failed { what, endpoint, message }),
     }
+}
+
+/// Returns true if the connection or the time has ended before an answer.
+fn is_cut_off(status: &Status) -> bool {
+    // tonic's server ends a call at the same deadline, with `Cancelled`.
+    status.source().is_some() || matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+}
+
+/// Returns true if the call may have had its effect, although it has failed.
+pub(super) fn is_outcome_unknown(status: &Status) -> bool {
+    (is_cut_off(status) || is_retryable(status.code()))
+        && !was_never_sent(status)
+        && !has_not_begun(status)
 }
 
 /// Returns true if the node says that the call has not begun.

@@ -12,6 +12,9 @@ use crate::context::ContextError;
 pub(crate) enum CallIdempotency {
     /// Same effect as one call.
     Idempotent,
+    /// The same, for a call that changes the cluster. Its error says so if an attempt may have had its effect.
+    /// Not for a change that is harmless if nobody learns of it: a pull, an upload, a token that is not shown.
+    IdempotentChange,
     /// Possibly harmful: never repeated once it was sent and its reply lost.
     NonIdempotent,
 }
@@ -111,6 +114,11 @@ pub(crate) enum CallError {
          it may have been done: check the state before you retry"
     )]
     OutcomeUnknown { what: &'static str, endpoint: String, why: String },
+    /// The error of a [`CallIdempotency::IdempotentChange`], of which one attempt has an unknown outcome.
+    #[error(
+        "{0}\nan attempt was not confirmed, so it may have been done: check the state before you retry"
+    )]
+    Unconfirmed(Box<Self>),
     #[error("cannot {what}: {endpoint} says: {message}")]
     Failed { what: &'static str, endpoint: String, message: String },
     #[error(
@@ -125,6 +133,14 @@ impl CallError {
     pub(crate) fn is_rejected_by_member(&self) -> bool {
         let is_rejected = |attempt: &FailedAttempt| attempt.failure == AttemptFailureKind::Rejected;
         matches!(self, Self::Refused { refusals, .. } if refusals.iter().any(is_rejected))
+    }
+
+    /// Returns true if a node has answered that the request cannot be done as it is.
+    pub(crate) fn is_final_answer(&self) -> bool {
+        match self {
+            Self::Unconfirmed(error) => error.is_final_answer(),
+            other => matches!(other, Self::Failed { .. }),
+        }
     }
 
     /// Returns the error with which the stream about a node has ended.
@@ -161,13 +177,14 @@ impl CallError {
 
     /// Returns true for a transient failure, which may pass by itself.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(
-            self,
+        match self {
+            Self::Unconfirmed(error) => error.is_transient(),
             Self::NoCluster { .. }
-                | Self::Unreachable { .. }
-                | Self::NotReady { .. }
-                | Self::OutcomeUnknown { .. }
-        )
+            | Self::Unreachable { .. }
+            | Self::NotReady { .. }
+            | Self::OutcomeUnknown { .. } => true,
+            _ => false,
+        }
     }
 
     /// Returns true if a node had no room for another connection. It may have some soon, and nothing was
@@ -211,7 +228,7 @@ fn describe_refusals(refusals: &[FailedAttempt]) -> String {
 /// States that nothing was done, for a call that must not run twice.
 fn not_done_note(kind: CallIdempotency) -> &'static str {
     match kind {
-        CallIdempotency::Idempotent => "",
+        CallIdempotency::Idempotent | CallIdempotency::IdempotentChange => "",
         CallIdempotency::NonIdempotent => ", and nothing was done",
     }
 }

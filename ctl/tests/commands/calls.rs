@@ -101,6 +101,23 @@ fn a_removal_whose_answer_was_lost_is_repeated_by_id() {
     assert_eq!(calls.iter().filter(|call| *call == "remove_node").count(), 2);
 }
 
+/// The bug: the message was only "cannot remove the node", although the node might be gone.
+#[test]
+fn a_change_without_an_answer_may_have_been_done() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    let is_in_doubt = |name, timeout, code| {
+        let args = ["node", "remove", name, "--yes", "--timeout", timeout];
+        user.run_at(&[node.address], &args).failure(code).contains("it may have been done")
+    };
+    assert!(!is_in_doubt("cp-1", "10s", 1), "it is refused");
+    cluster.script(|script| script.never_answered = Some("plan_removal".to_owned()));
+    assert!(!is_in_doubt("worker-1", "1s", 4), "a plan changes nothing");
+    cluster.script(|script| script.never_answered = Some("remove_node".to_owned()));
+    assert!(is_in_doubt("worker-1", "4s", 4));
+}
+
 /// The bug: the message was only "cannot start the rollout", while the nodes restarted.
 #[test]
 fn a_rollout_without_an_answer_may_have_started() {

@@ -107,7 +107,7 @@ impl Confirm {
             },
         };
         let message = ConfirmConfigRequest { version };
-        api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
+        api.call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
             client.confirm_config(request).await
         })
         .await?;
@@ -149,14 +149,17 @@ pub(super) async fn apply(
         message: options.message.clone(),
     };
     let what = "apply the configuration";
+    let kind = if options.dry_run {
+        CallIdempotency::Idempotent
+    } else {
+        CallIdempotency::IdempotentChange
+    };
     let reply = api
-        .call(CallIdempotency::Idempotent, what, message, async |client, request| {
-            client.apply_config(request).await
-        })
+        .call(kind, what, message, async |client, request| client.apply_config(request).await)
         .await;
     let ApplyConfigReply { version, changed, changes, unused_patches, problems } =
         match (reply, options.if_version) {
-            (Err(error @ CallError::Failed { .. }), Some(base)) => {
+            (Err(error), Some(base)) if error.is_final_answer() => {
                 return Err(explain_conflict(api, error, base, &files).await);
             }
             (reply, _) => reply?,

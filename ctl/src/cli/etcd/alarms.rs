@@ -31,7 +31,7 @@ impl Alarms {
         let EtcdAlarmsReply { alarms } = if disarms {
             let corrupt_member = self.disarm_corrupt.unwrap_or_default();
             let (what, message) = ("disarm etcd's alarms", EtcdDisarmRequest { corrupt_member });
-            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
+            api.call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
                 client.etcd_disarm(request).await
             })
             .await?

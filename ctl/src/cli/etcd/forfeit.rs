@@ -21,7 +21,7 @@ impl ForfeitLeadership {
         let (what, message) = ("move etcd's leadership", EtcdForfeitLeadershipRequest {});
         let node = api.fix_target_node(what).await?;
         let EtcdForfeitLeadershipReply { leader, moved } = api
-            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
+            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
                 client.etcd_forfeit_leadership(request).await
             })
             .await?;

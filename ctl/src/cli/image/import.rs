@@ -210,7 +210,7 @@ impl Import {
         api.set_timeout(usual_timeout);
         let what = "keep the imported archive for other nodes";
         let request = AddImageArchiveRequest { manifest, images };
-        api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+        api.call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
             client.add_image_archive(request).await
         })
         .await

@@ -57,7 +57,7 @@ impl SchedulingCommand {
                 let (what, request) = ("cordon the node", CordonNodeRequest {});
                 let node = target.select(api, what).await?;
                 let call = api.call(
-                    CallIdempotency::Idempotent,
+                    CallIdempotency::IdempotentChange,
                     what,
                     request,
                     async |client, request| client.cordon_node(request).await,
@@ -68,7 +68,7 @@ impl SchedulingCommand {
                 let (what, request) = ("uncordon the node", UncordonNodeRequest {});
                 let node = target.select(api, what).await?;
                 let call = api.call(
-                    CallIdempotency::Idempotent,
+                    CallIdempotency::IdempotentChange,
                     what,
                     request,
                     async |client, request| client.uncordon_node(request).await,
@@ -96,7 +96,7 @@ impl Drain {
         let node = self.target.select(api, what).await?;
         let request = DrainNodeRequest { deadline_ms: parse::milliseconds(self.deadline) };
         let mut replies = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
+            .call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
                 client.drain_node(request).await
             })
             .await?;

@@ -55,7 +55,8 @@ impl Add {
             ttl_ms: self.expires.as_millis(),
         };
         let add = async |client: &mut GrpcClient, request| client.add_operator(request).await;
-        let reply = api.call(CallIdempotency::Idempotent, "add the operator", message, add).await?;
+        let reply =
+            api.call(CallIdempotency::IdempotentChange, "add the operator", message, add).await?;
         let operator = operator_of(api, reply.operator)?;
         if let Some(directory) = &self.out {
             api.write_context_for(directory, &self.name)?;

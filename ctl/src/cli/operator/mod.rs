@@ -89,7 +89,8 @@ impl OperatorCommand {
                 let message = RemoveOperatorRequest { name };
                 let remove =
                     async |client: &mut GrpcClient, request| client.remove_operator(request).await;
-                let reply = api.call(CallIdempotency::Idempotent, what, message, remove).await?;
+                let reply =
+                    api.call(CallIdempotency::IdempotentChange, what, message, remove).await?;
                 Ok(out.show(&Removed { removed: operator_of(api, reply.operator)? })?)
             }
         }
@@ -105,8 +106,9 @@ impl Change {
             ttl_ms: self.expires.map(Lifetime::as_millis),
         };
         let change = async |client: &mut GrpcClient, request| client.change_operator(request).await;
-        let reply =
-            api.call(CallIdempotency::Idempotent, "change the operator", message, change).await?;
+        let reply = api
+            .call(CallIdempotency::IdempotentChange, "change the operator", message, change)
+            .await?;
         Ok(out.show(&Changed { operator: operator_of(api, reply.operator)? })?)
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn remove(
 ) -> Result<(), CommandFailure> {
     let (what, request) = ("remove the release", RemoveReleaseRequest { version: version.clone() });
     let RemoveReleaseReply { removed } = api
-        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
+        .call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
             client.remove_release(request).await
         })
         .await?;

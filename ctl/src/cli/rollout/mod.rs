@@ -124,7 +124,7 @@ fn idempotency(action: Action, rollout: Option<&Rollout>) -> CallIdempotency {
     if action == Action::Resume && rollout.is_some_and(|one| one.stage() != Stage::Unspecified) {
         CallIdempotency::NonIdempotent
     } else {
-        CallIdempotency::Idempotent
+        CallIdempotency::IdempotentChange
     }
 }
 
@@ -139,6 +139,6 @@ mod tests {
             idempotency(Action::Resume, Some(&rollout))
         };
         assert_eq!(of(Stage::ApiServers), CallIdempotency::NonIdempotent);
-        assert_eq!(of(Stage::Unspecified), CallIdempotency::Idempotent);
+        assert_eq!(of(Stage::Unspecified), CallIdempotency::IdempotentChange);
     }
 }

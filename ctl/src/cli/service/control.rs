@@ -148,9 +148,12 @@ async fn control(
     let request = ControlUnitRequest { unit, action: action.into() };
     let NodeAnswers { answers, failures } = api
         .on_each_node(what, async |api| {
-            api.call(CallIdempotency::Idempotent, what, request.clone(), async |client, request| {
-                client.control_unit(request).await
-            })
+            api.call(
+                CallIdempotency::IdempotentChange,
+                what,
+                request.clone(),
+                async |client, request| client.control_unit(request).await,
+            )
             .await
         })
         .await?;

@@ -88,7 +88,7 @@ impl OperatorContext {
         request: wire::ApplyConfigRequest,
     ) -> Result<wire::ApplyConfigReply, Status> {
         let apply = parse_apply(caller.actor, request.clone())?;
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let before = find(&state, ConfigVersion::NONE)?;
         let after = parse_new(&state, &apply.files)?;
         let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();

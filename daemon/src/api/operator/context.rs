@@ -116,6 +116,11 @@ impl OperatorContext {
         self.group.catch_up().await.map_err(|e| unavailable(&e))
     }
 
+    /// Like [`Self::current`], as the first step of a change. Its error says that the call has not begun.
+    pub(super) async fn before_change(&self) -> Result<Arc<ClusterState>, Status> {
+        self.current().await.map_err(not_begun)
+    }
+
     /// Proposes a command to the group. A refusal becomes an error.
     pub(super) async fn propose(&self, command: Command) -> Result<CommandOutcome, Status> {
         let outcome = self.group.propose(command).await.map_err(|e| unavailable(&e))?;

@@ -269,8 +269,8 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let state = self.group.state();
         let member = self.etcd_of(&state, &node)?;
-        let listed = self.etcd(&state)?.members().await.map_err(|e| call_status(&e))?;
-        let status = own_status(&state, &node, &member).await?;
+        let listed = self.etcd(&state)?.members().await.map_err(|e| not_begun(call_status(&e)))?;
+        let status = own_status(&state, &node, &member).await.map_err(not_begun)?;
         if status.leader != Some(status.id) {
             let names = names(&listed);
             let leader = status.leader.and_then(|id| names.get(&id).cloned()).unwrap_or_default();

@@ -41,7 +41,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::FinishUpgradeRequest,
     ) -> Result<wire::FinishUpgradeReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let level = state.newest_feature_level();
         if level > state.feature_level() {
             if let Some(rollout) = state.rollout().filter(|rollout| rollout.disruption.is_switch())

@@ -23,7 +23,7 @@ impl OperatorContext {
         request: wire::AddOperatorRequest,
     ) -> Result<wire::AddOperatorReply, Status> {
         let put = parse_add_operator(caller.actor, request)?;
-        check_nodes(&*self.current().await?, &put).map_err(refusal_status)?;
+        check_nodes(&*self.before_change().await?, &put).map_err(refusal_status)?;
         Ok(wire::AddOperatorReply { operator: Some(self.put_operator(put).await?) })
     }
 
@@ -32,7 +32,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ChangeOperatorRequest,
     ) -> Result<wire::ChangeOperatorReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let put = parse_change_operator(caller.actor, known, request, cluster_now(&state))?;
         check_nodes(&state, &put).map_err(refusal_status)?;
@@ -53,7 +53,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveOperatorRequest,
     ) -> Result<wire::RemoveOperatorReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let removed = view::operator(known, cluster_now(&state));
         let (public_key, by) = (known.public_key, caller.actor);

@@ -102,7 +102,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveReleaseRequest,
     ) -> Result<wire::RemoveReleaseReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let of_version = |release: &&Release| release.version.to_string() == request.version;
         let found: Vec<_> = state.releases().iter().filter(of_version).collect();
         if found.is_empty() {

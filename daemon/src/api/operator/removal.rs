@@ -35,7 +35,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveNodeRequest,
     ) -> Result<wire::RemoveNodeReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
         let remove = RemoveMember { node, by: caller.actor, force: request.force };
         let plan = self.decide_removal(&state, &remove).await?;

@@ -146,7 +146,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ControlRolloutRequest,
     ) -> Result<wire::ControlRolloutReply, Status> {
-        let state = self.current().await?;
+        let state = self.before_change().await?;
         let control = parse_control(&state, caller.actor, &request).map_err(refusal_status)?;
         let Some(control) = control else { return Ok(wire::ControlRolloutReply::default()) };
         let id = control.rollout;

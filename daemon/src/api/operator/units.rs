@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::audit::subject_on;
-use super::context::{CallContext, refusal_status};
+use super::context::{CallContext, not_begun, refusal_status};
 use crate::api::status::unavailable;
 
 /// Time limit for a node to do what was ordered: longer than it waits itself.
@@ -43,7 +43,7 @@ impl OperatorContext {
             Action::Restart => AuditAction::RestartUnit,
         };
         if action != AuditAction::StartUnit {
-            self.group.state().check_slot(&node).map_err(refusal_status)?;
+            self.group.state().check_slot(&node).map_err(refusal_status).map_err(not_begun)?;
         }
         let subject = subject_on(&request.unit, &self.name(&node));
         let action = self.record_audit(caller, action, &subject).await?;
@@ -70,7 +70,7 @@ impl OperatorContext {
         }
         if request.action() != Action::Start {
             // Another node may have got the slot since the call began.
-            self.current().await?.check_slot(&node).map_err(refusal_status)?;
+            self.current().await?.check_slot(&node).map_err(refusal_status).map_err(not_begun)?;
         }
         let call = (OperatorMethod::ControlUnit, request);
         self.call_node_within(ACTION_TIMEOUT, &caller.key, node, call).await
