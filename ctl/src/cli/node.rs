@@ -93,8 +93,9 @@ impl Remove {
         }
         // Without a stated loss, the cluster must refuse one that arises from now on.
         let force = plan.loss.is_some();
+        let confirmed_loss = plan.loss.unwrap_or_default();
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
-        let message = RemoveNodeRequest { node: plan.id, force };
+        let message = RemoveNodeRequest { node: plan.id, force, confirmed_loss };
         let RemoveNodeReply { name, id } = api
             .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
                 client.remove_node(request).await

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use muster_messages::operator::RemoveNodeRequest;
 use muster_tests::ctl::binary;
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
 /// A `musterctl` that waits for an answer.
@@ -74,6 +77,7 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
             let shown = question.answer("y", 1)?;
             ensure!(shown.contains("the cluster has changed since the question"), "{shown}");
         }
+        another_loss_is_refused(&cluster)?;
 
         Question::with(&cluster, "node remove cp-3 --force", true)?.answer("y", 0)?;
         eventually("the start", || cluster.run("service start etcd -n cp-2")?.success())?;
@@ -91,6 +95,21 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
         ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
         Ok(())
     });
+}
+
+/// The bug: a member that failed after the last look of `musterctl` changed the cost of `--force`.
+fn another_loss_is_refused(cluster: &LabCluster) -> Result<()> {
+    let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());
+    let confirmed_loss = "etcd will have no majority until the return of cp-4".to_owned();
+    let request = RemoveNodeRequest { node: "cp-3".to_owned(), force: true, confirmed_loss };
+    eventually("the refusal of another loss", || {
+        let reply = inside(&cluster.operator, || async {
+            Ok(operator.connect(node).await?.remove_node(request.clone()).await)
+        })?;
+        let refusal = reply.err().context("it is removed")?;
+        ensure!(refusal.message().contains("now has another cost"), "{refusal}");
+        Ok(())
+    })
 }
 
 /// The bug: the request had the name, so it deleted the data of the node that had taken that name.

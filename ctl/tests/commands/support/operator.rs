@@ -190,7 +190,12 @@ impl Operator for ScriptedOperator {
         request: Request<wire::RemoveNodeRequest>,
     ) -> Reply<RemoveNodeReply> {
         self.record_call("remove_node", &request).await?;
-        let wire::RemoveNodeRequest { node: id, force } = request.into_inner();
+        let wire::RemoveNodeRequest { node: id, force, confirmed_loss } = request.into_inner();
+        assert_eq!(
+            force,
+            confirmed_loss == "etcd will have no majority",
+            "the stated loss is sent"
+        );
         if id == id_of("cp-1") {
             assert!(!force, "its plan has no loss");
             return Err(Status::failed_precondition("cp-1 is needed for a majority; start cp-3"));

@@ -85,7 +85,10 @@ fn seeds() -> [Vec<u8>; 15] {
     [
         kind(0, &create),
         kind(1, &wire::RevokeTokenRequest { id: "foundingaa".to_owned() }),
-        kind(2, &wire::RemoveNodeRequest { node: "cp-1".to_owned(), force: true }),
+        kind(
+            2,
+            &wire::RemoveNodeRequest { node: "cp-1".to_owned(), force: true, ..Default::default() },
+        ),
         kind(3, &wire::EtcdClientConfigRequest { ttl_ms: 1000, ..Default::default() }),
         kind(4, &wire::ListAuditRequest { limit: 10 }),
         kind(5, &wire::EtcdDisarmRequest { corrupt_member: "cp-1".to_owned() }),

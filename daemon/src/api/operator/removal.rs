@@ -39,6 +39,7 @@ impl OperatorContext {
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
         let remove = RemoveMember { node, by: caller.actor, force: request.force };
         let plan = self.decide_removal(&state, &remove).await?;
+        check_loss(&plan, &request.confirmed_loss)?;
         let mut steps = plan.steps.iter();
         // Only the last step has an audit entry of its own, and the call may end before it.
         let name = if steps.any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. })) {
@@ -168,6 +169,19 @@ impl OperatorContext {
     async fn is_silent(&self, node: &NodeId) -> bool {
         let evidence = self.group.quorum_evidence().await;
         evidence.is_ok_and(|evidence| !evidence.answers(node))
+    }
+}
+
+/// Refuses a plan that costs something else than the operator has confirmed.
+fn check_loss(plan: &RemovalPlan, confirmed: &str) -> Result<(), Status> {
+    match plan.loss.as_deref() {
+        Some(loss) if !confirmed.is_empty() && loss != confirmed => {
+            Err(Status::failed_precondition(format!(
+                "the removal of {} now has another cost: {loss}; repeat the command to confirm that",
+                plan.name
+            )))
+        }
+        _ => Ok(()),
     }
 }
 
