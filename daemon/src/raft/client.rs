@@ -54,7 +54,8 @@ impl AppliedCommand {
 
 impl RaftGroup {
     /// Proposes a command to the leader and returns its outcome. Afterwards [`Self::state`] holds
-    /// the change too, unless this node lags too far behind to apply it in time.
+    /// the change too, unless this node lags too far behind to apply it in time. An attempt without
+    /// an answer is repeated if [`Command::is_repeatable`].
     pub async fn propose(&self, command: Command) -> Result<CommandOutcome, GroupError> {
         self.propose_within(command, CALL_TIMEOUT).await
     }
@@ -77,6 +78,9 @@ impl RaftGroup {
                 let deadline = retry.deadline.min(Instant::now() + LEADER_POLL_INTERVAL);
                 timeout_at(deadline, self.wait_applied(index)).await.ok(); // it is committed anyway
                 return Ok(outcome);
+            }
+            if !command.is_repeatable() && !retry.was_rejected() {
+                return Err(GroupError::Unconfirmed { leader: self.state().name_or_id(&leader) });
             }
         }
     }

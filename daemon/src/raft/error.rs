@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A failed call to the group. None of these means that a command was not or will not be applied;
-/// every command may be proposed again.
+/// a command that is repeatable may be proposed again.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum GroupError {
     #[error(
@@ -18,6 +18,8 @@ pub enum GroupError {
         since.as_secs()
     )]
     Stuck { since: Duration },
+    #[error("the leader {leader} has not confirmed the change; see `musterctl rollout status`")]
+    Unconfirmed { leader: String },
     #[error("this node's Raft has stopped: {0}")]
     Stopped(String),
     #[error(

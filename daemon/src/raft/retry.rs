@@ -52,6 +52,11 @@ impl LeaderRetry {
         }
     }
 
+    /// Returns true if the leader has rejected the last attempt, which so has had no effect.
+    pub(super) const fn was_rejected(&self) -> bool {
+        self.rejection.is_some()
+    }
+
     /// Waits for a leader and returns it. After a failed attempt, waits a moment first.
     pub(super) async fn leader(&mut self) -> Result<NodeId, GroupError> {
         loop {
@@ -81,6 +86,7 @@ impl LeaderRetry {
         answer: impl Future<Output = Result<T, LocalRaftError>>,
     ) -> Result<Option<T>, GroupError> {
         self.has_failed = true;
+        self.rejection = None;
         let until = self.deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
         let mut metrics = self.metrics.clone();
         let deposed = async {
@@ -100,10 +106,7 @@ impl LeaderRetry {
                 self.rejection = Some((leader, why));
                 Ok(None)
             }
-            Ok(Err(LocalRaftError::NotLeader)) | Err(_) => {
-                self.rejection = None;
-                Ok(None)
-            }
+            Ok(Err(LocalRaftError::NotLeader)) | Err(_) => Ok(None),
         }
     }
 }

@@ -97,6 +97,20 @@ pub enum Command {
     DeleteToken(RevokeToken),
 }
 
+impl Command {
+    /// Returns true if a node may propose it again after a lost reply. A resume or a retry can lead straight to the
+    /// pause for an old API server, and a second one would end that pause unseen.
+    pub const fn is_repeatable(&self) -> bool {
+        !matches!(
+            self,
+            Self::ControlRollout(ControlRollout {
+                action: RolloutAction::Resume | RolloutAction::Retry,
+                ..
+            })
+        )
+    }
+}
+
 /// The author of a command, as named in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditActor {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::support::{Lab, LabOptions};
 use muster_kit::{bounded, until};
-use muster_state::command::RemoveMember;
-use muster_state::{AuditActor, Command, CommandOutcome, RefusalKind};
-use muster_types::NodeId;
-use musterd::raft::{LocalRaftMetrics, RaftGroup};
+use muster_state::command::{ControlRollout, RemoveMember, RolloutAction};
+use muster_state::{AuditActor, Command, CommandOutcome, MemberReport, RefusalKind};
+use muster_types::{LogIndex, NodeId};
+use musterd::raft::{GroupError, LocalRaftMetrics, RaftGroup};
 use tokio::time::Instant;
 
 type Test = anyhow::Result<()>;
@@ -312,4 +312,29 @@ async fn a_leader_appends_nothing_once_its_handover_has_begun() {
     assert!(futures::poll!(&mut handover).is_pending());
     // Like a command under way, its barrier is past the check for leadership.
     assert!(group.lock_membership().await.is_err(), "an entry was appended during the handover");
+}
+
+/// The bug: the next leader got it again, which could end a second pause.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resume_without_a_reply_is_not_proposed_again() -> Test {
+    let lab = Lab::founded(LabOptions::default()).await;
+    let (rollout, action, by) = (LogIndex(1), RolloutAction::Resume, AuditActor::Cluster);
+    let resume = Command::ControlRollout(ControlRollout { rollout, action, by });
+    for at in 0..3 {
+        let Command::Report(report) = lab.numbered_write(0) else { unreachable!() };
+        let feature_level = Some(resume.feature_level());
+        let report = MemberReport { node: lab.id(at), feature_level, ..report };
+        lab.group(at).propose(Command::Report(report)).await?.into_result()?;
+    }
+    // Another round is needed if an election ends before the first attempt.
+    until("the only attempt goes to a leader that is cut off", async || {
+        let leader = lab.leader().await;
+        let follower = lab.group(lab.others(leader)[0]);
+        lab.isolate(leader);
+        let outcome = follower.propose(resume.clone()).await;
+        lab.heal(leader);
+        matches!(outcome, Err(GroupError::Unconfirmed { .. })).then_some(())
+    })
+    .await;
+    Ok(())
 }

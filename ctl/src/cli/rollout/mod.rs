@@ -118,10 +118,11 @@ impl RolloutCommand {
     }
 }
 
-/// In an upgrade of Kubernetes, a resume can lead straight to the pause for an old API server. A repetition would
-/// confirm that one unseen.
+/// In an upgrade of Kubernetes, a resume or a retry can lead straight to the pause for an old API server. A
+/// repetition would confirm that one unseen.
 fn idempotency(action: Action, rollout: Option<&Rollout>) -> CallIdempotency {
-    if action == Action::Resume && rollout.is_some_and(|one| one.stage() != Stage::Unspecified) {
+    let continues = matches!(action, Action::Resume | Action::Retry);
+    if continues && rollout.is_some_and(|one| one.stage() != Stage::Unspecified) {
         CallIdempotency::NonIdempotent
     } else {
         CallIdempotency::IdempotentChange
@@ -136,9 +137,9 @@ mod tests {
     fn a_resume_of_an_upgrade_in_stages_is_not_repeated() {
         let of = |stage: Stage| {
             let rollout = Rollout { stage: stage.into(), ..Rollout::default() };
-            idempotency(Action::Resume, Some(&rollout))
+            [Action::Resume, Action::Retry].map(|action| idempotency(action, Some(&rollout)))
         };
-        assert_eq!(of(Stage::ApiServers), CallIdempotency::NonIdempotent);
-        assert_eq!(of(Stage::Unspecified), CallIdempotency::IdempotentChange);
+        assert_eq!(of(Stage::ApiServers), [CallIdempotency::NonIdempotent; 2]);
+        assert_eq!(of(Stage::Unspecified), [CallIdempotency::IdempotentChange; 2]);
     }
 }
