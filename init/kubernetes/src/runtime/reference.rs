@@ -1,6 +1,7 @@
 //! Names of images (<https://github.com/distribution/reference>).
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 use muster_types::text::quoted;
@@ -51,8 +52,9 @@ fn complete(text: &str) -> Option<String> {
     };
     let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
     let name = format!("{registry}/{library}{path}");
-    let (host, port) = registry.split_once(':').unwrap_or((registry, "443"));
-    let is_valid = is_word(host, ".-")
+    let with_port = registry.rsplit_once(':').filter(|_| !registry.ends_with(']'));
+    let (host, port) = with_port.unwrap_or((registry, "443"));
+    let is_valid = (is_word(host, ".-") || is_ipv6(host))
         && port.bytes().all(|byte| byte.is_ascii_digit())
         && port.parse::<u16>().is_ok()
         && path.split('/').all(|part| is_word(part, "._-"))
@@ -73,6 +75,12 @@ fn is_word(text: &str, signs: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
 }
 
+/// Returns true for an IPv6 address in brackets. That grammar has no form with dots.
+fn is_ipv6(host: &str) -> bool {
+    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    address.is_some_and(|text| !text.contains('.') && text.parse::<Ipv6Addr>().is_ok())
+}
+
 pub(super) fn is_digest(text: &str) -> bool {
     let is_hex = |hex: &str| hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     text.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && is_hex(hex))
@@ -91,6 +99,8 @@ mod tests {
             ("index.docker.io/busybox:_1", "docker.io/library/busybox:_1"),
             ("localhost/web", "localhost/web:latest"),
             ("10.0.0.1:5000/web", "10.0.0.1:5000/web:latest"),
+            ("[fd00::1]:5000/web", "[fd00::1]:5000/web:latest"),
+            ("[fd00::1]/web:2", "[fd00::1]/web:2"),
             (&format!("quay.io/a/b:1@{digest}"), &format!("quay.io/a/b@{digest}")),
         ] {
             assert_eq!(short.parse::<ImageReference>().unwrap().as_str(), full);
@@ -108,6 +118,9 @@ mod tests {
             "Web",
             "a.b/../c",
             "a:",
+            "fd00::1/web",
+            "[zz:1]/web",
+            "[::ffff:1.2.3.4]/web",
             "a@sha256:1",
             "me:hunter2@a.b/c",
             &long,
