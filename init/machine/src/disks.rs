@@ -1,6 +1,7 @@
 //! Block devices, and mounted file systems with their sizes.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::Path;
 
 use muster_messages::operator::{Disk, FileSystem};
@@ -52,8 +53,14 @@ pub(crate) fn file_systems() -> ProcResult<Vec<FileSystem>> {
         Ok(_) => (Process::new(1)?, first),
         Err(_) => (Process::myself()?, Path::new("/")),
     };
-    let mounts = process.mountinfo()?;
-    Ok(mounts.into_iter().map(|mount| file_system(mount, root)).collect())
+    let mut table = Vec::new();
+    process.open_relative("mountinfo")?.read_to_end(&mut table)?;
+    Ok(mounts(&table)?.into_iter().map(|mount| file_system(mount, root)).collect())
+}
+
+/// Parses `proc_pid_mountinfo(5)`. A path may have any bytes; one that is not UTF-8 is listed without sizes.
+fn mounts(table: &[u8]) -> ProcResult<Vec<MountInfo>> {
+    String::from_utf8_lossy(table).lines().map(MountInfo::from_line).collect()
 }
 
 fn file_system(mount: MountInfo, root: &Path) -> FileSystem {
@@ -83,5 +90,20 @@ fn file_system(mount: MountInfo, root: &Path) -> FileSystem {
         files: sizes.f_files,
         files_free: sizes.f_ffree,
         ..described
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: no mount was listed.
+    #[test]
+    fn a_mount_whose_name_is_not_utf8_is_listed() {
+        let table =
+            b"25 1 8:1 / / rw - ext4 /dev/sda1 rw\n26 25 8:17 / /caf\xE9 rw - vfat /dev/sdb1 rw\n";
+        let points: Vec<_> =
+            mounts(table).unwrap().into_iter().map(|mount| mount.mount_point).collect();
+        assert_eq!(points, ["/", "/caf\u{FFFD}"].map(Path::new));
     }
 }
