@@ -46,7 +46,8 @@ impl ContextStore {
         }
     }
 
-    /// Names of all contexts, sorted. Fails if they cannot be read: that is not "no context".
+    /// Names of all contexts, sorted. Fails if they cannot be read: that is not "no context". A directory
+    /// that cannot be read counts as one, and fails when it is opened.
     pub(crate) fn names(&self) -> Result<Vec<String>, ContextError> {
         let directory = self.0.join(CONTEXTS);
         let entries = match fs::read_dir(&directory) {
@@ -57,7 +58,7 @@ impl ContextStore {
         for entry in entries {
             let entry = entry.map_err(read_error(&directory))?;
             if let Ok(name) = entry.file_name().into_string()
-                && is_context(&entry.path())?
+                && is_context(&entry.path()).unwrap_or(true)
             {
                 names.push(name);
             }
@@ -386,8 +387,10 @@ mod tests {
         let looped = dir.path().join(CONTEXTS).join("two");
         fs::create_dir(&looped).unwrap();
         std::os::unix::fs::symlink(FILE, looped.join(FILE)).unwrap();
-        let error = store.open(None).unwrap_err();
+        let error = store.open(Some("two")).unwrap_err();
         assert!(error.to_string().contains("two/context.yaml"), "{error}");
+        assert!(matches!(store.open(None), Err(ContextError::NoCurrent { .. })));
+        store.open(Some("one")).unwrap();
     }
 
     #[test]
