@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use muster_pki::operator::operator_key_of;
 use muster_pki::tls::PeerError;
@@ -29,6 +29,7 @@ use tracing::debug;
 
 use super::accept::accept;
 use super::denials::Denials;
+use super::revocation::RevocationCheck;
 use super::unproven::UnprovenConnections;
 
 /// Maximum number of operators' connections: some tens of people and their tools. Those that are not
@@ -55,6 +56,7 @@ const READ_QUANTUM: u64 = 4 << 10;
 pub struct OperatorStream {
     stream: CooperativeStream<TlsStream<TcpStream>>,
     peer: OperatorPeer,
+    revocation: RevocationCheck,
     _permit: OperatorPermit,
 }
 
@@ -155,12 +157,15 @@ pub(super) async fn listen(
                 },
             };
             drop(unproven);
-            let Some(permit) = role_of(&key).and_then(|role| limiter.try_acquire(key, role)) else {
+            let role = role_of(&key);
+            let Some(permit) = role.and_then(|role| limiter.try_acquire(key, role)) else {
                 return debug!(%remote, %key, "too many connections of operators");
             };
             let stream = CooperativeStream::new(stream, READ_QUANTUM);
-            let stream =
-                OperatorStream { stream, peer: OperatorPeer { key, remote }, _permit: permit };
+            let revocation =
+                RevocationCheck::new(role == Some(OperatorRole::Admin), move || role_of(&key));
+            let peer = OperatorPeer { key, remote };
+            let stream = OperatorStream { stream, peer, revocation, _permit: permit };
             ready.send(Ok(stream)).await.ok(); // the server has stopped
         }
     };
@@ -201,6 +206,7 @@ impl AsyncRead for OperatorStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.revocation.check(Instant::now())?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }

@@ -12,6 +12,7 @@ pub mod node_status;
 pub mod operator;
 mod port_probes;
 pub mod relay;
+mod revocation;
 pub mod slot_request;
 mod status;
 mod unproven;
