@@ -1,4 +1,4 @@
-//! The end of a connection whose operator was removed, or is no longer an admin. Its calls are refused at once. But a
+//! The end of a connection whose operator was removed, or is no longer an admin. Each call is checked elsewhere. But a
 //! client that holds a call open would keep the connection, and with it a place that other operators need.
 
 use std::time::{Duration, Instant};

@@ -52,7 +52,7 @@ impl LeaderRetry {
         }
     }
 
-    /// Returns true if the leader has rejected the last attempt, which so has had no effect.
+    /// Returns true if the leader has rejected the last attempt. Such an attempt has no effect.
     pub(super) const fn was_rejected(&self) -> bool {
         self.rejection.is_some()
     }

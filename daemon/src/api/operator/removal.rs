@@ -172,7 +172,7 @@ impl OperatorContext {
     }
 }
 
-/// Refuses a plan that costs something else than the operator has confirmed.
+/// Refuses a plan with another loss than the confirmed one. Without a confirmed one, it accepts any.
 fn check_loss(plan: &RemovalPlan, confirmed: &str) -> Result<(), Status> {
     match plan.loss.as_deref() {
         Some(loss) if !confirmed.is_empty() && loss != confirmed => {
