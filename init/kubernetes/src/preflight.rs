@@ -47,9 +47,8 @@ pub async fn problems(
     if statvfs("/var/lib").is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         found.push("/var/lib is read-only: under systemd, install the drop-in deploy/kubernetes/musterd.conf".to_owned());
     }
-    let read = |path| fs::read_to_string(path).ok();
-    let controllers = read("/sys/fs/cgroup/cgroup.controllers")
-        .or_else(|| read("/proc/self/cgroup"))
+    let controllers = read_lossy("/sys/fs/cgroup/cgroup.controllers")
+        .or_else(|| read_lossy("/proc/self/cgroup"))
         .unwrap_or_default();
     found.extend(cgroup_problems(&controllers));
     found.extend(kernel_problems(host, network, Path::new("/")).await);
@@ -78,7 +77,12 @@ fn cgroup_problems(controllers: &str) -> impl Iterator<Item = String> {
 
 /// Returns a warning if the machine has swap.
 pub fn swap_warning() -> Option<&'static str> {
-    swap_problem(&fs::read_to_string("/proc/swaps").ok()?)
+    swap_problem(&read_lossy("/proc/swaps")?)
+}
+
+/// Reads a table of the kernel. The paths in it need not be UTF-8.
+fn read_lossy(path: &str) -> Option<String> {
+    Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
 }
 
 /// `table`: the text of `/proc/swaps`, whose first line names the columns.

@@ -208,7 +208,9 @@ fn the_worker_serves_its_pods_alone(lab: &Lab, cluster: &mut LabCluster) -> Resu
     let worker = cluster.node("worker-1").host.clone();
     let names = [("outside".to_owned(), [192, 0, 2, 9].into())].into();
     let upstream = TestDnsServer::serve(&lab.host("dns")?, "lab.example", &names)?;
-    let resolv_conf = format!("nameserver {}\n", upstream.address().ip());
+    let mut resolv_conf = format!("nameserver {}\n", upstream.address().ip()).into_bytes();
+    // The bug: a comment that is not UTF-8 hid all servers.
+    resolv_conf.extend(b"# r\xe9seau\n");
     std::fs::write(worker.dir().join("etc/resolv.conf"), resolv_conf)?;
     cluster.start("worker-1")?;
     let dig =

@@ -29,7 +29,8 @@ fn all_problems_of_a_machine_are_reported_at_once() {
             json!(cluster.config.with_file_name("programs"));
         cluster.write_config(&cluster.config, &document)?;
         let swaps = cluster.config.with_file_name("swaps");
-        std::fs::write(&swaps, "Filename Type\n/swapfile file\n")?;
+        // The bug: a name that is not UTF-8 omitted the check.
+        std::fs::write(&swaps, b"Filename Type\n/swap\xe9 file\n")?;
         let host = &cluster.node("cp-1").host;
         let _taken = inside(host, async || {
             let listen = |port: u16| std::net::TcpListener::bind(("0.0.0.0", port));

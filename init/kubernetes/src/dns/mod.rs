@@ -183,8 +183,9 @@ impl DnsServer {
             {
                 self.node_interface.send_replace(Some(name));
             }
-            let text = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
-            self.upstreams.send_replace(forward::servers(&text));
+            // A comment may have any encoding.
+            let bytes = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
+            self.upstreams.send_replace(forward::servers(&String::from_utf8_lossy(&bytes)));
             sleep(MACHINE_INTERVAL).await;
         }
     }
