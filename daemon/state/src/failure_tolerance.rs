@@ -24,25 +24,30 @@ pub fn failure_tolerance(
     let only_etcd = only_etcd.map(|node| format!("the etcd of {}", state.name_or_id(node)));
     let silent: Vec<_> =
         raft.silent().map(|node| state.name_or_id(node)).chain(only_etcd).collect();
+    let has_majority = raft.has_quorum() && (etcd.is_empty() || etcd.has_quorum());
     let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     wire::FailureTolerance {
         control_planes: number(raft.len()),
         answering: number(raft.answering()),
         tolerance: number(tolerance),
-        warning: warning(raft.len(), tolerance, &silent),
+        warning: warning(raft.len(), has_majority.then_some(tolerance), &silent),
     }
 }
 
-/// Returns the warning for a cluster that no failure may hit, or that has a useless voter.
-fn warning(control_planes: usize, tolerance: usize, silent: &[String]) -> String {
+/// Returns the warning for a cluster that no failure may hit, or that has a useless voter. `tolerance`:
+/// `None` without a majority.
+fn warning(control_planes: usize, tolerance: Option<usize>, silent: &[String]) -> String {
     let nodes = match control_planes {
         1 => "1 control-plane node".to_owned(),
         number => format!("{number} control-plane nodes"),
     };
     let mut warnings = Vec::new();
     match (tolerance, silent) {
-        (0, []) => warnings.push(format!("{nodes}: if one fails, the cluster stops")),
-        (0, silent) => {
+        (None, [_, ..]) => {
+            warnings.push(format!("no answer from {}: that leaves no majority", silent.join(", ")));
+        }
+        (None | Some(0), []) => warnings.push(format!("{nodes}: if one fails, the cluster stops")),
+        (Some(0), silent) => {
             let silent = silent.join(", ");
             warnings.push(format!("no answer from {silent}: if one more fails, the cluster stops"));
         }
@@ -102,5 +107,20 @@ mod tests {
         );
         let (tolerance, warning) = of(3, 1, None);
         assert!(tolerance == 0 && warning.contains(": if one more fails"), "{warning}");
+    }
+
+    /// The bug: it said "if one more fails" although etcd had stopped.
+    #[test]
+    fn a_lost_majority_of_etcd_is_stated() {
+        use crate::fixtures::{TestReplica, id};
+        let state = TestReplica::with_etcd(3).state;
+        let voters = state.control_plane_ids();
+        let (acknowledged, etcd_silent) = (voters.clone(), [id(2)].into());
+        let evidence = QuorumEvidence { leader: id(1), voters, acknowledged, etcd_silent };
+        let warning =
+            |removed: Option<&NodeId>| failure_tolerance(&state, &evidence, removed).warning;
+        assert!(warning(None).contains("if one more fails"));
+        let after = warning(Some(&id(3)));
+        assert!(after.contains("the etcd of node-2: that leaves no majority"), "{after}");
     }
 }
