@@ -271,6 +271,13 @@ pub struct RemoveMember {
     pub force: bool,
 }
 
+impl RemoveMember {
+    /// Returns a removal without force.
+    pub const fn new(node: NodeId, by: AuditActor) -> Self {
+        Self { node, by, force: false }
+    }
+}
+
 /// The command of a [`RecoveryPlan`](crate::RecoveryPlan).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverCluster {

@@ -106,7 +106,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let by_p256 = RevokeToken { token: founding_token(), by: by_p256 };
     let by_cluster = RevokeToken { token: founding_token(), by: AuditActor::Cluster };
     let admission = AdmitMember { version: "0.1.0".into(), ..admit(7, Role::Worker) };
-    let removal = RemoveMember { node, by: AuditActor::Node(id(1)), force: true };
+    let removal = RemoveMember { force: true, ..RemoveMember::new(node, AuditActor::Node(id(1))) };
     let mut commands = vec![
         (
             "found-cluster",

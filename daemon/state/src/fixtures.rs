@@ -202,7 +202,7 @@ pub fn admit(number: u8, role: Role) -> AdmitMember {
 }
 
 pub fn remove(number: u8) -> Command {
-    Command::Remove(RemoveMember { node: id(number), by: by(ADMIN), force: false })
+    Command::Remove(RemoveMember::new(id(number), by(ADMIN)))
 }
 
 pub fn report(number: u8) -> MemberReport {

@@ -238,8 +238,9 @@ fn any_operator() -> impl Strategy<Value = Command> {
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
-    let removal = (1..9_u8, any_actor(), any::<bool>())
-        .prop_map(|(n, by, force)| Command::Remove(RemoveMember { node: id(n), by, force }));
+    let removal = (1..9_u8, any_actor(), any::<bool>()).prop_map(|(n, by, force)| {
+        Command::Remove(RemoveMember { force, ..RemoveMember::new(id(n), by) })
+    });
     prop_oneof![
         6 => any_admission(),
         2 => removal,

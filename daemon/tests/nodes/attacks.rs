@@ -403,7 +403,7 @@ async fn a_used_up_token_serves_only_the_node_that_it_admitted() -> Test {
     dial(&lab, 3, 0).await?.prove(&token).await?;
     let other = dial(&lab, 1, 0).await?.prove(&token).await;
     assert!(other.is_err(), "it opens no session for another node");
-    let remove = RemoveMember { node: lab.id(3), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(3), AuditActor::Cluster);
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     bounded("the group continues", lab.group(0).catch_up()).await?;
     Ok(())

@@ -76,7 +76,7 @@ async fn the_sleep_of_a_leader_ends_on_a_follower_only_once_it_leads_or_has_stop
 async fn a_node_alone_leads_and_the_removal_of_the_last_one_is_refused_with_the_reason() -> Test {
     let lab = Lab::founded(LabOptions { founders: 1, ..LabOptions::default() }).await;
     assert!(lab.group(0).is_leader());
-    let remove = RemoveMember { node: lab.id(0), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(0), AuditActor::Cluster);
     let outcome = lab.group(0).propose(Command::Remove(remove)).await?;
     let refusal = outcome.into_result().unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::LastControlPlane);
@@ -95,7 +95,7 @@ async fn a_removal_and_the_voters_controller_exclude_each_other() -> Test {
     let group = lab.group(leader);
     let (turn, state) = group.lock_membership().await.expect("it leads");
     assert_eq!(state.control_plane_ids().len(), 2);
-    let remove = RemoveMember { node: lab.id(other), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(other), AuditActor::Cluster);
     let (proposer, mut removal) = (group.clone(), tokio::task::JoinSet::new());
     removal.spawn(async move { proposer.propose(Command::Remove(remove)).await });
     // Other commands proceed meanwhile, the removal does not.
@@ -121,7 +121,7 @@ async fn a_leader_that_is_to_be_removed_hands_over_before_its_vote_is_taken() ->
     let lab = Lab::founded(LabOptions { founders: 2, voters: true, ..LabOptions::default() }).await;
     let leader = lab.leader().await;
     let other = lab.others(leader)[0];
-    let remove = RemoveMember { node: lab.id(leader), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(leader), AuditActor::Cluster);
     lab.group(leader).propose(Command::Remove(remove)).await?.into_result()?;
     let group = lab.group(other);
     group.propose(Command::Barrier).await?.into_result()?;
@@ -139,7 +139,7 @@ async fn a_refused_removal_takes_no_vote() -> Test {
     let lab = Lab::founded(LabOptions { voters: false, ..LabOptions::default() }).await;
     let leader = lab.leader().await;
     let stranger = AuditActor::Operator(lab.nodes[0].plan.identity.public_key().into());
-    let remove = RemoveMember { node: lab.id(lab.others(leader)[0]), by: stranger, force: false };
+    let remove = RemoveMember::new(lab.id(lab.others(leader)[0]), stranger);
     lab.group(leader).propose(Command::Remove(remove)).await?.into_result().unwrap_err();
     assert_eq!(voters(&lab.group(leader)), [lab.ids(0..3)], "a refused removal took a vote");
     Ok(())
@@ -166,8 +166,9 @@ async fn a_removal_needs_a_majority_of_those_that_remain_to_answer_the_leader() 
         assert_eq!(evidence.voters, lab.ids(0..3));
         assert_eq!(evidence.answering(), lab.ids(0..2), "asked at {asked}");
     }
-    let remove =
-        |node, force| Command::Remove(RemoveMember { node, by: AuditActor::Cluster, force });
+    let remove = |node, force| {
+        Command::Remove(RemoveMember { force, ..RemoveMember::new(node, AuditActor::Cluster) })
+    };
     for (node, force) in [(other, false), (other, true), (leader, true)] {
         let refusal = lab.group(other).propose(remove(lab.id(node), force)).await?;
         let refusal = refusal.into_result().unwrap_err();

@@ -177,7 +177,7 @@ async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -
     let target = lab.leader_among(&lab.others(cut)).await;
     let revoke = RevokeToken { token: lab.token.id().clone(), by: AuditActor::Cluster };
     lab.group(target).propose(Command::RevokeToken(revoke)).await?.into_result()?;
-    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(4), AuditActor::Cluster);
     lab.group(target).propose(Command::Remove(remove)).await?.into_result()?;
 
     let renew = async || -> anyhow::Result<Reason> {
@@ -225,7 +225,7 @@ async fn a_join_is_refused_for_its_token_its_name_or_its_past() -> Test {
 
     let good = join(&lab, 4, &workers_only, me(&lab, 4, "n5", Role::Worker)).await?;
     assert!(matches!(good, join_reply::Outcome::Admitted(_)));
-    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(4), AuditActor::Cluster);
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     let back = join(&lab, 4, &lab.token, me(&lab, 4, "n5", Role::Worker)).await?;
     assert_eq!(reason(back), Reason::Removed);
@@ -391,7 +391,7 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     let renew_reply::Outcome::Refused(refusal) = stranger else { panic!("{stranger:?}") };
     assert_eq!((refusal.reason(), refusal.message.as_str()), (Reason::NotAMember, ""));
 
-    let remove = RemoveMember { node: lab.id(4), by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(lab.id(4), AuditActor::Cluster);
     lab.group(0).propose(Command::Remove(remove)).await?.into_result()?;
     for at in 0..3 {
         lab.group(at).catch_up().await?;

@@ -217,7 +217,7 @@ mod tests {
         let mut late = Watcher::new(seen, cache);
         assert_eq!(late.next().await.unwrap().members.len(), 105);
         assert_eq!(watcher.next().await.unwrap().members.len(), 105);
-        replica.done(Command::Remove(RemoveMember { node: id(105), by: by(ADMIN), force: false }));
+        replica.done(Command::Remove(RemoveMember::new(id(105), by(ADMIN))));
         states.send_replace(Arc::new(replica.state.clone()));
         let view = watcher.next().now_or_never().flatten().unwrap();
         assert_eq!((view.members.len(), view.removed.len()), (104, 1));

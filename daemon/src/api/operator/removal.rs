@@ -37,7 +37,7 @@ impl OperatorContext {
     ) -> Result<wire::RemoveNodeReply, Status> {
         let state = self.before_change().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = RemoveMember { node, by: caller.actor, force: request.force };
+        let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
         let plan = self.decide_removal(&state, &remove).await?;
         check_loss(&plan, &request.confirmed_loss)?;
         let mut steps = plan.steps.iter();
@@ -103,7 +103,7 @@ impl OperatorContext {
     ) -> Result<wire::PlanRemovalReply, Status> {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
-        let remove = RemoveMember { node, by: caller.actor, force: request.force };
+        let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
         let evidence = self.removal_evidence(&state, &node).await?;
         let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
         let members = muster_state::view::members(&state, &self.seen(None)).members;

@@ -163,7 +163,7 @@ async fn remove(
 ) -> Result<bool, GroupError> {
     let name = state.name_or_id(&node);
     info!(rollout = rollout.id.0, node = name, "removing a node for its reset");
-    let remove = RemoveMember { node, by: AuditActor::Cluster, force: false };
+    let remove = RemoveMember::new(node, AuditActor::Cluster);
     let Err(error) = operators.remove(state, remove).await else { return Ok(true) };
     let is_late = rollout.disrupted().any(|holder| {
         let held = group.deadline_time().saturating_duration_since(holder.since);

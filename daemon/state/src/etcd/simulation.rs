@@ -329,11 +329,7 @@ impl World {
                 let node = self.nth(*n);
                 self.update_health();
                 if self.survives_without(node) {
-                    self.propose(Command::Remove(RemoveMember {
-                        node,
-                        by: by(ADMIN),
-                        force: false,
-                    }));
+                    self.propose(Command::Remove(RemoveMember::new(node, by(ADMIN))));
                 }
             }
             Event::LoseData(n) => self.lose_data(self.nth(*n)),

@@ -59,7 +59,7 @@ impl World {
     }
 
     fn decide(&self, number: u8, force: bool) -> Result<RemovalPlan, CommandRefusal> {
-        let remove = RemoveMember { node: id(number), by: by(ADMIN), force };
+        let remove = RemoveMember { force, ..RemoveMember::new(id(number), by(ADMIN)) };
         decide_removal(&self.state, &self.evidence, &remove)
     }
 
@@ -277,7 +277,7 @@ fn a_worker_and_a_removed_node_are_only_committed() {
     let mut evidence = World::voting(3).evidence;
     evidence.voters.remove(&id(3));
     for number in [3, 4] {
-        let remove = RemoveMember { node: id(number), by: by(ADMIN), force: false };
+        let remove = RemoveMember::new(id(number), by(ADMIN));
         let plan = decide_removal(&replica.state, &evidence, &remove).unwrap();
         let steps = vec![RemovalStep::Commit];
         assert_eq!(plan, RemovalPlan { node: id(number), name: name(number), steps, loss: None });
@@ -382,7 +382,7 @@ fn a_silent_voter_of_two_in_etcd_is_removed_only_by_force() {
 #[test]
 fn the_callers_role_is_checked_first() {
     let world = World::voting(1);
-    let remove = RemoveMember { node: id(9), by: by(READER), force: true };
+    let remove = RemoveMember { force: true, ..RemoveMember::new(id(9), by(READER)) };
     let refusal = decide_removal(&world.state, &world.evidence, &remove).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NotAllowed);
     let unknown = RemoveMember { by: by(ADMIN), ..remove };
@@ -431,7 +431,7 @@ proptest! {
             prop_assert!(2 * up > left.len(), "Raft has no majority after {plan:?}");
         }
         let mut after = world.state.clone();
-        let command = Command::Remove(RemoveMember { node, by: by(ADMIN), force });
+        let command = Command::Remove(RemoveMember { force, ..RemoveMember::new(node, by(ADMIN)) });
         let stamped = stamped(command);
         let outcome = after.apply(LogIndex(after.index().0 + 1), &stamped);
         prop_assert_eq!(outcome, CommandOutcome::Removed { node, name: plan.name }, "it is not applied");

@@ -63,7 +63,7 @@ fn the_old_key_stays_until_the_secrets_are_encrypted_again_however_the_phase_end
         let early = replica.refused(step(&replica, RolloutStep::Reencrypt));
         assert_eq!(early.kind, RefusalKind::Stale);
         if is_removed {
-            replica.run(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
+            replica.run(Command::Remove(RemoveMember::new(id(3), by(ADMIN))));
         } else {
             restart(&mut replica, &[3]);
         }

@@ -22,7 +22,7 @@ fn control(replica: &mut TestReplica, action: RolloutAction) {
 }
 
 fn remove(replica: &mut TestReplica, node: u8, by: AuditActor) -> Option<PowerAction> {
-    replica.run(Command::Remove(RemoveMember { node: id(node), by, force: false }));
+    replica.run(Command::Remove(RemoveMember::new(id(node), by)));
     replica.restored().tombstone(&id(node)).unwrap().reset
 }
 
@@ -153,7 +153,7 @@ fn a_pause_or_an_abort_ends_a_removal_that_is_decided_already() {
         let mut replica = cluster();
         replica.done(start(RESET, &[4], ADMIN));
         replica.done(grant(&replica, 4));
-        let remove = RemoveMember { node: id(4), by: AuditActor::Cluster, force: false };
+        let remove = RemoveMember::new(id(4), AuditActor::Cluster);
         let decide = |state| crate::decide_removal(state, &observed().evidence, &remove);
         let before = replica.state.clone();
         control(&mut replica, action);

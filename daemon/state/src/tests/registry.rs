@@ -31,8 +31,10 @@ fn removal_ends_a_membership_and_says_so_again_when_asked_again() {
 #[test]
 fn the_last_control_plane_node_stays_even_by_force() {
     let mut replica = TestReplica::founded(1);
-    let refused =
-        replica.refused(Command::Remove(RemoveMember { node: id(1), by: by(ADMIN), force: true }));
+    let refused = replica.refused(Command::Remove(RemoveMember {
+        force: true,
+        ..RemoveMember::new(id(1), by(ADMIN))
+    }));
     assert_eq!(
         refused,
         refusal(
@@ -56,7 +58,8 @@ fn a_removal_that_costs_etcd_its_quorum_needs_force() {
         )
     );
     replica.clone().done(remove(3));
-    replica.done(Command::Remove(RemoveMember { node: id(2), by: by(ADMIN), force: true }));
+    replica
+        .done(Command::Remove(RemoveMember { force: true, ..RemoveMember::new(id(2), by(ADMIN)) }));
 }
 
 #[test]
@@ -64,9 +67,8 @@ fn only_an_admin_removes_nodes() {
     let mut replica = TestReplica::founded(3);
     let mut removed_by = |operator| {
         replica.refused(Command::Remove(RemoveMember {
-            node: id(3),
-            by: by(operator),
             force: true,
+            ..RemoveMember::new(id(3), by(operator))
         }))
     };
     assert_eq!(

@@ -105,9 +105,8 @@ fn a_worker_or_a_removed_node_has_no_say() {
     let (mut replica, nodes) = founded(3);
     replica.done(consent(&replica, &nodes[2], NEW, replica.now));
     replica.done(Command::Remove(crate::command::RemoveMember {
-        node: nodes[2].node_id(),
-        by: by(ADMIN),
         force: true,
+        ..crate::command::RemoveMember::new(nodes[2].node_id(), by(ADMIN))
     }));
     let refused = replica.refused(consent(&replica, &nodes[2], NEW, replica.now));
     assert_eq!(refused.kind, RefusalKind::NotNow);

@@ -130,8 +130,9 @@ fn a_slot_is_freed_by_evidence_by_removal_or_by_force() {
     );
 
     let mut removed = replica.clone();
-    let remove =
-        |number, force| Command::Remove(RemoveMember { node: id(number), by: by(ADMIN), force });
+    let remove = |number, force| {
+        Command::Remove(RemoveMember { force, ..RemoveMember::new(id(number), by(ADMIN)) })
+    };
     assert_eq!(removed.refused(remove(2, false)).kind, RefusalKind::NotNow);
     removed.done(remove(1, false));
     assert_eq!((removed.state.rollout(), &last(&removed).phase), (None, &RolloutPhase::Aborted));

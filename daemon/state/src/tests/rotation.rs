@@ -150,11 +150,7 @@ fn the_removal_of_the_last_waiting_node_begins_the_next_phase_without_it() {
         replica.done(grant(&replica, node));
         replica.done(settle(&replica, node, None));
     }
-    replica.run(Command::Remove(crate::command::RemoveMember {
-        node: id(5),
-        by: by(ADMIN),
-        force: false,
-    }));
+    replica.run(Command::Remove(crate::command::RemoveMember::new(id(5), by(ADMIN))));
     let nodes = &last(&replica).nodes;
     assert!(nodes.len() == 4 && nodes.iter().all(|node| node.node != id(5)), "{nodes:?}");
 }

@@ -151,7 +151,7 @@ fn a_diverged_replica_and_a_leftover_member_of_etcd_close_the_gate() {
         assert_eq!(replica.state.agrees_with(&id(node)), Some(node != 3));
     }
     assert_eq!(gate(&replica), ["node-3 has another state than the others"]);
-    replica.done(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
+    replica.done(Command::Remove(RemoveMember::new(id(3), by(ADMIN))));
     assert_eq!(gate(&replica), ["node-3 is still a member of etcd"]);
 }
 
@@ -290,7 +290,7 @@ fn a_removed_node_is_no_old_api_server() {
     let mut replica = in_stages(options());
     replica.done(grant(&replica, 2));
     replica.done(settle(&replica, 2, None));
-    replica.run(Command::Remove(RemoveMember { node: id(3), by: by(ADMIN), force: false }));
+    replica.run(Command::Remove(RemoveMember::new(id(3), by(ADMIN))));
     assert_eq!(
         (last(&replica).stage, &last(&replica).phase),
         (Some(Controllers), &RolloutPhase::Running)
