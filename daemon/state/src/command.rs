@@ -269,12 +269,16 @@ pub struct RemoveMember {
     pub by: AuditActor,
     /// Remove the node even if etcd may lose its quorum.
     pub force: bool,
+    /// Log index of the state in which the earlier steps were decided. Only the leader reads it, before the
+    /// append, so it needs no feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decided_index: Option<LogIndex>,
 }
 
 impl RemoveMember {
     /// Returns a removal without force.
     pub const fn new(node: NodeId, by: AuditActor) -> Self {
-        Self { node, by, force: false }
+        Self { node, by, force: false, decided_index: None }
     }
 }
 

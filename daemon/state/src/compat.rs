@@ -122,6 +122,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("admit", Command::Admit(admission)),
         ("remove", Command::Remove(removal)),
+        ("remove-with-decided-index", crate::tests::registry::decided_removal()),
         ("report", Command::Report(full_report(1))),
         ("report-of-a-worker", Command::Report(report(7))),
         ("create-token", Command::CreateToken(create)),
@@ -151,15 +152,17 @@ fn commands() -> Vec<(&'static str, Command)> {
     commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
-    let add = Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }));
-    commands.push(("add-release-with-kubernetes", add));
+    commands.push(("add-release-with-kubernetes", add(release)));
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }
 
 fn add_release() -> Command {
-    let release = Release { blocked: vec![Version::new(0, 1, 3)], ..release(2) };
+    add(Release { blocked: vec![Version::new(0, 1, 3)], ..release(2) })
+}
+
+fn add(release: Release) -> Command {
     Command::AddRelease(Box::new(AddRelease { release, by: by(ADMIN) }))
 }
 

@@ -2,7 +2,7 @@
 //! go, in what order, at what cost, or why not.
 //!
 //! It checks, in this order: the author's role; the node is or was a member; another control-plane
-//! node remains; no other one holds the disruption slot; its reset, if any, runs;
+//! node remains; no other one holds the disruption slot; its reset, if any, runs; its etcd member is the known one;
 //! a majority of Raft's remaining voters answers; a majority of etcd's does. Only the
 //! last check can be forced, and not if that would end an etcd that could go on.
 //!
@@ -65,6 +65,7 @@ pub fn decide_removal(
     if remove.by == AuditActor::Cluster && state.power_action_of(&node).is_some() {
         state.check_reset_runs(&node)?;
     }
+    check_same_etcd_member(state, remove, &name)?;
     check_raft_voters(state, evidence, &node)?;
     let loss = check_etcd(state, evidence, remove, &name)?;
     let plan = state.etcd().node(&node).filter(|_| evidence.answers(&node));
@@ -78,6 +79,22 @@ pub fn decide_removal(
         Some(RemovalStep::Commit),
     ];
     Ok(RemovalPlan { node, name, steps: steps.into_iter().flatten().collect(), loss })
+}
+
+/// Refuses the commit if the node has a member of etcd that the earlier steps did not know. Of two members, the
+/// other could never remove it alone.
+fn check_same_etcd_member(
+    state: &ClusterState,
+    remove: &RemoveMember,
+    name: &NodeName,
+) -> Result<(), CommandRefusal> {
+    let plan = state.etcd().node(&remove.node).filter(|plan| plan.phase.member_id().is_some());
+    if plan.zip(remove.decided_index).is_none_or(|(plan, decided)| plan.since_index <= decided) {
+        return Ok(());
+    }
+    let message =
+        format!("the etcd member of {name} has changed during its removal; repeat the command");
+    Err(CommandRefusal::new(RefusalKind::NotNow, message))
 }
 
 /// Refuses a removal after which no majority of Raft's voters would answer: they could not commit

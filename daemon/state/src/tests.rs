@@ -15,7 +15,7 @@ pub(crate) mod kubernetes;
 mod operators;
 mod planner;
 mod power;
-mod registry;
+pub(crate) mod registry;
 mod releases;
 mod reset;
 mod rollout;

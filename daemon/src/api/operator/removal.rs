@@ -14,7 +14,7 @@ use muster_state::{
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
@@ -29,6 +29,9 @@ const ETCD_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Time limit for one request to etcd: an operator waits 10 s for the whole removal.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time limit to learn whether a failed removal must begin again. Without a leader, its own error is the better one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+
 impl OperatorContext {
     pub(super) async fn remove_node(
         &self,
@@ -38,18 +41,37 @@ impl OperatorContext {
         let state = self.before_change().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
         let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
-        let plan = self.decide_removal(&state, &remove).await?;
-        check_loss(&plan, &request.confirmed_loss)?;
+        let result = self.remove_for(caller, &state, &remove, &request.confirmed_loss).await;
+        // The leader refuses the commit if the node has got another member of etcd meanwhile.
+        if result.as_ref().is_err_and(|error| error.code() == Code::Unavailable)
+            && let Ok(now) = self.group.catch_up_within(CATCH_UP_TIMEOUT).await
+            && now.etcd().node(&node).is_some_and(|plan| plan.since_index > state.index())
+        {
+            return self.remove_for(caller, &now, &remove, &request.confirmed_loss).await;
+        }
+        result
+    }
+
+    /// Decides and performs an operator's removal once.
+    async fn remove_for(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+        remove: &RemoveMember,
+        confirmed_loss: &str,
+    ) -> Result<wire::RemoveNodeReply, Status> {
+        let plan = self.decide_removal(state, remove).await?;
+        check_loss(&plan, confirmed_loss)?;
         let mut steps = plan.steps.iter();
         // Only the last step has an audit entry of its own, and the call may end before it.
         let name = if steps.any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. })) {
             let subject = format!("node {}", plan.name);
             let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
-            action.finish_if_failed(self.perform_removal(&state, &remove, plan).await).await?
+            action.finish_if_failed(self.perform_removal(state, remove, plan).await).await?
         } else {
-            self.perform_removal(&state, &remove, plan).await?
+            self.perform_removal(state, remove, plan).await?
         };
-        Ok(wire::RemoveNodeReply { name: name.to_string(), id: node.to_string() })
+        Ok(wire::RemoveNodeReply { name: name.to_string(), id: remove.node.to_string() })
     }
 
     /// Removes a node for a reset. Returns its name.
@@ -89,7 +111,9 @@ impl OperatorContext {
                 // Raft's leader performs these when it gets the command.
                 RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
                 RemovalStep::Commit => {
-                    self.propose(Command::Remove(remove.clone())).await?;
+                    let decided_index = Some(state.index());
+                    self.propose(Command::Remove(RemoveMember { decided_index, ..remove.clone() }))
+                        .await?;
                 }
             }
         }

@@ -176,3 +176,41 @@ fn the_name_of_a_removed_node_is_no_typo() {
         "no member has the name or node id \"node-3\"; it was removed"
     );
 }
+
+/// Returns the sample of a removal with the index of its decision.
+pub(crate) fn decided_removal() -> Command {
+    let decided_index = Some(muster_types::LogIndex(7));
+    Command::Remove(RemoveMember { decided_index, ..RemoveMember::new(id(2), by(ADMIN)) })
+}
+
+/// The bug: etcd's plan added the node again before a late commit. Of two members, one remained without a majority.
+#[test]
+fn a_removal_is_not_committed_if_etcd_has_added_the_node_again() {
+    use crate::{EtcdChange, QuorumEvidence, decide_removal};
+
+    let mut replica = TestReplica::with_etcd(2);
+    let (node, member_id, generation) = (id(2), etcd_id(9), EtcdGeneration(1));
+    let voters = replica.state.control_plane_ids();
+    // The leader takes the first evidence that allows the removal, which may have no acknowledgement yet.
+    let refusals = |replica: &TestReplica, index| {
+        [voters.clone(), [].into()].map(|acknowledged| {
+            let (voters, etcd_silent) = (voters.clone(), [].into());
+            let evidence = QuorumEvidence { leader: id(1), voters, acknowledged, etcd_silent };
+            let remove =
+                RemoveMember { decided_index: Some(index), ..RemoveMember::new(node, by(ADMIN)) };
+            decide_removal(&replica.state, &evidence, &remove).err().map(|refusal| refusal.kind)
+        })
+    };
+    let decided = replica.state.index();
+    assert_eq!(refusals(&replica, decided)[0], None);
+    replica.done(Command::Etcd(EtcdChange::Removed { node, generation: EtcdGeneration::FIRST }));
+    assert_eq!(refusals(&replica, decided)[0], None, "the removal's own step");
+    for change in [
+        EtcdChange::Added { node, generation, member_id },
+        EtcdChange::Promoted { node, generation, member_id },
+    ] {
+        replica.done(Command::Etcd(change));
+        assert_eq!(refusals(&replica, decided), [Some(RefusalKind::NotNow); 2]);
+        assert_eq!(refusals(&replica, replica.state.index())[0], None, "a new attempt");
+    }
+}
