@@ -97,6 +97,23 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
     });
 }
 
+/// The bug: it answered, so it counted. But the other members reach it only through its `musterd`.
+#[test]
+fn a_member_behind_a_frozen_musterd_is_no_part_of_the_majority() {
+    scenario("frozen-musterd", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        cluster.node("cp-3").process.as_ref().context("cp-3 is off")?.pause()?;
+        eventually("the loss of the majority to be stated", || {
+            let refused =
+                cluster.ctl_at("cp-1", &["service", "stop", "etcd", "-n", "cp-2"])?.failure(2)?;
+            ensure!(refused.contains("no majority (1 of 3 members)"), "{refused}");
+            Ok(())
+        })
+    });
+}
+
 /// The bug: a member that failed after the last look of `musterctl` changed the cost of `--force`.
 fn another_loss_is_refused(cluster: &LabCluster) -> Result<()> {
     let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());

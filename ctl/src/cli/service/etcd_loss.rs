@@ -6,15 +6,18 @@ use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusReq
 
 use crate::client::{ApiClient, CallError, CallIdempotency};
 
+/// The error in the status of a member without a leader (etcd's `ErrNoLeader`).
+const NO_LEADER: &str = "etcdserver: no leader";
+
 /// etcd without the members of some nodes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct EtcdLoss {
     /// Nodes whose etcd stops.
     stopping: Vec<String>,
     voters: usize,
-    /// Voters that answer now and remain.
+    /// Voters that work now and remain.
     remaining: usize,
-    /// Nodes of the members that stop, if every member answers.
+    /// Nodes of the members that stop, if every member works.
     healthy: Option<Vec<String>>,
 }
 
@@ -36,12 +39,11 @@ impl EtcdLoss {
 
     fn of(stopping: Vec<String>, members: &[EtcdMemberStatus]) -> Self {
         let voters = members.iter().filter(|member| !member.learner);
-        let remains = |member: &&EtcdMemberStatus| {
-            member.unreachable.is_empty() && !stopping.contains(&member.node)
-        };
+        let remains =
+            |member: &&EtcdMemberStatus| works(member, members) && !stopping.contains(&member.node);
         let remaining = voters.clone().filter(remains).count();
         let has_member = |node: &&String| members.iter().any(|member| member.node == **node);
-        let is_healthy = members.iter().all(|member| member.unreachable.is_empty());
+        let is_healthy = members.iter().all(|member| works(member, members));
         let healthy = is_healthy.then(|| stopping.iter().filter(has_member).cloned().collect());
         Self { voters: voters.count(), remaining, stopping, healthy }
     }
@@ -63,6 +65,13 @@ impl EtcdLoss {
     pub(super) fn leaves_majority(&self) -> bool {
         self.margin() > 0
     }
+}
+
+/// Returns true if a member answers, and is not cut off from a leader among `all`.
+fn works(member: &EtcdMemberStatus, all: &[EtcdMemberStatus]) -> bool {
+    let is_cut_off = member.errors.iter().any(|error| error == NO_LEADER)
+        && all.iter().any(|other| other.leader);
+    member.unreachable.is_empty() && !is_cut_off
 }
 
 impl fmt::Display for EtcdLoss {
