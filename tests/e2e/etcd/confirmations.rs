@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use muster_messages::operator::RemoveNodeRequest;
+use muster_messages::operator::control_unit_request::Action;
+use muster_messages::operator::{ControlUnitRequest, RemoveNodeRequest};
 use muster_tests::ctl::binary;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
@@ -78,6 +79,7 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
             ensure!(shown.contains("the cluster has changed since the question"), "{shown}");
         }
         another_loss_is_refused(&cluster)?;
+        a_stop_that_expects_a_majority_is_refused(&cluster)?;
 
         Question::with(&cluster, "node remove cp-3 --force", true)?.answer("y", 0)?;
         eventually("the start", || cluster.run("service start etcd -n cp-2")?.success())?;
@@ -147,4 +149,25 @@ fn a_reset_spares_a_node_that_takes_the_name_during_the_question() {
         ensure!(shown.contains("it was removed"), "{shown}");
         Ok(())
     });
+}
+
+/// The bug: a member that failed after the last look of `musterctl` made a stop end the majority.
+fn a_stop_that_expects_a_majority_is_refused(cluster: &LabCluster) -> Result<()> {
+    let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());
+    let request = ControlUnitRequest {
+        unit: "etcd".to_owned(),
+        action: Action::Stop.into(),
+        keep_majority_without: vec!["cp-1".to_owned()],
+    };
+    eventually("the refusal of the stop", || {
+        let reply = inside(&cluster.operator, || async {
+            Ok(operator.connect(node).await?.control_unit(request.clone()).await)
+        })?;
+        let refusal = reply.err().context("it is stopped")?;
+        ensure!(
+            refusal.message().contains("no majority; the etcd of cp-2 does not answer"),
+            "{refusal}"
+        );
+        Ok(())
+    })
 }

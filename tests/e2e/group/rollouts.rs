@@ -329,13 +329,25 @@ fn two_operators_cannot_restart_two_members_of_etcd() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         let outages = OutageWatcher::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
-        std::thread::scope(|scope| {
-            for name in ["cp-1", "cp-2"] {
-                let cluster = &cluster;
-                scope.spawn(move || cluster.ctl_at(name, &["service", "restart", "etcd"]));
-            }
-        });
+        let restart_two = || {
+            let cluster = &cluster;
+            let outputs = std::thread::scope(|scope| {
+                let restart = |name| {
+                    scope.spawn(move || cluster.ctl_at(name, &["service", "restart", "etcd"]))
+                };
+                ["cp-1", "cp-2"].map(restart).map(|thread| thread.join().ok().and_then(Result::ok))
+            });
+            ensure!(outputs.iter().flatten().any(|output| output.code == Some(0)), "{outputs:?}");
+            Ok(())
+        };
+        restart_two()?;
         cluster.until_shown("rollout status", "(restart etcd) is finished")?;
+        // The bug: next to another rollout, both counted as repairs.
+        cluster
+            .run("restart etcd -n role=control-plane --settle 1s --canary 1 --watch")?
+            .success()?;
+        restart_two()?;
+        cluster.until_healthy()?;
         let seen = outages.finish()?;
         ensure!(seen.iter().all(|away| away.len() < 2), "{seen:?}");
         Ok(())

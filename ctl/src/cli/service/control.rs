@@ -77,7 +77,7 @@ impl Start {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        control(api, out, "start the unit", (self.unit, Action::Start)).await
+        control(api, out, "start the unit", (self.unit, Action::Start), None).await
     }
 }
 
@@ -88,6 +88,7 @@ impl Stop {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "stop the unit";
+        let mut stated = None;
         if self.unit == ETCD && !self.yes {
             let loss = EtcdLoss::ask(api, what).await?;
             let question = format!("{loss}\nStop etcd on {}?", loss.nodes());
@@ -96,12 +97,13 @@ impl Stop {
             if now.margin() < loss.margin() {
                 return Err(ConfirmError::Outdated { loss: now.to_string() }.into());
             }
+            stated = Some(loss);
         } else if self.unit == ETCD
             && let Some(loss) = confirmed_loss(api, what).await
         {
             print_notice(&loss.to_string());
         }
-        control(api, out, what, (self.unit, Action::Stop)).await
+        control(api, out, what, (self.unit, Action::Stop), stated).await
     }
 }
 
@@ -120,7 +122,7 @@ impl Restart {
         if let Some(members) = loss.as_ref().and_then(EtcdLoss::several_of_a_healthy_etcd) {
             return Err(SeveralMembers(members.join(",")).into());
         }
-        match loss.filter(|loss| !loss.leaves_majority()) {
+        match loss.as_ref().filter(|loss| !loss.leaves_majority()) {
             Some(loss) if self.yes => print_notice(&loss.to_string()),
             Some(loss) => {
                 let question = format!("{loss}\nRestart etcd on {}?", loss.nodes());
@@ -128,7 +130,7 @@ impl Restart {
             }
             None => {}
         }
-        control(api, out, what, (self.unit, Action::Restart)).await
+        control(api, out, what, (self.unit, Action::Restart), loss.filter(|_| !self.yes)).await
     }
 }
 
@@ -137,15 +139,18 @@ async fn confirmed_loss(api: &mut ApiClient, what: &'static str) -> Option<EtcdL
     timeout(NOTICE_TIMEOUT, EtcdLoss::ask(api, what)).await.ok()?.ok()
 }
 
-/// Orders an action at each selected node, and shows the unit as it is then.
+/// Orders an action at each selected node, and shows the unit as it is then. If the `accepted` loss leaves
+/// a majority, the node checks that again.
 async fn control(
     api: &mut ApiClient,
     out: &mut Printer<'_>,
     what: &'static str,
     (unit, action): (String, Action),
+    accepted: Option<EtcdLoss>,
 ) -> Result<(), CommandFailure> {
+    let keep_majority_without = accepted.map(|loss| loss.nodes_unless_outage()).unwrap_or_default();
     // A second restart of a unit is harmless, and the others change nothing.
-    let request = ControlUnitRequest { unit, action: action.into() };
+    let request = ControlUnitRequest { unit, action: action.into(), keep_majority_without };
     let NodeAnswers { answers, failures } = api
         .on_each_node(what, async |api| {
             api.call(

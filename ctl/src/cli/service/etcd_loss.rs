@@ -53,6 +53,11 @@ impl EtcdLoss {
         self.healthy.as_deref().filter(|nodes| nodes.len() > 1)
     }
 
+    /// Returns the nodes that stop if a majority remains without them, and otherwise none.
+    pub(super) fn nodes_unless_outage(&self) -> Vec<String> {
+        if self.leaves_majority() { self.stopping.clone() } else { Vec::new() }
+    }
+
     pub(super) fn nodes(&self) -> String {
         self.stopping.join(", ")
     }

@@ -47,7 +47,10 @@ fn node_call() {
         kind(1, &probed),
         kind(2, &wire::ReadFileRequest { path: path() }),
         kind(3, &wire::ListFilesRequest { path: path() }),
-        kind(4, &wire::ControlUnitRequest { unit: "etcd".to_owned(), action: 1 }),
+        kind(
+            4,
+            &wire::ControlUnitRequest { unit: "etcd".to_owned(), action: 1, ..Default::default() },
+        ),
         kind(5, &wire::DescribeMachineRequest { subject: 1 }),
         kind(6, &wire::KernelLogRequest { follow: true, tail: Some(1), since_ms: 1 }),
     ];

@@ -160,7 +160,7 @@ impl OperatorContext {
         Some((self.name(&node), listed.iter().map(|found| found.id.to_string()).collect()))
     }
 
-    async fn one_status(
+    pub(super) async fn one_status(
         &self,
         state: &ClusterState,
         node: &NodeId,

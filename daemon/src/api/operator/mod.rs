@@ -12,6 +12,7 @@ mod cordon;
 mod debug;
 mod drain_preview;
 mod etcd;
+mod etcd_majority;
 mod fan_out;
 mod files;
 mod forward;

@@ -57,16 +57,19 @@ impl OperatorContext {
         request: &wire::ControlUnitRequest,
     ) -> Result<wire::ControlUnitReply, Status> {
         let deadline = Instant::now() + RESTART_TIMEOUT;
-        if request.action() == Action::Restart
-            && request.unit == etcd::NAME.as_str()
-            && let Some(rollout) = self.restart_in_slot(node).await?
-        {
-            let mut states = self.group.watch_state();
-            let is_over = states.wait_for(|state| !state.holds_slot(&node, rollout));
-            timeout_at(deadline, is_over).await.ok(); // the reply shows the unit's phase
-            let units = self.list_units(caller, wire::ListUnitsRequest {}).await?.units;
-            let unit = units.into_iter().find(|unit| unit.name == request.unit);
-            return Ok(wire::ControlUnitReply { unit });
+        let check_majority = || self.check_etcd_majority(&node, &request.keep_majority_without);
+        check_majority().await?;
+        if request.action() == Action::Restart && request.unit == etcd::NAME.as_str() {
+            if let Some(rollout) = self.restart_in_slot(node).await? {
+                let mut states = self.group.watch_state();
+                let is_over = states.wait_for(|state| !state.holds_slot(&node, rollout));
+                timeout_at(deadline, is_over).await.ok(); // the reply shows the unit's phase
+                let units = self.list_units(caller, wire::ListUnitsRequest {}).await?.units;
+                let unit = units.into_iter().find(|unit| unit.name == request.unit);
+                return Ok(wire::ControlUnitReply { unit });
+            }
+            // A member that has failed since the first check may be the reason for the repair.
+            check_majority().await?;
         }
         if request.action() != Action::Start {
             // Another node may have got the slot since the call began.

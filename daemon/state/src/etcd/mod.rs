@@ -282,6 +282,11 @@ impl EtcdPlan {
     pub(super) fn observed_voters(&self, answers: impl Fn(&NodeId) -> bool) -> Voters<NodeId> {
         self.voters().all().map(|(node, has_data)| (node, has_data && answers(&node))).collect()
     }
+
+    /// Returns true if the nodes for which `answers` holds are a majority of etcd's voters.
+    pub fn has_majority(&self, answers: impl Fn(&NodeId) -> bool) -> bool {
+        self.observed_voters(answers).has_quorum()
+    }
 }
 
 impl ClusterState {
