@@ -60,7 +60,8 @@ impl HealthInputs {
         });
         let control_plane = nodes().filter(|node| is_control_plane(state, &node.name));
         let other_version = nodes().filter(|node| node.version != VERSION);
-        let interval = agreed_config::of_state(state).ok().and_then(|all| all.snapshots().interval);
+        let agreed = agreed_config::of_state(state).ok();
+        let interval = agreed.as_ref().and_then(|all| all.snapshots().interval);
         let mut checks = vec![
             warning(
                 RAFT_LAG,
@@ -104,10 +105,11 @@ impl HealthInputs {
                 "memory -n all",
                 nodes().filter_map(|node| little_memory(state, node)),
             ));
+            let cert_sans = agreed.map(|all| all.cert_sans()).unwrap_or_default();
             checks.push(warning(
                 "machines suit Kubernetes",
                 "status",
-                nodes().flat_map(of_machine),
+                nodes().flat_map(of_machine).chain(workers_among(&cert_sans, state)),
             ));
             checks.push(warning(
                 "every node takes pods",
@@ -160,6 +162,18 @@ fn warning(name: &str, next: &str, findings: impl IntoIterator<Item = String>) -
         warning,
         next,
     }
+}
+
+/// Finds the workers that have a name or an address of the API servers. Their kubelets get no certificate for it.
+fn workers_among(cert_sans: &[String], state: &ClusterState) -> impl Iterator<Item = String> {
+    state.members().filter(|member| !member.is_control_plane()).filter_map(move |member| {
+        let ips = member.addresses.iter().map(|address| address.ip().to_string());
+        let host = ips.chain([member.name.to_string()]).find(|host| cert_sans.contains(host))?;
+        Some(format!(
+            "{}: `kubectl logs` may fail there; remove {host} from cluster.apiServer.certSANs",
+            member.name
+        ))
+    })
 }
 
 fn cordon(state: &ClusterState, node: &NodeName) -> String {
@@ -428,5 +442,30 @@ mod tests {
         let checks = HealthInputs { nodes, ..Default::default() }.warnings(&state, state.now());
         let check = checks.iter().find(|check| check.name == RAFT_LAG);
         assert_eq!(check.unwrap().detail, "node-1 is 100000 entries behind");
+    }
+
+    /// The bug: `kubectl logs` failed there, and nothing said why.
+    #[test]
+    fn a_worker_in_the_certificate_of_the_api_servers_is_reported() {
+        use muster_state::command::ApplyConfig;
+        use muster_state::{Command, MemberReport, fixtures as with};
+
+        let mut replica = TestReplica::founded(1);
+        let feature_level = Some(muster_types::FeatureLevel(2));
+        replica.done(Command::Report(MemberReport { feature_level, ..with::report(1) }));
+        replica.done(install(0, 1));
+        replica.done(enable_kubernetes("10.244.0.0/16", 1));
+        replica.run(Command::Admit(with::admit(7, muster_types::Role::Worker)));
+        let [own, worker] = [1, 7].map(|number| with::address(number).ip());
+        let text = format!("cluster: {{apiServer: {{certSANs: [{own}, {worker}]}}}}");
+        let (files, by) = ([("cluster.yaml".to_owned(), text)].into(), with::by(with::ADMIN));
+        let apply = ApplyConfig { files, base: None, trial: None, message: String::new(), by };
+        replica.done(Command::ApplyConfig(Box::new(apply)));
+        let checks = HealthInputs::default().warnings(&replica.state, replica.state.now());
+        let check = checks.iter().find(|check| check.name.contains("suit Kubernetes")).unwrap();
+        assert!(
+            check.detail.starts_with("node-7: ") && !check.detail.contains("node-1"),
+            "{check:?}"
+        );
     }
 }
