@@ -28,6 +28,7 @@ mod machine;
 mod members;
 mod nodes;
 mod operators;
+mod overlapping_calls;
 mod recovery;
 mod releases;
 mod removal;

@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use super::overlapping_calls::{EarlierCalls, removal_subject};
 use crate::api::status::unavailable;
 use crate::clock;
 
@@ -60,14 +61,28 @@ impl OperatorContext {
         remove: &RemoveMember,
         confirmed_loss: &str,
     ) -> Result<wire::RemoveNodeReply, Status> {
-        let plan = self.decide_removal(state, remove).await?;
-        check_loss(&plan, confirmed_loss)?;
+        let mut evidence = self.removal_evidence(state, &remove.node).await?;
+        let decide = |evidence: &QuorumEvidence| {
+            let plan = decide_removal(state, evidence, remove).map_err(refusal_status)?;
+            check_loss(&plan, confirmed_loss).map(|()| plan)
+        };
+        let plan = decide(&evidence)?;
         let mut steps = plan.steps.iter();
         // Only the last step has an audit entry of its own, and the call may end before it.
         let name = if steps.any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. })) {
-            let subject = format!("node {}", plan.name);
+            let subject = removal_subject(plan.name.as_str());
             let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
-            action.finish_if_failed(self.perform_removal(state, remove, plan).await).await?
+            let removal = async {
+                let now = self.before_change().await?;
+                let earlier = EarlierCalls::before(&now, &subject, state.index());
+                let others = state.members().filter(|member| member.id != remove.node);
+                let stopped = others.filter(|member| {
+                    member.is_control_plane() && earlier.stops(member.name.as_str())
+                });
+                evidence.etcd_silent.extend(stopped.map(|member| member.id));
+                self.perform_removal(state, remove, decide(&evidence)?).await
+            };
+            action.finish_if_failed(removal.await).await?
         } else {
             self.perform_removal(state, remove, plan).await?
         };
@@ -80,17 +95,9 @@ impl OperatorContext {
         state: &ClusterState,
         remove: RemoveMember,
     ) -> Result<NodeName, Status> {
-        let plan = self.decide_removal(state, &remove).await?;
-        self.perform_removal(state, &remove, plan).await
-    }
-
-    async fn decide_removal(
-        &self,
-        state: &ClusterState,
-        remove: &RemoveMember,
-    ) -> Result<RemovalPlan, Status> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
-        decide_removal(state, &evidence, remove).map_err(refusal_status)
+        let plan = decide_removal(state, &evidence, &remove).map_err(refusal_status)?;
+        self.perform_removal(state, &remove, plan).await
     }
 
     async fn perform_removal(
