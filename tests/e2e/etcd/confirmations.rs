@@ -154,14 +154,9 @@ fn a_reset_spares_a_node_that_takes_the_name_during_the_question() {
 /// The bug: a member that failed after the last look of `musterctl` made a stop end the majority.
 fn a_stop_that_expects_a_majority_is_refused(cluster: &LabCluster) -> Result<()> {
     let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());
-    let request = ControlUnitRequest {
-        unit: "etcd".to_owned(),
-        action: Action::Stop.into(),
-        keep_majority_without: vec!["cp-1".to_owned()],
-    };
     eventually("the refusal of the stop", || {
         let reply = inside(&cluster.operator, || async {
-            Ok(operator.connect(node).await?.control_unit(request.clone()).await)
+            Ok(operator.connect(node).await?.control_unit(stop_of("cp-1")).await)
         })?;
         let refusal = reply.err().context("it is stopped")?;
         ensure!(
@@ -170,4 +165,59 @@ fn a_stop_that_expects_a_majority_is_refused(cluster: &LabCluster) -> Result<()>
         );
         Ok(())
     })
+}
+
+/// The bug: each call found the other member up, and both acted.
+#[test]
+fn a_stop_waits_for_the_result_of_an_earlier_one() {
+    scenario("two-stops", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let operator = OperatorCredentials::of(&cluster)?;
+        let call = |name: &str, request: ControlUnitRequest| {
+            let node = cluster.node(name).host.address();
+            inside(&cluster.operator, || async {
+                Ok(operator.connect(node).await?.control_unit(request).await)
+            })
+        };
+        let outcomes = || {
+            let audit = cluster.run("audit --action stop-unit")?.success()?;
+            let lines = audit.lines().filter_map(|line| line.split_once("etcd of "));
+            let words = lines
+                .map(|(_, rest)| rest.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
+            anyhow::Ok(words.collect::<Vec<_>>())
+        };
+        // It waits in vain for a majority without two members. Its own answers meanwhile.
+        let mut earlier = stop_of("cp-1");
+        earlier.keep_majority_without.push("cp-3".to_owned());
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                eventually("the refusal of the earlier stop", || {
+                    let refusal = call("cp-1", earlier.clone())?.err().context("it is stopped")?;
+                    ensure!(refusal.message().contains("would have no majority"), "{refusal}");
+                    Ok(())
+                })
+            });
+            cluster.until_shown("audit --action stop-unit", "etcd of cp-1")?;
+            eventually("the later stop", || Ok(call("cp-2", stop_of("cp-2"))??))
+        })?;
+        let outcomes = eventually("the result of the later stop", || {
+            let outcomes = outcomes()?;
+            let end = outcomes.iter().position(|outcome| outcome == "cp-2 ok").context("none")?;
+            Ok(outcomes[..end].to_vec())
+        })?;
+        let is_over = |outcome: &String| outcome.starts_with("cp-1") && outcome != "cp-1 begun";
+        ensure!(outcomes.iter().any(is_over), "{outcomes:?}");
+        Ok(())
+    });
+}
+
+/// Returns the request to stop a node's etcd if a majority remains.
+fn stop_of(node: &str) -> ControlUnitRequest {
+    ControlUnitRequest {
+        unit: "etcd".to_owned(),
+        action: Action::Stop.into(),
+        keep_majority_without: vec![node.to_owned()],
+    }
 }
