@@ -468,9 +468,11 @@ impl LabCluster {
     }
 
     /// Repeats a request that an election has interrupted, as every client of etcd must: a member forwards
-    /// a request to a dead leader once, and never again. Any other error is final.
+    /// a request to a dead leader once, and never again. A member that is stopping may send an empty reply.
+    /// Any other error is final.
     fn etcd_request(&self, args: &[&str]) -> Result<String> {
-        let interruptions = ["code = DeadlineExceeded", "code = Unavailable"];
+        let interruptions =
+            ["code = DeadlineExceeded", "code = Unavailable", "missing content-type"];
         let answer = until("etcd to answer", ETCD_ELECTIONS, || match self.etcdctl(args) {
             Ok(output)
                 if output.code != Some(0)

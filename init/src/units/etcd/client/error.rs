@@ -160,6 +160,10 @@ impl CallErrorKind {
             (None, Code::Unavailable) => Self::Unreachable,
             // tonic's status for a connection that failed or broke.
             (None, Code::Unknown) if status.source().is_some() => Self::Unreachable,
+            // A member that is stopping may answer with HTTP status 200 and nothing else.
+            (None, Code::Unknown) if status.message().contains("missing grpc-status") => {
+                Self::Unreachable
+            }
             (None, Code::DeadlineExceeded | Code::Cancelled) => Self::Deadline,
             (None, Code::PermissionDenied | Code::Unauthenticated) => Self::PermissionDenied,
             (None, Code::DataLoss) => Self::Corrupt,
@@ -191,5 +195,13 @@ mod tests {
         assert_eq!(of(Code::Unavailable, "etcdserver: no leader"), CallErrorKind::NoLeader);
         assert_eq!(of(Code::Unavailable, "connection refused"), CallErrorKind::Unreachable);
         assert_eq!(of(Code::Internal, "what?"), CallErrorKind::Other);
+    }
+
+    /// The bug: it was a final error, so no other member was asked. The text is tonic's.
+    #[test]
+    fn the_empty_reply_of_a_stopping_member_is_no_answer() {
+        let status =
+            Status::unknown("protocol error: missing grpc-status trailer, stream was terminated");
+        assert_eq!(CallErrorKind::classify(&status), CallErrorKind::Unreachable);
     }
 }
