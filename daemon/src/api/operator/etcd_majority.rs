@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl OperatorContext {
     /// Refuses the call about `node` unless etcd keeps a majority without it and the nodes that are `stopping`. The
-    /// call must be in the audit log. Without any such nodes, the caller expects no majority.
+    /// call must be in the audit log. Checks nothing if `stopping` is empty.
     pub(super) async fn check_etcd_majority(
         &self,
         node: &NodeId,
@@ -49,7 +49,7 @@ impl OperatorContext {
         node: &NodeId,
         stopping: &[String],
     ) -> Result<Option<String>, Status> {
-        // In this order: the members are asked after the calls that are over by now.
+        // The state comes first, so the answers are newer than the end of each call that it shows as over.
         let state = &self.before_change().await?;
         let earlier =
             EarlierCalls::before(state, &etcd_subject(&state.name_or_id(node)), state.index());

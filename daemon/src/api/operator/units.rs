@@ -82,7 +82,7 @@ impl OperatorContext {
     /// Makes the restart of etcd a rollout, so that two operators cannot restart two members. Returns its id.
     ///
     /// Returns `None` if the control plane is not healthy, or has a rollout. Then the restart is a repair: it must not
-    /// wait. `musterctl` has asked if it costs the majority.
+    /// wait for the slot. `musterctl` has asked if it costs the majority.
     async fn restart_in_slot(&self, node: NodeId) -> Result<Option<LogIndex>, Status> {
         let state = self.group.state();
         let control_plane = state.control_plane_ids();
