@@ -331,7 +331,7 @@ impl LabCluster {
         Ok(())
     }
 
-    /// Kills everything on one machine at once, like a power cut.
+    /// Kills everything on one machine at once. Unlike a power cut, it loses no write.
     pub fn kill(&mut self, name: &str) -> Result<()> {
         let node = self.node_mut(name);
         let mut process = node.process.take().context("the node is not running")?;

@@ -26,6 +26,7 @@ pub mod releases;
 pub mod report;
 pub mod resource_usage;
 pub mod secrets;
+pub mod state_disks;
 pub mod store;
 pub mod updater;
 pub mod version;

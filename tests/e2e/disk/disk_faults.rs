@@ -7,14 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use muster_tests::attack::stolen_state::{run_attacker, steal_identity};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::{ClusterPlan, LabCluster, scenario, until};
+use muster_tests::{ClusterPlan, LabCluster, scenario, state_disks, until};
 use serde_json::Value;
 
 /// Timeout of slow steps on a loaded machine.
 const TIMEOUT: Duration = Duration::from_mins(3);
-
-/// Size of a disk in MiB: enough for musterd and for the log that etcd preallocates.
-const DISK: u64 = 256;
 
 pub(super) fn leader(cluster: &LabCluster) -> Result<String> {
     until("a leader", HEALTHY, || {
@@ -88,12 +85,7 @@ pub(super) fn three_nodes_with_disks(
     lab: &muster_tests::Lab,
 ) -> Result<(LabCluster, Vec<muster_tests::lab::LabDisk>)> {
     let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
-    let mut disks = Vec::new();
-    for name in cluster.names() {
-        let host = &mut cluster.node_mut(&name).host;
-        let state = host.dir().join("state");
-        disks.push(host.disk(&state, DISK)?);
-    }
+    let disks = state_disks::mount(&mut cluster)?;
     cluster.start_all()?;
     cluster.until_healthy()?;
     Ok((cluster, disks))
@@ -289,7 +281,7 @@ fn an_etcd_without_space_is_reported_and_continues_once_there_is_some() {
         let host = &mut cluster.node_mut("cp-2").host;
         let (etcd, aside) = (host.dir().join("state/etcd"), host.dir().join("etcd"));
         std::fs::rename(&etcd, &aside)?;
-        let disk = host.disk(&etcd, DISK)?;
+        let disk = host.disk(&etcd, state_disks::SIZE)?;
         let mut copy = host.command("cp");
         copy.arg("-a").arg(aside.join(".")).arg(&etcd);
         muster_tests::ctl::output_of(&mut copy)?.success()?;

@@ -10,7 +10,10 @@ use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::invariants;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::dns::TestDnsServer;
-use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, report, scenario};
+use muster_tests::lab::LabDisk;
+use muster_tests::{
+    ClusterPlan, DiscoveryMethod, LabCluster, eventually, report, scenario, state_disks,
+};
 use serde_json::json;
 
 const NAMES: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
@@ -31,6 +34,15 @@ fn change_addresses(
         known.set(name, *address);
     }
     Ok(())
+}
+
+/// Cuts the power of these machines, which lose a part of what they have not synced.
+fn cut_power(cluster: &mut LabCluster, disks: &[LabDisk], names: &[&str]) -> Result<()> {
+    let disks = || NAMES.iter().zip(disks).filter(|(name, _)| names.contains(name));
+    disks().try_for_each(|(_, disk)| disk.write_back_some())?;
+    disks().try_for_each(|(_, disk)| disk.cut_power())?;
+    names.iter().try_for_each(|name| cluster.kill(name))?;
+    disks().try_for_each(|(_, disk)| disk.check_and_mount())
 }
 
 /// Peer URLs were addresses, and changing one needs etcd's quorum. Members that had all moved never
@@ -60,6 +72,7 @@ fn members_that_have_all_moved_find_each_other_by_dns_alone() {
 fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
     scenario(name, |lab| {
         let mut cluster = LabCluster::plan(lab, &plan.clone().discovery(DiscoveryMethod::Mdns))?;
+        let disks = state_disks::mount(&mut cluster)?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let known = NodeAddresses::default();
@@ -82,7 +95,7 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         members[1].assert_followed(&cluster, first, left())?;
         cluster.until_healthy_within(left())?;
         report(format_args!("healthy {:.1?} after a swap of addresses", swapped.elapsed()));
-        cluster.kill("cp-3")?;
+        cut_power(&mut cluster, &disks, &["cp-3"])?;
         clients.until_more_writes(SOME)?;
 
         let new = [201, 202, 203].map(|last| Ipv4Addr::new(10, 78, 0, last));
@@ -93,8 +106,7 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
             a_member_does_not_answer_for_the_former_owner_of_its_address(&cluster)?;
         }
         change_addresses(&mut cluster, &known, &[("cp-1", new[0])])?;
-        cluster.kill("cp-1")?;
-        cluster.kill("cp-2")?;
+        cut_power(&mut cluster, &disks, &["cp-1", "cp-2"])?;
         change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;
         let records = NAMES.map(str::to_owned).into_iter().zip(new).collect();
         let dns = TestDnsServer::serve(&lab.host("dns")?, "lab.example", &records)?;
