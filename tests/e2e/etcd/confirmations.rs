@@ -116,6 +116,38 @@ fn a_member_behind_a_frozen_musterd_is_no_part_of_the_majority() {
     });
 }
 
+/// The bug: a voter that had died before the restart of the others counted as up. After the forced removal
+/// of a healthy one, Raft had no leader until the dead one returned.
+#[test]
+fn force_removes_no_voter_that_raft_needs_next_to_an_unknown_one() {
+    scenario("unknown-voter", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        cluster.etcd_put("kept", "yes")?;
+        ["cp-3", "cp-2", "cp-1"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.start(name))?;
+        for line in ["node remove cp-2 --yes", "node remove cp-2 --force --yes"] {
+            eventually(&format!("the refusal of `{line}`"), || {
+                let refused = cluster.run(line)?.failure(1)?;
+                ensure!(refused.contains("Raft would have 2 voters"), "{refused}");
+                ensure!(refused.contains("start cp-3 again"), "{refused}");
+                ensure!(!refused.contains("--force"), "a fatal step is recommended: {refused}");
+                Ok(())
+            })?;
+        }
+        eventually("the removal of the dead one", || {
+            let removal = cluster.run("node remove cp-3 --yes")?;
+            let members = cluster.members()?;
+            ensure!(members["members"].as_array().map(Vec::len) == Some(2), "{removal:?}");
+            Ok(())
+        })?;
+        cluster.until_healthy()?;
+        ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
+        Ok(())
+    });
+}
+
 /// The bug: a member that failed after the last look of `musterctl` changed the cost of `--force`.
 fn another_loss_is_refused(cluster: &LabCluster) -> Result<()> {
     let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());
