@@ -114,12 +114,37 @@ fn owners() -> ProcResult<HashMap<u64, (u32, String)>> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::net::{TcpListener, TcpStream};
+    use std::time::{Duration, Instant};
+
     use super::*;
 
     #[test]
     fn states_are_words() {
         assert_eq!(words("TimeWait"), "time-wait");
         assert_eq!(words("Listen"), "listen");
+    }
+
+    #[test]
+    fn a_closed_connection_of_the_kernel_is_named_as_holder() {
+        // No other test has this address.
+        let listener = TcpListener::bind("127.77.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).unwrap();
+        // The side that closes first waits (RFC 9293, section 3.6).
+        let (_, peer) = listener.accept().unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap(), 0);
+        drop((client, listener));
+        let expected = Some(format!("a socket, state time-wait, peer {peer}"));
+        let deadline = Instant::now() + Duration::from_secs(20);
+        loop {
+            let holder = port_holder(Protocol::Tcp, address);
+            if holder == expected {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{holder:?}");
+        }
     }
 
     #[test]
