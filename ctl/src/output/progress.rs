@@ -114,10 +114,60 @@ fn style() -> ProgressStyle {
 
 #[cfg(test)]
 mod tests {
-    use indicatif::ProgressDrawTarget;
+    use std::sync::{Arc, Mutex};
+
+    use indicatif::{ProgressDrawTarget, TermLike};
     use muster_types::text::is_safe;
 
     use super::*;
+
+    /// A terminal of 80 columns that records its text.
+    #[derive(Debug, Default, Clone)]
+    struct Terminal(Arc<Mutex<String>>);
+
+    impl TermLike for Terminal {
+        fn width(&self) -> u16 {
+            80
+        }
+        fn write_str(&self, text: &str) -> io::Result<()> {
+            self.0.lock().unwrap().push_str(text);
+            Ok(())
+        }
+        fn write_line(&self, text: &str) -> io::Result<()> {
+            self.write_str(text)
+        }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn clear_line(&self) -> io::Result<()> {
+            Ok(())
+        }
+        fn flush(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// The bug: the line ended at the last column, just before its reason.
+    #[test]
+    fn a_line_that_is_wider_than_the_terminal_is_shown_whole() {
+        let terminal = Terminal::default();
+        let target = ProgressDrawTarget::term_like(Box::new(terminal.clone()));
+        let bars = Some(MultiProgress::with_draw_target(target));
+        let mut progress = ProgressDisplay { bars, lines: BTreeMap::new() };
+        let text = format!("{}the reason", "waits for ".repeat(10));
+        progress.update("cp-1", &text);
+        let shown = terminal.0.lock().unwrap().clone();
+        assert!(shown.contains(&text), "{shown}");
+    }
 
     /// A node reports its own name, and only its text was made safe.
     #[test]
