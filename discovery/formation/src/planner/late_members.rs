@@ -130,7 +130,7 @@ fn run(timing: Timing) -> Outcome {
 }
 
 #[test]
-fn new_machines_join_a_living_cluster_however_late_its_members_are_heard() {
+fn new_machines_join_a_living_cluster_whose_members_are_heard_within_the_search() {
     let times = [0, 50, 300, 350, 1300, 4000, 40_000];
     let delays = [0, 50, 1300, 2300, 2900];
     let timeout = u64::try_from(SEARCH_TIMEOUT.as_millis()).unwrap();
