@@ -1,7 +1,11 @@
 //! Joins, removals, and removed nodes that come back.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
+use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use muster_types::NodeId;
 use musterd::membership::NodeMembership;
@@ -220,6 +224,7 @@ fn a_token_admits_only_what_it_is_for() {
         cluster.until_members("worker-2 with its own token", |m| find(m, "worker-2").is_some())?;
         until_log(&cluster, "worker-1", "does not admit a worker")?;
         until_log(&cluster, "worker-3", "refused")?;
+        each_reason_is_logged_once(&cluster, "worker-3")?;
         eventually("status to show both refusals", || {
             let status = cluster.ctl(&["status"])?.success()?;
             ensure!(status.contains("node worker-1") && status.contains(&id), "{status}");
@@ -234,4 +239,16 @@ fn a_token_admits_only_what_it_is_for() {
         ensure!(!tokens.contains(secret), "a listing shows a secret");
         Ok(())
     });
+}
+
+/// The bug: each peer that refused the token gave a line every 4 s.
+fn each_reason_is_logged_once(cluster: &LabCluster, name: &str) -> Result<()> {
+    let log = cluster.node(name).host.dir().join("musterd.log");
+    always("one line for each reason", Duration::from_secs(5), || {
+        let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        let reasons = text.lines().filter_map(|line| line.split_once("not a member yet"));
+        let reasons: Vec<_> = reasons.map(|(_, reason)| reason).collect();
+        let distinct = reasons.iter().collect::<BTreeSet<_>>().len();
+        if distinct > 0 && distinct == reasons.len() { Ok(()) } else { Err(text) }
+    })
 }
