@@ -4,12 +4,17 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
 use super::mounts::MountNamespace;
 use super::{LabHost, run};
 use crate::ctl::output_of;
+use crate::wait::until;
+
+/// Time for killed processes to end on a loaded machine.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Disk at a directory of a host.
 #[derive(Debug, Clone)]
@@ -123,7 +128,11 @@ impl LabDisk {
 
     /// Checks and remounts the disk, as an operator does once nothing uses it.
     pub fn check_and_mount(&self) -> Result<()> {
-        self.sh("umount \"$DISK\" && { e2fsck -fy \"$IMAGE\"; test $? -lt 4; }", "check a disk")?;
+        // A killed process keeps its files until it has ended.
+        until("the disk to be unused", UNMOUNT_TIMEOUT, || {
+            self.sh("umount \"$DISK\"", "unmount a disk").map_err(|error| format!("{error:#}"))
+        })?;
+        self.sh("e2fsck -fy \"$IMAGE\"; test $? -lt 4", "check a disk")?;
         self.mount()
     }
 
