@@ -196,7 +196,7 @@ impl RunningNode {
         self.0.id()
     }
 
-    /// Kills this process alone, like a power cut.
+    /// Kills this process alone, without a chance to clean up.
     pub fn kill(mut self) -> Result<()> {
         self.0.kill()?;
         self.0.wait()?;

@@ -133,7 +133,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).unwrap();
         // The side that closes first waits (RFC 9293, section 3.6).
-        let (_, peer) = listener.accept().unwrap();
+        let (accepted, peer) = listener.accept().unwrap();
+        drop(accepted);
         assert_eq!(client.read(&mut [0]).unwrap(), 0);
         drop((client, listener));
         let expected = Some(format!("a socket, state time-wait, peer {peer}"));
@@ -144,6 +145,7 @@ mod tests {
                 break;
             }
             assert!(Instant::now() < deadline, "{holder:?}");
+            std::thread::sleep(Duration::from_millis(20));
         }
     }
 

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::{ControlUnitRequest, RemoveNodeRequest};
-use muster_tests::ctl::binary;
+use muster_tests::ctl::{CommandOutput, binary};
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
@@ -128,13 +128,17 @@ fn force_removes_no_voter_that_raft_needs_next_to_an_unknown_one() {
         ["cp-3", "cp-2", "cp-1"].into_iter().try_for_each(|name| cluster.kill(name))?;
         ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.start(name))?;
         for line in ["node remove cp-2 --yes", "node remove cp-2 --force --yes"] {
-            eventually(&format!("the refusal of `{line}`"), || {
-                let refused = cluster.run(line)?.failure(1)?;
-                ensure!(refused.contains("Raft would have 2 voters"), "{refused}");
-                ensure!(refused.contains("start cp-3 again"), "{refused}");
-                ensure!(!refused.contains("--force"), "a fatal step is recommended: {refused}");
-                Ok(())
+            // Nodes that are still starting refuse for other reasons. A fatal answer is not repeated.
+            let is_fatal =
+                |output: &CommandOutput| output.code == Some(0) || output.err.contains("--force");
+            let output = eventually(&format!("Raft's refusal of `{line}`"), || {
+                let output = cluster.run(line)?;
+                let words = ["Raft would have 2 voters", "start cp-3 again"];
+                let is_expected = words.iter().all(|words| output.err.contains(words));
+                ensure!(is_expected || is_fatal(&output), "{output:?}");
+                Ok(output)
             })?;
+            ensure!(!is_fatal(&output), "{output:?}");
         }
         eventually("the removal of the dead one", || {
             let removal = cluster.run("node remove cp-3 --yes")?;

@@ -36,10 +36,9 @@ fn change_addresses(
     Ok(())
 }
 
-/// Cuts the power of these machines, which lose a part of what they have not synced.
+/// Cuts the power of these machines, which lose what is not on their disks yet.
 fn cut_power(cluster: &mut LabCluster, disks: &[LabDisk], names: &[&str]) -> Result<()> {
     let disks = || NAMES.iter().zip(disks).filter(|(name, _)| names.contains(name));
-    disks().try_for_each(|(_, disk)| disk.write_back_some())?;
     disks().try_for_each(|(_, disk)| disk.cut_power())?;
     names.iter().try_for_each(|name| cluster.kill(name))?;
     disks().try_for_each(|(_, disk)| disk.check_and_mount())
@@ -95,6 +94,7 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
         members[1].assert_followed(&cluster, first, left())?;
         cluster.until_healthy_within(left())?;
         report(format_args!("healthy {:.1?} after a swap of addresses", swapped.elapsed()));
+        disks[2].write_back_some()?;
         cut_power(&mut cluster, &disks, &["cp-3"])?;
         clients.until_more_writes(SOME)?;
 
@@ -105,6 +105,7 @@ fn move_members(name: &str, plan: &ClusterPlan, after_cut: DiscoveryMethod) {
             members[0].assert_followed(&cluster, third, HEALTHY)?;
             a_member_does_not_answer_for_the_former_owner_of_its_address(&cluster)?;
         }
+        disks[..2].iter().try_for_each(LabDisk::write_back_some)?;
         change_addresses(&mut cluster, &known, &[("cp-1", new[0])])?;
         cut_power(&mut cluster, &disks, &["cp-1", "cp-2"])?;
         change_addresses(&mut cluster, &known, &[("cp-2", new[1])])?;

@@ -38,7 +38,7 @@ impl LabProcess {
         &self.log
     }
 
-    /// Kills it without a chance to clean up, like a power cut.
+    /// Kills it without a chance to clean up.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
