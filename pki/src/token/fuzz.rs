@@ -22,20 +22,27 @@ fn token() {
                 FuzzVerdict::Accepted
             }
             Err(error) => {
-                let shown = format!("{error} {error:?}");
-                let secret = text.split_once('.').map_or(text, |(_, secret)| secret);
-                // A short part of a secret may occur in the message by chance; twelve characters do
-                // not.
-                let parts =
-                    secret.as_bytes().windows(12).filter_map(|w| std::str::from_utf8(w).ok());
-                let id = text.split('.').next().unwrap_or_default();
-                for part in parts.filter(|part| !id.contains(part)) {
-                    assert!(!shown.contains(part), "{shown}");
-                }
+                check_redaction(text);
                 refused(error)
             }
         }
     });
+}
+
+/// Checks that the error for a text repeats no twelve bytes of its secret.
+fn check_redaction(text: &str) {
+    let quoted = |bytes: &[u8], at: usize| {
+        let error = str::from_utf8(bytes).ok()?.parse::<Token>().err()?;
+        let shown = format!("{error} {error:?}");
+        shown.contains(str::from_utf8(&bytes[at..][..12]).ok()?).then_some(shown)
+    };
+    let secret = text.find('.').map_or(0, |dot| dot + 1);
+    for at in secret..text.len().saturating_sub(11) {
+        // libFuzzer copies the error's own words into the input. Only a quotation changes with it.
+        let mut changed = text.as_bytes().to_vec();
+        changed[at + 6] ^= 1;
+        assert_eq!(quoted(text.as_bytes(), at).and_then(|_| quoted(&changed, at)), None);
+    }
 }
 
 #[test]

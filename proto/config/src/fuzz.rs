@@ -78,16 +78,7 @@ fn config() {
         let Ok(text) = std::str::from_utf8(bytes) else { return refused("not text") };
         let tokens = Tokens(RefCell::default());
         let parsed = ConfigDocument::parse(text, &|token| tokens.check(token));
-        let errors: Vec<ConfigError> = match &parsed {
-            Err(error) => vec![error.clone()],
-            Ok(document) => {
-                let config = |name: &str| document.effective(&name.parse().expect("a node name"));
-                let found: Vec<_> = NAMES.iter().map(|name| config(name)).collect();
-                found.iter().flatten().for_each(check_config);
-                found.into_iter().filter_map(Result::err).collect()
-            }
-        };
-        for error in &errors {
+        for error in &errors_of(&parsed) {
             check_positions(error, text);
             check_redaction(error, text, &tokens.0.borrow());
         }
@@ -96,6 +87,19 @@ fn config() {
             Err(error) => refused(error.in_file("node.yaml")),
         }
     });
+}
+
+/// Returns the errors of a document, also those for some names. Checks the configurations that have none.
+fn errors_of(parsed: &Result<ConfigDocument, ConfigError>) -> Vec<ConfigError> {
+    match parsed {
+        Err(error) => vec![error.clone()],
+        Ok(document) => {
+            let config = |name: &str| document.effective(&name.parse().expect("a node name"));
+            let found: Vec<_> = NAMES.iter().map(|name| config(name)).collect();
+            found.iter().flatten().for_each(check_config);
+            found.into_iter().filter_map(Result::err).collect()
+        }
+    }
 }
 
 /// Checks the guarantees of every `NodeConfig`.
@@ -149,9 +153,15 @@ fn check_positions(error: &ConfigError, text: &str) {
 /// Checks that no problem repeats a token field's value, unless that text also occurs elsewhere.
 fn check_redaction(error: &ConfigError, text: &str, tokens: &[String]) {
     for token in tokens.iter().filter(|token| token.len() >= 12) {
-        if text.matches(token.as_str()).count() == 1 {
-            let report = error.in_file("node.yaml");
-            assert!(!report.contains(token.as_str()), "{report}");
+        if text.matches(token.as_str()).count() != 1 || !error.in_file("node.yaml").contains(token)
+        {
+            continue;
+        }
+        // libFuzzer copies the error's own words into the input. Only a quotation changes with it.
+        let (changed, tokens) = (format!("{token}qzq"), Tokens(RefCell::default()));
+        let parsed = ConfigDocument::parse(&text.replace(token, &changed), &|t| tokens.check(t));
+        for report in errors_of(&parsed).iter().map(|error| error.in_file("node.yaml")) {
+            assert!(!report.contains(&changed), "{report}");
         }
     }
 }

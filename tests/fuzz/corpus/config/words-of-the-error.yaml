@@ -1,0 +1,2 @@
+machine:
+  token: cluster.oper
